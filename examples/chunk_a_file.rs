@@ -27,7 +27,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (id, len) in &before {
         println!("{id} {len}");
     }
-    // This shifts all later bytes. Chunk boundaries are content-defined, so they shift with the data.
+    // This shifts all later bytes. Chunk boundaries are content-defined, so they shift with the
+    // data.
     bytes.insert(bytes.len() / 2, b'!');
     let original_ids: HashSet<ChunkId> = before.iter().map(|(id, _)| *id).collect();
     let after = chunks(&bytes);

@@ -1,5 +1,5 @@
-//! Mounts an in-memory drive at DIR, which you can then use like any other folder. Without DIR, the example
-//! mounts the drive in a temporary folder, writes a file, reads it back, and exits.
+//! Mounts an in-memory drive at DIR, which you can then use like any other folder. Without DIR, the
+//! example mounts the drive in a temporary folder, writes a file, reads it back, and exits.
 //!
 //! Run with `cargo run --example mount_drive -- DIR`.
 

@@ -11,7 +11,8 @@ fn main() -> Result<(), larder_core::Error> {
     let end = Tick(3_000_000_000);
     let mut throttle = Throttle::new(Some(rate), now);
     let mut granted_bytes = [0u64; 2];
-    // Both streams always have more to send, so each makes a new request as soon as it is granted bytes.
+    // Both streams always have more to send, so each makes a new request as soon as it is granted
+    // bytes.
     let mut streams = HashMap::new();
     for stream in [0, 1] {
         streams.insert(
@@ -31,7 +32,8 @@ fn main() -> Result<(), larder_core::Error> {
                     stream,
                 );
             }
-            // A real application would sleep here. Time is an argument, so the example can skip ahead.
+            // A real application would sleep here. Time is an argument, so the example can skip
+            // ahead.
             ThrottleStep::Wait(wake_at) => now = wake_at,
             ThrottleStep::Idle => break,
         }

@@ -1,6 +1,7 @@
 //! Smoke tests of the `larder` binary: WebDAV, a mount, and a device that fetches files on demand.
 //!
-//! These tests need neither root nor other programs. Tests that mount are skipped where FUSE is unavailable.
+//! These tests need neither root nor other programs. Tests that mount are skipped where FUSE is
+//! unavailable.
 
 mod support;
 
@@ -164,7 +165,8 @@ fn device_stays_below_its_download_limit() {
 
     let started = Instant::now();
     assert!(world.read("song").expect("the file is read") == song);
-    // 2 s, minus the initial burst of the token bucket. A busy machine can only make the read slower.
+    // 2 s, minus the initial burst of the token bucket. A busy machine can only make the read
+    // slower.
     assert!(
         started.elapsed().as_secs_f64() > 1.7,
         "2 MiB took {:?}",

@@ -1,5 +1,5 @@
-//! Compresses the built files of the web app, and generates the list through which the library embeds them.
-//! Compressed, they take a third of the space, and no request has to compress them.
+//! Compresses the built files of the web app, and generates the list through which the library
+//! embeds them. Compressed, they take a third of the space, and no request has to compress them.
 
 use flate2::Compression;
 use flate2::write::GzEncoder;

@@ -1,12 +1,13 @@
-//! Gives each machine its own clock, with a small preloaded library that replaces `clock_gettime(2)`.
+//! Gives each machine its own clock, with a small preloaded library that replaces
+//! `clock_gettime(2)`.
 
 use super::process;
 use super::server::TestEnv;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// C source of a `clock_gettime` that adds an offset in seconds, read from a file, to the wall clock. It
-/// makes the raw system call because it replaces the libc function.
+/// C source of a `clock_gettime` that adds an offset in seconds, read from a file, to the wall
+/// clock. It makes the raw system call because it replaces the libc function.
 const LIBRARY_SOURCE: &str = r#"
 #define _GNU_SOURCE
 #include <fcntl.h>

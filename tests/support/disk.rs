@@ -68,8 +68,8 @@ impl SmallDisk {
         self.resize(GROWN_DISK_MIB << 20).expect("the disk grows");
     }
 
-    /// Fills the disk by shrinking it to its contents plus a few pages, so that it can grow again later.
-    /// Returns false on failure, which can happen while another process is writing.
+    /// Fills the disk by shrinking it to its contents plus a few pages, so that it can grow again
+    /// later. Returns false on failure, which can happen while another process is writing.
     pub fn fill(&self) -> bool {
         (0..FILL_ATTEMPTS).any(|_| {
             let disk = rustix::fs::statvfs(&self.0).expect("the disk has a size");

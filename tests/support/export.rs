@@ -1,4 +1,5 @@
-//! Runs `larder export` and `examples/export.py`, which was written from the format's specification.
+//! Runs `larder export` and `examples/export.py`, which was written from the format's
+//! specification.
 
 use super::process::{self, ProcessOutput};
 use super::server::TestEnv;
@@ -10,7 +11,8 @@ use std::process::Command;
 
 const TIMEOUT_SECS: u64 = 600;
 
-/// Returns a command that runs a Python script in `examples/`, or `None` if its libraries are not installed.
+/// Returns a command that runs a Python script in `examples/`, or `None` if its libraries are not
+/// installed.
 pub fn example_script(name: &str) -> Option<Command> {
     let libraries = super::library("LARDER_TEST_EXPORT_LIBRARIES", "python3")?;
     let mut script = Command::new("python3");
@@ -20,8 +22,8 @@ pub fn example_script(name: &str) -> Option<Command> {
     Some(script)
 }
 
-/// Exports the drive of `env` with `larder export`, and then with the script if its libraries are installed.
-/// Returns the target and the output of each.
+/// Exports the drive of `env` with `larder export`, and then with the script if its libraries are
+/// installed. Returns the target and the output of each.
 pub fn export_with_both(env: &TestEnv, key: Option<&Path>) -> Vec<(PathBuf, ProcessOutput)> {
     let mut exporters = vec![("by-larder", env.command(&["export"]), "--encryption-key")];
     if let Some(script) = example_script("export.py") {

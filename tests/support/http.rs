@@ -6,8 +6,8 @@ use std::io::{BufRead, BufReader, Error, ErrorKind, Read, Result, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// Default socket timeout. The server responds to an upload only once it is durable, which can take a minute
-/// on a slow disk.
+/// Default socket timeout. The server responds to an upload only once it is durable, which can take
+/// a minute on a slow disk.
 pub const TIMEOUT: Duration = Duration::from_secs(120);
 /// The `Content-Type` header for JSON requests.
 pub const JSON: (&str, &str) = ("Content-Type", "application/json");
@@ -110,8 +110,9 @@ impl Client {
         &self.authorization
     }
 
-    /// Sends a request line and headers over a new connection. Returns the connection and the status line and
-    /// headers of the first response, which may be 100 Continue. The body is left unread.
+    /// Sends a request line and headers over a new connection. Returns the connection and the
+    /// status line and headers of the first response, which may be 100 Continue. The body is left
+    /// unread.
     #[track_caller]
     pub fn open(&self, request_line: &str, header_lines: &str) -> (BufReader<TcpStream>, String) {
         let Client {
@@ -145,8 +146,8 @@ impl Client {
         (stream, response)
     }
 
-    /// Sends a request and waits for the complete response. Retries once if the server has closed the reused
-    /// connection, which it may do at any time. Source: RFC 9112 § 9.3.1.
+    /// Sends a request and waits for the complete response. Retries once if the server has closed
+    /// the reused connection, which it may do at any time. Source: RFC 9112 § 9.3.1.
     ///
     /// # Errors
     /// Any connection error. The next request reconnects.
@@ -166,8 +167,8 @@ impl Client {
         }
     }
 
-    /// Like [`Client::upload_with_larder`], but never retries. Calls `before_response` between sending the
-    /// request and reading the response.
+    /// Like [`Client::upload_with_larder`], but never retries. Calls `before_response` between
+    /// sending the request and reading the response.
     ///
     /// # Errors
     /// Any connection error. The next request reconnects.
@@ -251,8 +252,8 @@ impl Client {
         stream.get_mut().write_all(body)
     }
 
-    /// Sends a GET, discards the body as it arrives, and returns its length. Panics unless the request
-    /// succeeds. The connection is closed afterwards.
+    /// Sends a GET, discards the body as it arrives, and returns its length. Panics unless the
+    /// request succeeds. The connection is closed afterwards.
     #[track_caller]
     pub fn drain(&mut self, path: &str) -> u64 {
         let mut drain = || {

@@ -19,7 +19,8 @@ impl Mapping {
 
     /// Returns the current contents of the mapping.
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: the memory is mapped for reading while `self` lives, and nothing here writes to the file.
+        // SAFETY: the memory is mapped for reading while `self` lives, and nothing here writes to
+        // the file.
         unsafe { std::slice::from_raw_parts(self.0.cast::<u8>(), self.1) }
     }
 }

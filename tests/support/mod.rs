@@ -1,5 +1,5 @@
-//! Shared helpers for end-to-end tests of the `larder` binary: processes with timeouts, a running server, a
-//! watchdog for mounts, a mounted drive, a server with devices and a simple HTTP client.
+//! Shared helpers for end-to-end tests of the `larder` binary: processes with timeouts, a running
+//! server, a watchdog for mounts, a mounted drive, a server with devices and a simple HTTP client.
 #![allow(dead_code, reason = "each test binary uses only some of it")]
 
 pub mod cgroup;
@@ -28,8 +28,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Checks that all `programs` are installed and, if `mount` is set, that FUSE is available. Returns a message
-/// about the first missing requirement, or `None`.
+/// Checks that all `programs` are installed and, if `mount` is set, that FUSE is available. Returns
+/// a message about the first missing requirement, or `None`.
 pub fn missing_requirement(mount: bool, programs: &[&str]) -> Option<String> {
     if mount && !Path::new("/dev/fuse").exists() {
         return Some("there is no /dev/fuse".into());
@@ -55,8 +55,8 @@ const PARTIAL_COPY_FILTERS: [&str; 11] = [
     "--exclude=*",
 ];
 
-/// Copies the Rust toolchain to `target`, as an example of real data: about 400 files with 57 MB, or all
-/// 52,000 files with 1.4 GB when scaled up.
+/// Copies the Rust toolchain to `target`, as an example of real data: about 400 files with 57 MB,
+/// or all 52,000 files with 1.4 GB when scaled up.
 pub fn copy_toolchain(target: &Path) {
     let filters = if is_scaled_up() {
         &[][..]
@@ -74,8 +74,8 @@ pub fn copy_toolchain(target: &Path) {
     );
 }
 
-/// Returns the library directory given by the environment variable `name`. If the directory or `interpreter`
-/// is missing, records the test as skipped and returns `None`.
+/// Returns the library directory given by the environment variable `name`. If the directory or
+/// `interpreter` is missing, records the test as skipped and returns `None`.
 pub fn library(name: &str, interpreter: &str) -> Option<String> {
     let folder = setting(name).filter(|folder| Path::new(folder).is_dir());
     let missing = || format!("{name} does not point to a library: run tests/run");
@@ -96,8 +96,8 @@ pub fn find_program(program: &str) -> Option<PathBuf> {
         .find(|file| file.is_file())
 }
 
-/// Polls until `done` is true. Returns false after two minutes, which is ample even on a busy machine. Use
-/// this for changes that send no notification.
+/// Polls until `done` is true. Returns false after two minutes, which is ample even on a busy
+/// machine. Use this for changes that send no notification.
 pub fn eventually(done: impl FnMut() -> bool) -> bool {
     within(Duration::from_secs(120), done)
 }
@@ -113,15 +113,16 @@ pub fn within(timeout: Duration, mut done: impl FnMut() -> bool) -> bool {
         if started.elapsed() > timeout {
             return false;
         }
-        // Many conditions are checked by running a command, so poll less often the longer the wait lasts.
+        // Many conditions are checked by running a command, so poll less often the longer the wait
+        // lasts.
         let pause =
             (started.elapsed() / 10).clamp(Duration::from_millis(5), Duration::from_millis(100));
         let _ = never.recv_timeout(pause);
     }
 }
 
-/// Retries `work` for up to two minutes while it fails with one of the errno values in `codes`. Returns the
-/// last result.
+/// Retries `work` for up to two minutes while it fails with one of the errno values in `codes`.
+/// Returns the last result.
 ///
 /// # Errors
 /// The error from the last attempt.

@@ -16,9 +16,9 @@ use tempfile::TempDir;
 pub const TIME_LIMIT_S: u64 = 300;
 /// How long a change made through another frontend waits for the kernel to be notified.
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(100);
-/// Script that aborts the mount's FUSE connection at the time limit. If the test process has exited, another
-/// mount may have reused the connection number, so the script first checks that the connection is still
-/// mounted at the same path.
+/// Script that aborts the mount's FUSE connection at the time limit. If the test process has
+/// exited, another mount may have reused the connection number, so the script first checks that the
+/// connection is still mounted at the same path.
 const GUARD_SCRIPT: &str = r#"
 second=0
 while [ $second -lt $3 ] && kill -0 $4 2>/dev/null; do sleep 1; second=$((second + 1)); done
@@ -38,7 +38,8 @@ pub struct TestMount {
 }
 
 impl TestMount {
-    /// Mounts a new drive. Returns `None` if this machine cannot mount, and records the test as skipped.
+    /// Mounts a new drive. Returns `None` if this machine cannot mount, and records the test as
+    /// skipped.
     pub fn new() -> Option<Self> {
         Self::with_time_limit(TIME_LIMIT_S)
     }
@@ -110,7 +111,8 @@ impl TestMount {
         self.upload_as(&dav_actor(), path, bytes)
     }
 
-    /// Like [`TestMount::upload`], but as `actor`. The kernel is not notified of changes by [`silent_actor`].
+    /// Like [`TestMount::upload`], but as `actor`. The kernel is not notified of changes by
+    /// [`silent_actor`].
     pub fn upload_as(&self, actor: &Actor, path: &str, bytes: &[u8]) -> Node {
         let (folder, name) = path.rsplit_once('/').unwrap_or(("", path));
         let parent = self
@@ -134,9 +136,9 @@ impl TestMount {
         self.drive.node(published.id).expect("the node exists")
     }
 
-    /// Makes a change through another frontend, which the mount must show immediately. The change normally
-    /// waits until the kernel has been notified. On a busy machine that wait may time out, in which case this
-    /// method waits for the notification instead.
+    /// Makes a change through another frontend, which the mount must show immediately. The change
+    /// normally waits until the kernel has been notified. On a busy machine that wait may time out,
+    /// in which case this method waits for the notification instead.
     pub fn change<T>(&self, change: impl FnOnce(&Arc<Drive>) -> T) -> T {
         let started = Instant::now();
         let changed = change(&self.drive);
@@ -173,7 +175,8 @@ impl TestMount {
         }
     }
 
-    /// Waits until the kernel has processed all notifications about changes made through other frontends.
+    /// Waits until the kernel has processed all notifications about changes made through other
+    /// frontends.
     pub fn settle(&self) {
         assert!(
             self.mounted().wait_notified(Duration::from_secs(60)),
@@ -271,8 +274,8 @@ fn random(bytes: &mut [u8]) {
     bytes.fill(7);
 }
 
-/// Starts the process that aborts the mount at its time limit. This needs a separate process because the test
-/// process could be blocked in the kernel, or have been killed.
+/// Starts the process that aborts the mount at its time limit. This needs a separate process
+/// because the test process could be blocked in the kernel, or have been killed.
 fn guard(mounted: &FuseMount, limit_s: u64) -> Child {
     let child = Command::new("setsid")
         .args([
@@ -291,7 +294,8 @@ fn guard(mounted: &FuseMount, limit_s: u64) -> Child {
     child.expect("setsid and sh are installed")
 }
 
-/// Returns true if this machine can mount. Otherwise it records the test as skipped, with the reason.
+/// Returns true if this machine can mount. Otherwise it records the test as skipped, with the
+/// reason.
 pub fn can_mount() -> bool {
     larder_fuse::is_available()
         .map_err(|reason| super::skip(&reason.to_string()))

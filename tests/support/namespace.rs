@@ -1,5 +1,5 @@
-//! A network namespace for a server, connected to the main namespace by a veth pair. Source: ip-netns(8),
-//! veth(4).
+//! A network namespace for a server, connected to the main namespace by a veth pair. Source:
+//! ip-netns(8), veth(4).
 
 use super::process;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
@@ -34,8 +34,8 @@ impl Namespace {
         if !ip(&["netns", "add", &name]) {
             return None;
         }
-        // Derive the subnet from the process id. Concurrent test processes often have consecutive ids, so a
-        // process's later namespaces use a large stride to avoid their subnets.
+        // Derive the subnet from the process id. Concurrent test processes often have consecutive
+        // ids, so a process's later namespaces use a large stride to avoid their subnets.
         let slot = id.wrapping_add(number * 4099) % (1 << 15);
         // 198.18.0.0/15 is reserved for benchmarks of network devices. Source: RFC 2544 § C.2.2.
         let net = format!("198.{}.{}", 18 + (slot >> 14), (slot >> 6) & 255);
@@ -83,8 +83,9 @@ impl Namespace {
             .then_some(namespace)
     }
 
-    /// Creates `count` namespaces that can reach only each other, over a bridge in the first namespace. Their
-    /// addresses start with `network`, such as `10.9.0.`. Returns `None` if the user lacks permission.
+    /// Creates `count` namespaces that can reach only each other, over a bridge in the first
+    /// namespace. Their addresses start with `network`, such as `10.9.0.`. Returns `None` if the
+    /// user lacks permission.
     pub fn bridged(network: &str, count: usize) -> Option<Vec<Namespace>> {
         let mut namespaces: Vec<Namespace> = Vec::new();
         for host in 1..=count {

@@ -8,8 +8,9 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver};
 use std::time::Duration;
 
-/// Timeout for collecting the output of a process that has exited. All output is in the pipe by then, unless
-/// another process also has the pipe open, but the machine may stall before it is read.
+/// Timeout for collecting the output of a process that has exited. All output is in the pipe by
+/// then, unless another process also has the pipe open, but the machine may stall before it is
+/// read.
 const OUTPUT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The output and exit status of a process.
@@ -102,7 +103,8 @@ pub fn ok(program: &str, arguments: &[&str], timeout_secs: u64) -> ProcessOutput
     run(Command::new(program).args(arguments), timeout_secs).ok()
 }
 
-/// Wraps `command` to run on its own pseudo-terminal, whose output goes to stdout. Requires script(1).
+/// Wraps `command` to run on its own pseudo-terminal, whose output goes to stdout. Requires
+/// script(1).
 pub fn on_terminal(command: &Command) -> Command {
     let parts = std::iter::once(command.get_program()).chain(command.get_args());
     let parts: Vec<String> = parts.map(|part| format!("'{}'", part.display())).collect();
@@ -181,8 +183,8 @@ pub fn signal(id: i32, signal: i32) {
     unsafe { libc::kill(id, signal) };
 }
 
-/// Suspends a process with SIGSTOP, and waits until each of its threads has stopped. kill(2) returns earlier,
-/// while a thread may still accept or respond to a request.
+/// Suspends a process with SIGSTOP, and waits until each of its threads has stopped. kill(2)
+/// returns earlier, while a thread may still accept or respond to a request.
 #[track_caller]
 pub fn freeze(id: i32) {
     signal(id, libc::SIGSTOP);

@@ -106,14 +106,14 @@ impl Proxy {
         self.shared.closed_connections.load(Ordering::Relaxed)
     }
 
-    /// Pauses traffic to devices once about `limit` bytes have been sent to them in total. `None` removes the
-    /// limit.
+    /// Pauses traffic to devices once about `limit` bytes have been sent to them in total. `None`
+    /// removes the limit.
     pub fn pause_at(&self, limit: Option<u64>) {
         self.shared.pause_at(true, limit);
     }
 
-    /// Pauses traffic to the server once about `limit` bytes have been sent to it in total. `None` removes
-    /// the limit.
+    /// Pauses traffic to the server once about `limit` bytes have been sent to it in total. `None`
+    /// removes the limit.
     pub fn pause_sending_at(&self, limit: Option<u64>) {
         self.shared.pause_at(false, limit);
     }
@@ -138,12 +138,14 @@ impl Proxy {
         self.shared.corrupted_reads.load(Ordering::Relaxed)
     }
 
-    /// Drops any connection that requests a path ending in `path`; `None` lets all requests through.
+    /// Drops any connection that requests a path ending in `path`; `None` lets all requests
+    /// through.
     pub fn drop_requests_to(&self, path: Option<&'static str>) {
         *self.shared.dropped_path.lock() = path;
     }
 
-    /// Replaces the first string with the second in both directions. Matches that span two reads are missed.
+    /// Replaces the first string with the second in both directions. Matches that span two reads
+    /// are missed.
     pub fn edit(&self, edit: Option<[&'static str; 2]>) {
         *self.shared.replacement.lock() = edit;
     }
@@ -160,8 +162,8 @@ impl Proxy {
 
 impl Shared {
     fn pause_at(&self, to_device: bool, limit: Option<u64>) {
-        // Hold the lock throughout. Otherwise a connection that blocks in between would not be reported as
-        // paused.
+        // Hold the lock throughout. Otherwise a connection that blocks in between would not be
+        // reported as paused.
         let mut limits = self.limits.lock();
         limits[usize::from(to_device)] = limit;
         self.is_paused.store(false, Ordering::SeqCst);
@@ -238,13 +240,15 @@ impl Shared {
             .fetch_add(u64::from(!to_device), Ordering::Relaxed);
         let _ = from.shutdown(Shutdown::Both);
         let _ = to.shutdown(Shutdown::Both);
-        // Close both sockets. While one stays open, its peer may block sending data that is never read.
+        // Close both sockets. While one stays open, its peer may block sending data that is never
+        // read.
         self.streams
             .lock()
             .retain(|end| !Arc::ptr_eq(end, from) && !Arc::ptr_eq(end, to));
     }
 
-    /// Returns true if the next read of file content should be corrupted, and decrements the remaining count.
+    /// Returns true if the next read of file content should be corrupted, and decrements the
+    /// remaining count.
     fn should_corrupt(&self) -> bool {
         let decrement = |decrement: u64| decrement.checked_sub(1);
         self.reads_to_corrupt

@@ -15,13 +15,13 @@ use std::time::Duration;
 pub const MIB: u64 = 1 << 20;
 /// Time limit for the longest tests, in seconds.
 const TEST_TIMEOUT_SECS: u64 = 900;
-/// Traffic counts as finished after this many consecutive idle intervals. A single longer interval could be
-/// fooled by a stall of the whole machine.
+/// Traffic counts as finished after this many consecutive idle intervals. A single longer interval
+/// could be fooled by a stall of the whole machine.
 const IDLE_INTERVALS: usize = 5;
 /// Length of one idle interval.
 const IDLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Arguments that shorten the read deadline, for tests that expect reads to time out. Other tests keep the
-/// default, which a busy machine may need.
+/// Arguments that shorten the read deadline, for tests that expect reads to time out. Other tests
+/// keep the default, which a busy machine may need.
 pub const SHORT_READ_DEADLINE: [&str; 2] = ["--reader-deadline", "5"];
 
 /// A server, a device, and the proxy between them.
@@ -42,7 +42,8 @@ impl RemoteWorld {
         Self::with_mount_args(&[])
     }
 
-    /// Like [`RemoteWorld::new`], but reads time out after 5 s. For tests in which reads cannot succeed.
+    /// Like [`RemoteWorld::new`], but reads time out after 5 s. For tests in which reads cannot
+    /// succeed.
     pub fn with_short_read_deadline() -> Option<RemoteWorld> {
         Self::with_mount_args(&SHORT_READ_DEADLINE)
     }
@@ -57,8 +58,8 @@ impl RemoteWorld {
         Self::start(|| TestEnv::new().with_args(arguments), &[])
     }
 
-    /// Like `RemoteWorld::new`, but the server also mounts its drive, and runs in its own network namespace
-    /// if permitted.
+    /// Like `RemoteWorld::new`, but the server also mounts its drive, and runs in its own network
+    /// namespace if permitted.
     pub fn in_own_network() -> Option<RemoteWorld> {
         Self::start(
             || {
@@ -161,8 +162,8 @@ impl RemoteWorld {
         fs::read(self.file(name))
     }
 
-    /// Reads a file on a device that has a short read deadline and a reachable server. Retries on timeout,
-    /// because a stall of the machine can still make a read miss its deadline.
+    /// Reads a file on a device that has a short read deadline and a reachable server. Retries on
+    /// timeout, because a stall of the machine can still make a read miss its deadline.
     #[track_caller]
     pub fn read_with_retry(&self, name: &str) -> Vec<u8> {
         let read = retry_on_errno(&[libc::ETIMEDOUT], || self.read(name));

@@ -22,7 +22,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time for a server to stop.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Returns the path of the binary under test: `LARDER_TEST_BINARY`, or else the one from the same build.
+/// Returns the path of the binary under test: `LARDER_TEST_BINARY`, or else the one from the same
+/// build.
 pub fn binary() -> &'static str {
     static PATH: OnceLock<String> = OnceLock::new();
     PATH.get_or_init(|| {
@@ -104,8 +105,8 @@ impl Drop for LineProcess {
     }
 }
 
-/// The test environment for one drive: a data directory, a mount point, and a log shared by all servers
-/// started in it.
+/// The test environment for one drive: a data directory, a mount point, and a log shared by all
+/// servers started in it.
 pub struct TestEnv {
     folder: PathBuf,
     watchdog: Option<Watchdog>,
@@ -205,7 +206,8 @@ impl TestEnv {
         self.path("larder.toml")
     }
 
-    /// Makes servers also mount the drive. A watchdog aborts the mount after `timeout_secs` seconds in total.
+    /// Makes servers also mount the drive. A watchdog aborts the mount after `timeout_secs` seconds
+    /// in total.
     pub fn with_mount(mut self, timeout_secs: u64) -> TestEnv {
         let point = self.folder.join("mount");
         std::fs::create_dir(&point).expect("the mount point is created");
@@ -223,9 +225,9 @@ impl TestEnv {
         self.path("data")
     }
 
-    /// Copies the binary into this environment, where other users can run it, and returns its path. A
-    /// separate process must write the copy, because children spawned concurrently by this process would
-    /// inherit the open file, and a file that is open for writing cannot be executed.
+    /// Copies the binary into this environment, where other users can run it, and returns its path.
+    /// A separate process must write the copy, because children spawned concurrently by this
+    /// process would inherit the open file, and a file that is open for writing cannot be executed.
     pub fn copy_binary(&self) -> PathBuf {
         let program = self.path("larder");
         process::ok(
@@ -346,8 +348,8 @@ impl TestEnv {
         Ok(device)
     }
 
-    /// Starts mounting the `home` project of the server at `address`, and kills the process after `lifetime`,
-    /// whether or not the mount is ready.
+    /// Starts mounting the `home` project of the server at `address`, and kills the process after
+    /// `lifetime`, whether or not the mount is ready.
     pub fn mount_and_kill(&self, address: SocketAddr, lifetime: Duration) {
         self.spawn_command(&mut self.mount_command(&format!("http://{address}/home")))
             .kill_after(lifetime);
@@ -465,8 +467,8 @@ impl Server {
         Path::new(&format!("/proc/{}", self.id())).exists()
     }
 
-    /// Returns the memory use of the process in KiB. `field` is `VmRSS:` for the current value or `VmHWM:`
-    /// for the peak. Source: proc_pid_status(5).
+    /// Returns the memory use of the process in KiB. `field` is `VmRSS:` for the current value or
+    /// `VmHWM:` for the peak. Source: proc_pid_status(5).
     pub fn status_kib(&self, field: &str) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.id()))
             .expect("the status is read");

@@ -98,8 +98,8 @@ impl<'a> Upload<'a> {
         )
     }
 
-    /// Sends these chunks over several connections, and kills the server once half of them are acknowledged.
-    /// Returns the numbers of the acknowledged chunks.
+    /// Sends these chunks over several connections, and kills the server once half of them are
+    /// acknowledged. Returns the numbers of the acknowledged chunks.
     fn send_until_killed(&self, server: Server, numbers: &[u64]) -> Vec<u64> {
         let next = AtomicUsize::new(0);
         let (ack_sender, acks) = mpsc::channel();
@@ -126,8 +126,8 @@ impl<'a> Upload<'a> {
         })
     }
 
-    /// Sends the last missing chunk, and drops the connection before the server's response reaches the
-    /// client.
+    /// Sends the last missing chunk, and drops the connection before the server's response reaches
+    /// the client.
     fn lose_response(&self, server: &Server, last: u64) {
         let proxy = Proxy::start(server.address());
         proxy.pause_at(Some(0));
@@ -145,8 +145,8 @@ impl<'a> Upload<'a> {
         assert!(lost.is_err());
     }
 
-    /// Completes the upload while the server is killed three times and the response to the last chunk is
-    /// lost. Returns the restarted server.
+    /// Completes the upload while the server is killed three times and the response to the last
+    /// chunk is lost. Returns the restarted server.
     pub fn finish_despite_crashes(&self, env: &TestEnv, mut server: Server) -> Server {
         for _ in 0..KILLS {
             let missing = self.missing(&mut self.client(&server));

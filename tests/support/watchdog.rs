@@ -1,8 +1,8 @@
 //! Limits how long a mount may live, so that a test cannot wedge the machine.
 //!
-//! A process that waits for a dead FUSE server cannot be killed, and every `df` hangs too. The watchdog
-//! therefore aborts the FUSE connection at the time limit, and always detaches the mount when the test
-//! finishes.
+//! A process that waits for a dead FUSE server cannot be killed, and every `df` hangs too. The
+//! watchdog therefore aborts the FUSE connection at the time limit, and always detaches the mount
+//! when the test finishes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,7 +20,8 @@ pub struct Watchdog {
 }
 
 impl Watchdog {
-    /// Watches whatever is mounted at `point`, now or later, and aborts it after `timeout_secs` seconds.
+    /// Watches whatever is mounted at `point`, now or later, and aborts it after `timeout_secs`
+    /// seconds.
     pub fn start(point: &Path, timeout_secs: u64) -> Watchdog {
         let (stop, stopped) = mpsc::channel();
         let fired = Arc::new(AtomicBool::new(false));
@@ -28,8 +29,8 @@ impl Watchdog {
         let path = point.to_path_buf();
         let thread = std::thread::spawn(move || {
             let mut wait = Duration::from_secs(timeout_secs);
-            // After the time limit, abort again every second, because the test may mount again in the
-            // meantime.
+            // After the time limit, abort again every second, because the test may mount again in
+            // the meantime.
             while stopped.recv_timeout(wait) == Err(RecvTimeoutError::Timeout) {
                 thread_fired.store(true, Ordering::SeqCst);
                 eprintln!(
@@ -88,14 +89,14 @@ pub fn detach(point: &Path) {
     }
 }
 
-/// Returns true if something is mounted at `point`. It reads the mount table and never touches the mount,
-/// which may hang.
+/// Returns true if something is mounted at `point`. It reads the mount table and never touches the
+/// mount, which may hang.
 pub fn is_mounted(point: &Path) -> bool {
     mounts_below(point).iter().any(|(_, path)| path == point)
 }
 
-/// Returns the mounts at and below `point`, the newest last, with their minor device numbers. For a FUSE
-/// mount, the minor number is also the number of its connection.
+/// Returns the mounts at and below `point`, the newest last, with their minor device numbers. For a
+/// FUSE mount, the minor number is also the number of its connection.
 fn mounts_below(point: &Path) -> Vec<(u32, PathBuf)> {
     let table = std::fs::read_to_string("/proc/self/mountinfo").expect("the mount table is read");
     let parse_line = |line: &str| {
@@ -124,6 +125,7 @@ fn abort(point: &Path) {
 }
 
 fn abort_connection(minor: u32) {
-    // Fails if the connection is gone, or if it is not a FUSE mount. Then there is nothing to abort.
+    // Fails if the connection is gone, or if it is not a FUSE mount. Then there is nothing to
+    // abort.
     let _ = std::fs::write(format!("/sys/fs/fuse/connections/{minor}/abort"), "1");
 }

@@ -99,8 +99,8 @@ impl WebSocket {
                 return None;
             }
             assert_eq!(header[0], PING, "only pings come between messages");
-            // Ignore write errors: if the server has closed the connection, its earlier messages can still be
-            // read.
+            // Ignore write errors: if the server has closed the connection, its earlier messages
+            // can still be read.
             let _ = self.0.get_mut().write_all(&PONG);
         }
     }

@@ -19,8 +19,8 @@ const ROUND_TIMEOUT_SECS: u64 = 550;
 const PUSH_TIMEOUT_SECS: &str = "240";
 /// Time limit for the `larder push --wait` process, in seconds.
 const PUSH_PROCESS_TIMEOUT_SECS: u64 = 270;
-/// Error codes for an item that was removed or replaced after its folder was listed, which happens while a
-/// device applies remote changes.
+/// Error codes for an item that was removed or replaced after its folder was listed, which happens
+/// while a device applies remote changes.
 const CONCURRENT_REMOVAL_ERRNOS: [i32; 4] =
     [libc::ENOENT, libc::ENOTDIR, libc::EISDIR, libc::ESTALE];
 
@@ -208,8 +208,8 @@ impl Device {
         names
     }
 
-    /// Returns the names and contents of the files in the root of the mount, sorted. Starts over if a file is
-    /// removed concurrently.
+    /// Returns the names and contents of the files in the root of the mount, sorted. Starts over if
+    /// a file is removed concurrently.
     pub fn contents(&self) -> Vec<(String, Vec<u8>)> {
         let content = |name: String| fs::read(self.path(&name)).map(|body| (name, body));
         let read = || self.names().into_iter().map(content).collect();
@@ -242,8 +242,8 @@ pub fn publish_with(host: &TestEnv, folder: &Path, arguments: &[&str]) -> LinePr
     process
 }
 
-/// Describes every path below `root` by its `attributes` and its content hash or link target. Starts over if
-/// an item is removed concurrently.
+/// Describes every path below `root` by its `attributes` and its content hash or link target.
+/// Starts over if an item is removed concurrently.
 #[track_caller]
 pub fn snapshot_tree(
     root: &Path,

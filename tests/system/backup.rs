@@ -1,6 +1,7 @@
-//! Tests backups. `restore` covers losing the machine, `faults` covers bad settings and bucket or disk
-//! failures, `large` covers a drive that does not fit on its disk, and `directory` covers a second disk.
-//! `disasters` follows the guide's disaster table, and `export` covers getting files out without a server.
+//! Tests backups. `restore` covers losing the machine, `faults` covers bad settings and bucket or
+//! disk failures, `large` covers a drive that does not fit on its disk, and `directory` covers a
+//! second disk. `disasters` follows the guide's disaster table, and `export` covers getting files
+//! out without a server.
 
 mod directory;
 mod disasters;
@@ -30,7 +31,8 @@ fn env_with_credentials() -> TestEnv {
         })
 }
 
-/// Returns a test environment with bucket credentials and the backup key, whose servers get `arguments`.
+/// Returns a test environment with bucket credentials and the backup key, whose servers get
+/// `arguments`.
 pub fn backup_env(arguments: &[&str]) -> TestEnv {
     env_with_credentials()
         .with_env_var("LARDER_BACKUP_KEY", KEY)

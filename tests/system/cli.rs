@@ -1,5 +1,5 @@
-//! Tests the command line as users run it: each command with a running server and, where that makes sense,
-//! without one.
+//! Tests the command line as users run it: each command with a running server and, where that makes
+//! sense, without one.
 
 mod address;
 mod auth;

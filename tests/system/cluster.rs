@@ -1,9 +1,10 @@
-//! The main chaos test of a two-server cluster. WebDAV clients, two devices, `larder sync` and nextcloudcmd
-//! keep working while the primary, the database and the bucket are killed, paused and partitioned in turn. No
-//! acknowledged write may be lost, no response may be stale, and no writer may conflict with itself.
+//! The main chaos test of a two-server cluster. WebDAV clients, two devices, `larder sync` and
+//! nextcloudcmd keep working while the primary, the database and the bucket are killed, paused and
+//! partitioned in turn. No acknowledged write may be lost, no response may be stale, and no writer
+//! may conflict with itself.
 //!
-//! The same seed gives the same faults, but not the same timing. On a busy machine the primary may lose its
-//! lease at any time, so durations are printed but not asserted.
+//! The same seed gives the same faults, but not the same timing. On a busy machine the primary may
+//! lose its lease at any time, so durations are printed but not asserted.
 
 #![cfg(target_os = "linux")]
 
@@ -30,8 +31,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use world::Cluster;
 
-/// The faults that every run starts with, one for each part of the cluster. A scaled-up run continues with
-/// random ones.
+/// The faults that every run starts with, one for each part of the cluster. A scaled-up run
+/// continues with random ones.
 const FIRST_FAULTS: [Fault; 3] = [
     Fault::Backend(BackendFault::DatabaseReplaced),
     Fault::Backend(BackendFault::BucketKilled),
@@ -41,8 +42,8 @@ const FIRST_FAULTS: [Fault; 3] = [
 const FAULT_TIMEOUT_SECS: u64 = 120;
 /// Combined time limit for startup and the final checks, in seconds.
 const SETUP_AND_CHECK_TIMEOUT_SECS: u64 = 900;
-/// Durations of backend outages: shorter than the primary's lease, longer than the lease, and longer than the
-/// primary waits for the database. Only a scaled-up run uses the last two values.
+/// Durations of backend outages: shorter than the primary's lease, longer than the lease, and
+/// longer than the primary waits for the database. Only a scaled-up run uses the last two values.
 const OUTAGES_MS: [u64; 5] = [2000, 5000, 9000, 14_000, 35_000];
 /// Minimum pause between two faults. The actual pause is up to twice as long.
 const MIN_FAULT_GAP_MS: u64 = 3000;
@@ -191,8 +192,8 @@ impl Workload<'_> {
     }
 }
 
-/// Runs `work`, then saves the logs of the environments that `envs` returns. If `work` panicked, also
-/// prints the end of each log.
+/// Runs `work`, then saves the logs of the environments that `envs` returns. If `work` panicked,
+/// also prints the end of each log.
 fn with_saved_logs<T>(
     state: &mut T,
     envs: fn(&T) -> Vec<(&str, &TestEnv)>,
@@ -249,8 +250,8 @@ fn work_and_check(world: &mut Cluster, address: SocketAddr, random: &mut Random)
         },
     );
 
-    // The primary stops last and backs up the remaining changes. After that, only the bucket and the key are
-    // left.
+    // The primary stops last and backs up the remaining changes. After that, only the bucket and
+    // the key are left.
     let primary = world.wait_for_primary();
     for index in [1 - primary, primary] {
         world.machines[index]

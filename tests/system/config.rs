@@ -1,5 +1,5 @@
-//! Tests the configuration: a mistake is reported in one line that names the key and the file, with exit code
-//! 2.
+//! Tests the configuration: a mistake is reported in one line that names the key and the file, with
+//! exit code 2.
 
 use crate::support;
 use crate::support::process::ProcessOutput;
@@ -182,8 +182,8 @@ fn env_vars_accept_numbers_for_booleans() {
         ("0", "--limit-down"),
         ("no", "--limit-down"),
     ] {
-        // If `tls-self-signed` is off, it no longer conflicts with `tls-acme`, so the next mistake is
-        // reported instead.
+        // If `tls-self-signed` is off, it no longer conflicts with `tls-acme`, so the next mistake
+        // is reported instead.
         let mut command = env.command(&["up", "--no-mount", "--limit-down", "fast"]);
         command.env("LARDER_TLS_SELF_SIGNED", value);
         assert_rejected(&support::process::run(&mut command, 60), &[rejected]);

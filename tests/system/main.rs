@@ -1,4 +1,5 @@
-//! The system tests, which use the `larder` binary as users, clients and attackers do. `tests/run` runs them.
+//! The system tests, which use the `larder` binary as users, clients and attackers do. `tests/run`
+//! runs them.
 
 mod backup;
 mod cli;

@@ -1,5 +1,5 @@
-//! Tests `larder sync` with a real server. `larder-sync/tests/suite/folder` tests the same logic with an
-//! in-process server.
+//! Tests `larder sync` with a real server. `larder-sync/tests/suite/folder` tests the same logic
+//! with an in-process server.
 
 #![cfg(target_os = "linux")]
 
@@ -255,8 +255,8 @@ fn start_over_does_not_reuse_ids_the_server_forgot() {
 
     let server = env.start();
     proxy.redirect(Some(server.address()));
-    // Use up several ID ranges. The server expects to grant about one range per minute, so it grants these
-    // ahead of its clock, and forgets them when it is restored.
+    // Use up several ID ranges. The server expects to grant about one range per minute, so it
+    // grants these ahead of its clock, and forgets them when it is restored.
     for name in ["a", "b", "c", "d"] {
         let other = Device::new(proxy.address());
         other.write(name, name);
@@ -343,8 +343,8 @@ fn run_as_user(device: &Device, options: &[&str]) -> ProcessOutput {
     process::run(&mut command, TIMEOUT_SECS)
 }
 
-/// Makes a synced folder unreadable, runs `larder sync`, and checks that the run reports `reason` and deletes
-/// nothing on the server.
+/// Makes a synced folder unreadable, runs `larder sync`, and checks that the run reports `reason`
+/// and deletes nothing on the server.
 #[track_caller]
 fn assert_kept_if_unreadable(device: &Device, server: &Server, reason: &str) {
     fs::create_dir(device.path("secret")).expect("the folder is created");

@@ -1,5 +1,5 @@
-//! Tests failover between two servers, with a real PostgreSQL and a bucket. `cluster` tests failover under
-//! load, and with a network between the servers.
+//! Tests failover between two servers, with a real PostgreSQL and a bucket. `cluster` tests
+//! failover under load, and with a network between the servers.
 
 use crate::support::http::{Client, JSON};
 use crate::support::process::{self, signal};
@@ -305,7 +305,8 @@ fn failover_keeps_an_upload_that_is_large_enough_to_bypass_the_database() {
         .ok();
     let content = Random::seeded().bytes(100 << 20);
     first.client().ok("PUT", "/dav/films/long", &[], &content);
-    // The share depends on the speeds of the bucket and the database, so only the store's tests assert it.
+    // The share depends on the speeds of the bucket and the database, so only the store's tests
+    // assert it.
     println!(
         "{} bytes went through the database",
         first.client().metric("larder_tail_bytes_total")
@@ -349,8 +350,8 @@ fn new_primary_keeps_the_certificate() {
     let primary = first.start_standby(&["--tls-self-signed"]);
     let fingerprint = expect_state(&primary, "ready")["fingerprint"].take();
     drop(primary);
-    // The primary was killed without a handover. Clear its token, so that the test need not wait for the
-    // lease to expire.
+    // The primary was killed without a handover. Clear its token, so that the test need not wait
+    // for the lease to expire.
     backends.database.sql("UPDATE larder_drives SET token = ''");
     let primary = second.start_standby(&["--tls-self-signed"]);
     assert!(

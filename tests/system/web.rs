@@ -1,5 +1,5 @@
-//! Tests the web app in Chromium, and its main flows in Firefox and WebKit. The flows are in `web/tests/`,
-//! one file per subject, and each file starts its own server.
+//! Tests the web app in Chromium, and its main flows in Firefox and WebKit. The flows are in
+//! `web/tests/`, one file per subject, and each file starts its own server.
 
 use crate::support::server::binary;
 use crate::support::{missing_requirement, process, skip};
@@ -8,9 +8,9 @@ use std::process::Command;
 
 /// Time limit for the flows of one subject, in seconds.
 const TIMEOUT_SECS: u64 = 480;
-/// Runs a command in a new network namespace, because Chromium aborts all its requests when an interface
-/// appears or disappears, and other tests add interfaces. The veth pair is needed because Chromium considers
-/// itself offline with only a loopback interface.
+/// Runs a command in a new network namespace, because Chromium aborts all its requests when an
+/// interface appears or disappears, and other tests add interfaces. The veth pair is needed because
+/// Chromium considers itself offline with only a loopback interface.
 const NETWORK_SETUP_SCRIPT: &str = r#"
 ip link set lo up
 ip link add near type veth peer name far
@@ -54,7 +54,8 @@ fn check(subject: &str) {
         .current_dir(web_dir())
         .args(["--test", &format!("tests/{subject}.test.mjs")]);
     let output = process::run(command.env("LARDER_BIN", binary()), TIMEOUT_SECS);
-    // `ok` shows only the last lines, but Node reports an error before its stack and the remaining flows.
+    // `ok` shows only the last lines, but Node reports an error before its stack and the remaining
+    // flows.
     assert!(
         output.code() == 0,
         "{output}\nFull output:\n{}\n{}",

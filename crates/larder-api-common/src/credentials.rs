@@ -1,5 +1,5 @@
-//! The kinds of credentials that an endpoint accepts, and the reasons that authentication can fail. Also
-//! redacts the secrets in invitation and share link paths for logging.
+//! The kinds of credentials that an endpoint accepts, and the reasons that authentication can fail.
+//! Also redacts the secrets in invitation and share link paths for logging.
 
 use larder_services::{RequestClient, looks_like_token};
 use std::borrow::Cow;
@@ -14,17 +14,19 @@ pub enum AuthError {
     RateLimited(u64),
     /// Too busy to check the credentials; retry after this many seconds.
     Busy(u64),
-    /// The password is correct, but the user has two-factor authentication and the request has no code.
+    /// The password is correct, but the user has two-factor authentication and the request has no
+    /// code.
     NeedsCode,
-    /// The request uses a session cookie and would modify something, but lacks the session's CSRF token.
+    /// The request uses a session cookie and would modify something, but lacks the session's CSRF
+    /// token.
     NeedsCsrfToken,
 }
 
-/// The secret in a session cookie, passed as an HTTP extension. The server layer above the API reads and
-/// writes the cookie itself.
+/// The secret in a session cookie, passed as an HTTP extension. The server layer above the API
+/// reads and writes the cookie itself.
 ///
-/// On a request, this is the secret that the client sent. On a response, it is the secret to set, and `None`
-/// deletes the cookie.
+/// On a request, this is the secret that the client sent. On a response, it is the secret to set,
+/// and `None` deletes the cookie.
 #[derive(Clone)]
 pub struct SessionCookie(pub Option<String>);
 
@@ -35,8 +37,8 @@ impl std::fmt::Debug for SessionCookie {
     }
 }
 
-/// A request extension that describes an unauthenticated client, so that the audit log can identify the
-/// client if it signs up.
+/// A request extension that describes an unauthenticated client, so that the audit log can identify
+/// the client if it signs up.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnauthenticatedClient(pub Arc<RequestClient>);
 
@@ -51,9 +53,10 @@ pub enum AcceptedCredentials {
     Either,
 }
 
-/// Path prefixes that are followed by the secret of a shareable link. These secrets are redacted based on
-/// their position in the path. Recognizing them by their form is not enough, because an extra character, such
-/// as a sentence's final period, would stop a secret from looking like a token.
+/// Path prefixes that are followed by the secret of a shareable link. These secrets are redacted
+/// based on their position in the path. Recognizing them by their form is not enough, because an
+/// extra character, such as a sentence's final period, would stop a secret from looking like a
+/// token.
 const SECRET_PREFIXES: [&str; 5] = [
     "/s/",
     "/api/guest/",
@@ -62,8 +65,8 @@ const SECRET_PREFIXES: [&str; 5] = [
     "/remote.php/direct/",
 ];
 
-/// Redacts a URL path for logging. Removes the secrets of links, and any segment that looks like a token.
-/// WebDAV file paths are left unchanged.
+/// Redacts a URL path for logging. Removes the secrets of links, and any segment that looks like a
+/// token. WebDAV file paths are left unchanged.
 pub fn redact_secrets(path: &str) -> Cow<'_, str> {
     let prefix = SECRET_PREFIXES
         .iter()

@@ -1,26 +1,28 @@
 //! Detects change feed cursors that were invalidated by a restore from backup.
 //!
-//! A restored server resumes its feed from an earlier position, and different changes follow that position. A
-//! device that resumed from a newer cursor would mix lost changes with the new ones.
+//! A restored server resumes its feed from an earlier position, and different changes follow that
+//! position. A device that resumed from a newer cursor would mix lost changes with the new ones.
 //!
-//! To detect this, every server start begins an *epoch*: a random number that is stored together with the
-//! current feed position. (This is not the epoch of a cluster's primary.) Each cursor contains the number of
-//! the epoch that issued it. A cursor is valid as long as that epoch is still stored and the cursor's
-//! position is not past the start of the next epoch.
+//! To detect this, every server start begins an *epoch*: a random number that is stored together
+//! with the current feed position. (This is not the epoch of a cluster's primary.) Each cursor
+//! contains the number of the epoch that issued it. A cursor is valid as long as that epoch is
+//! still stored and the cursor's position is not past the start of the next epoch.
 //!
-//! Each project has its own epochs, and only stores a new one on its first request after a server start. That
-//! epoch nevertheless begins at the position that the feed had when the server started, because by the time
-//! of the request the log may have grown past the positions of invalid cursors. For the same reason, an epoch
-//! ends at the next server start, even if the project received no request while the server ran that time. The
-//! positions of such starts come from `home`, which has an epoch for every start.
+//! Each project has its own epochs, and only stores a new one on its first request after a server
+//! start. That epoch nevertheless begins at the position that the feed had when the server started,
+//! because by the time of the request the log may have grown past the positions of invalid cursors.
+//! For the same reason, an epoch ends at the next server start, even if the project received no
+//! request while the server ran that time. The positions of such starts come from `home`, which has
+//! an epoch for every start.
 //!
 //! | offset | bytes | cursor field |
 //! |---|---|---|
 //! | 0 | 8 | the epoch's number |
 //! | 8 | | the store's cursor |
 //!
-//! The store's cursor is a position in the log, which all projects share. It must be encrypted before it is
-//! given to clients. Otherwise a project's members could see how much is being written in all other projects.
+//! The store's cursor is a position in the log, which all projects share. It must be encrypted
+//! before it is given to clients. Otherwise a project's members could see how much is being written
+//! in all other projects.
 
 use crate::ProjectAccess;
 use larder_core::{DeterministicCipher, Error, ErrorCode, Result, hex};
@@ -47,11 +49,11 @@ struct Epoch {
 pub struct Epochs(Vec<Epoch>);
 
 impl Epochs {
-    /// Begins the epoch for the current run of the server, or resumes that epoch if it has already begun.
-    /// `start` is the position at which the feed ended when the server started.
+    /// Begins the epoch for the current run of the server, or resumes that epoch if it has already
+    /// begun. `start` is the position at which the feed ended when the server started.
     ///
-    /// `known_starts` holds the positions of all server starts recorded by `home`, oldest first. It is empty
-    /// for `home` itself.
+    /// `known_starts` holds the positions of all server starts recorded by `home`, oldest first. It
+    /// is empty for `home` itself.
     ///
     /// # Errors
     /// `Corrupt` if the record is damaged, and catalog errors other than `NoSpace`.
@@ -69,8 +71,8 @@ impl Epochs {
         let mut epochs = stored
             .map_err(|e| Error::corrupt("damaged change feed epoch record").with_source(e))?
             .unwrap_or_default();
-        // Storing an epoch makes the log longer, so the epochs of earlier server starts all began before
-        // `start`. An epoch that did not must belong to the current run.
+        // Storing an epoch makes the log longer, so the epochs of earlier server starts all began
+        // before `start`. An epoch that did not must belong to the current run.
         if epochs.last().is_some_and(|last| last.began >= start.0) {
             return Ok(Self(epochs));
         }
@@ -80,9 +82,9 @@ impl Epochs {
                 .find(|known_starts| known_starts.0 > last.began)
         });
         if let Some(missed_start) = next_start.filter(|next_start| next_start.0 < start.0) {
-            // The server started at least once without this project storing an epoch. It may have been
-            // restored before that start, so end the last epoch there, with a placeholder whose number no
-            // cursor has.
+            // The server started at least once without this project storing an epoch. It may have
+            // been restored before that start, so end the last epoch there, with a placeholder
+            // whose number no cursor has.
             epochs.push(Epoch {
                 number: [0; NUMBER_BYTES],
                 began: missed_start.0.clone(),
@@ -108,8 +110,8 @@ impl Epochs {
             ops,
             Durability::Power,
         ) {
-            // A full disk must not prevent reading and deleting. This epoch's cursors become invalid at the
-            // next start, and devices that hold one reconcile once.
+            // A full disk must not prevent reading and deleting. This epoch's cursors become
+            // invalid at the next start, and devices that hold one reconcile once.
             Err(error) if error.kind().is_full() => {
                 tracing::warn!(%error, "failed to store the change feed epoch");
             }
@@ -133,13 +135,14 @@ impl Epochs {
             .map_or([0; NUMBER_BYTES], |epoch| epoch.number)
     }
 
-    /// Prefixes a store cursor with the current epoch number. The caller must encrypt the result before
-    /// giving it to a client.
+    /// Prefixes a store cursor with the current epoch number. The caller must encrypt the result
+    /// before giving it to a client.
     pub fn with_epoch(&self, cursor: &Cursor) -> Cursor {
         Cursor([&self.number()[..], &cursor.0].concat())
     }
 
-    /// Encrypts a store cursor for a device. The epoch number stays in plaintext, because devices compare it.
+    /// Encrypts a store cursor for a device. The epoch number stays in plaintext, because devices
+    /// compare it.
     fn encrypt(&self, cipher: &DeterministicCipher, cursor: &Cursor) -> Cursor {
         let number = self.number();
         let encrypted = cipher.encrypt_bytes(&context(&number), &cursor.0);
@@ -149,7 +152,8 @@ impl Epochs {
     /// Decrypts and validates a cursor from a device, and returns the store cursor.
     ///
     /// # Errors
-    /// The same as [`Epochs::validate`], and `Conflict` if the cursor was encrypted with a different key.
+    /// The same as [`Epochs::validate`], and `Conflict` if the cursor was encrypted with a
+    /// different key.
     fn decrypt(&self, cipher: &DeterministicCipher, client_cursor: &Cursor) -> Result<Cursor> {
         let Some((number, encrypted)) = client_cursor.0.split_first_chunk::<NUMBER_BYTES>() else {
             return self.validate(client_cursor);
@@ -161,11 +165,12 @@ impl Epochs {
         self.validate(&Cursor([&number[..], &cursor].concat()))
     }
 
-    /// Validates a cursor produced by [`Epochs::with_epoch`], and returns the store cursor. An empty cursor
-    /// means the beginning of the feed.
+    /// Validates a cursor produced by [`Epochs::with_epoch`], and returns the store cursor. An
+    /// empty cursor means the beginning of the feed.
     ///
     /// # Errors
-    /// `Conflict` if a restore removed the changes before the cursor, and `Invalid` if it is malformed.
+    /// `Conflict` if a restore removed the changes before the cursor, and `Invalid` if it is
+    /// malformed.
     pub fn validate(&self, client_cursor: &Cursor) -> Result<Cursor> {
         if client_cursor.0.is_empty() {
             return Ok(Cursor::default());
@@ -189,8 +194,8 @@ impl Epochs {
 }
 
 impl ProjectAccess {
-    /// Encodes a position in the project's feed as the cursor string that devices receive. May block like
-    /// [`ProjectAccess::decode_cursor`], unless that has already been called.
+    /// Encodes a position in the project's feed as the cursor string that devices receive. May
+    /// block like [`ProjectAccess::decode_cursor`], unless that has already been called.
     ///
     /// # Errors
     /// Errors from [`larder_services::Services::cipher`].
@@ -200,12 +205,12 @@ impl ProjectAccess {
         ))
     }
 
-    /// Decodes a device's cursor to a position in the project's feed. Must be called on a blocking thread,
-    /// because the first call generates the server's key.
+    /// Decodes a device's cursor to a position in the project's feed. Must be called on a blocking
+    /// thread, because the first call generates the server's key.
     ///
     /// # Errors
-    /// `Conflict` if a restore removed the changes before the cursor, `Invalid` if it is malformed, and
-    /// errors from [`larder_services::Services::cipher`].
+    /// `Conflict` if a restore removed the changes before the cursor, `Invalid` if it is malformed,
+    /// and errors from [`larder_services::Services::cipher`].
     pub fn decode_cursor(&self, client_cursor: &Cursor) -> Result<Cursor> {
         self.epochs()
             .decrypt(self.services().cipher()?, client_cursor)
@@ -221,8 +226,8 @@ fn restored_error() -> Error {
         .with_code(ErrorCode::ServerRestored)
 }
 
-/// Returns the encryption context for an epoch's cursors, which prevents a cursor from being valid in another
-/// epoch.
+/// Returns the encryption context for an epoch's cursors, which prevents a cursor from being valid
+/// in another epoch.
 fn context(number: &[u8; NUMBER_BYTES]) -> String {
     format!("cursor of epoch {}", hex::encode(number))
 }
@@ -303,7 +308,8 @@ mod tests {
             Epochs::begin(&drive, now, &starts, random).expect("the epoch is stored")
         };
         let client_cursor = begin(&[1], |bytes| bytes.fill(1)).with_epoch(&Cursor(vec![9]));
-        // The server was restored to position 5. Other projects may have grown the log before this request.
+        // The server was restored to position 5. Other projects may have grown the log before this
+        // request.
         let restored = begin(&[1, 5], |bytes| bytes.fill(2));
         assert_eq!(
             restored

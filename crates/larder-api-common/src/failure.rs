@@ -24,10 +24,11 @@ pub struct Failure {
     message: String,
     hint: Option<String>,
     headers: Vec<(HeaderName, HeaderValue)>,
-    /// True if the failure concerns device-hosted content, which is only available on another machine.
+    /// True if the failure concerns device-hosted content, which is only available on another
+    /// machine.
     is_hosted_elsewhere: bool,
-    /// The full error with its sources, if the failure is not the client's fault. It can contain server
-    /// paths, so it is only logged and never sent to the client.
+    /// The full error with its sources, if the failure is not the client's fault. It can contain
+    /// server paths, so it is only logged and never sent to the client.
     cause: Option<String>,
 }
 
@@ -150,8 +151,9 @@ impl Failure {
         self
     }
 
-    /// Removes everything but the status and the code, unless the request itself was invalid. Messages can
-    /// name a project's paths, members and quota, which guests must not see. The cause is still logged.
+    /// Removes everything but the status and the code, unless the request itself was invalid.
+    /// Messages can name a project's paths, members and quota, which guests must not see. The cause
+    /// is still logged.
     pub fn for_guests(self) -> Self {
         if self.kind == ErrorKind::Invalid {
             return self;
@@ -179,8 +181,8 @@ impl Failure {
         let Some(error) = &self.cause else { return };
         let path = redact_secrets(head.uri.path());
         if self.is_hosted_elsewhere {
-            // This is expected while a host device is off or paused. Each reader retries twice a second, so a
-            // warning would flood the log.
+            // This is expected while a host device is off or paused. Each reader retries twice a
+            // second, so a warning would flood the log.
             tracing::debug!(method = %head.method, path = &*path, %error, "request failed");
         } else {
             tracing::warn!(method = %head.method, path = &*path, %error, "request failed");
@@ -278,14 +280,14 @@ impl From<Error> for Failure {
     }
 }
 
-/// Returns an error response in the API's format, for `/api` requests that are rejected before they reach a
-/// handler. `message` is the human-readable message.
+/// Returns an error response in the API's format, for `/api` requests that are rejected before they
+/// reach a handler. `message` is the human-readable message.
 pub fn problem(status: StatusCode, kind: ErrorKind, message: &str) -> Response<Body> {
     Failure::new(status, kind, message).into_response()
 }
 
-/// Converts a failure back into an error, for commands that run on the server's machine. Unlike HTTP clients,
-/// they are allowed to see the underlying cause.
+/// Converts a failure back into an error, for commands that run on the server's machine. Unlike
+/// HTTP clients, they are allowed to see the underlying cause.
 impl From<Failure> for Error {
     fn from(failure: Failure) -> Self {
         let mut error = Error::new(failure.kind, failure.cause.unwrap_or(failure.message))

@@ -1,23 +1,24 @@
 //! Shared infrastructure for a Larder server's two HTTP APIs.
 //!
-//! `larder-device-api` serves the device sync protocol, and `larder-rest-api` serves the API for applications
-//! and people. Both build on this crate, and neither depends on the other. `larder-server` sits above them
-//! and handles authentication, TLS, throttling and timeouts.
+//! `larder-device-api` serves the device sync protocol, and `larder-rest-api` serves the API for
+//! applications and people. Both build on this crate, and neither depends on the other.
+//! `larder-server` sits above them and handles authentication, TLS, throttling and timeouts.
 //!
-//! Start with [`Api`], which holds the thread pool, memory budget and open streams that all requests share. A
-//! handler calls [`Api::enter`] to authorize its caller for a project, and then [`Api::access`] to get a
-//! [`ProjectAccess`] with the project's drive and change feed. All state in this crate can be dropped and
-//! recreated.
+//! Start with [`Api`], which holds the thread pool, memory budget and open streams that all
+//! requests share. A handler calls [`Api::enter`] to authorize its caller for a project, and then
+//! [`Api::access`] to get a [`ProjectAccess`] with the project's drive and change feed. All state
+//! in this crate can be dropped and recreated.
 //!
-//! - [`Query`] and [`response`] parse requests and build responses. Errors become a [`Failure`], which is
-//!   sent as RFC 9457 problem details.
-//! - [`notifications`] wakes notification streams when a project changes, and tracks which devices are
-//!   online.
+//! - [`Query`] and [`response`] parse requests and build responses. Errors become a [`Failure`],
+//!   which is sent as RFC 9457 problem details.
+//! - [`notifications`] wakes notification streams when a project changes, and tracks which devices
+//!   are online.
 //! - [`rules`] stores the selective sync rules of devices.
-//! - The private modules `projects` and `epochs` keep each project's state between requests, and validate its
-//!   cursors.
+//! - The private modules `projects` and `epochs` keep each project's state between requests, and
+//!   validate its cursors.
 //!
-//! This crate's tests call both APIs, because a change made through one must be visible through the other.
+//! This crate's tests call both APIs, because a change made through one must be visible through the
+//! other.
 //!
 //! # Example
 //!
@@ -72,8 +73,8 @@ pub const DEFAULT_JOBS: usize = 64;
 pub const DEFAULT_STREAMS: usize = 64;
 /// Default heartbeat interval on an idle notification stream.
 pub const DEFAULT_HEARTBEAT: Duration = Duration::from_secs(15);
-/// Maximum size of a request body in bytes, unless an endpoint has its own limit. Enough for 256 chunk IDs or
-/// a small JSON object.
+/// Maximum size of a request body in bytes, unless an endpoint has its own limit. Enough for 256
+/// chunk IDs or a small JSON object.
 pub const MAX_BODY_BYTES: usize = 8 << 10;
 
 /// Settings shared by both APIs.
@@ -120,7 +121,8 @@ where
     body.map_err(Into::into).boxed_unsync()
 }
 
-/// The thread pool, memory budget and streams shared by all requests. Clones refer to the same state.
+/// The thread pool, memory budget and streams shared by all requests. Clones refer to the same
+/// state.
 #[derive(Clone)]
 pub struct Api(Arc<ApiState>);
 
@@ -141,8 +143,8 @@ pub struct ProjectAccess {
     pub drive: Arc<Drive>,
     /// The caller's role with respect to the project's files.
     pub role: Role,
-    /// The user's queue for blocking work. It remains valid as long as the caller is permitted to perform the
-    /// action for which this access was obtained.
+    /// The user's queue for blocking work. It remains valid as long as the caller is permitted to
+    /// perform the action for which this access was obtained.
     pub queue: UserQueue,
     state: Arc<ProjectState>,
 }
@@ -180,8 +182,8 @@ impl Api {
         self.0.projects.streams()
     }
 
-    /// Returns the caller's per-user queue. It remains valid as long as the caller's token exists or, for a
-    /// password login, as long as the account is unchanged.
+    /// Returns the caller's per-user queue. It remains valid as long as the caller's token exists
+    /// or, for a password login, as long as the account is unchanged.
     pub fn queue(&self, caller: &Caller) -> UserQueue {
         let services = self.0.services.clone();
         let checked_caller = caller.clone();
@@ -193,8 +195,9 @@ impl Api {
             .with_account_check(account_check)
     }
 
-    /// Returns the access of `caller` to a project for which `Api::enter` has authorized `action`. The first
-    /// request for a project waits while the project's state is initialized on the user's queue.
+    /// Returns the access of `caller` to a project for which `Api::enter` has authorized `action`.
+    /// The first request for a project waits while the project's state is initialized on the user's
+    /// queue.
     pub async fn access(
         &self,
         caller: &Caller,

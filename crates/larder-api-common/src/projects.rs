@@ -14,16 +14,16 @@ use parking_lot::{Mutex, RwLock};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Maximum number of projects besides `home` whose state is cached. When the limit is reached, the whole
-/// cache is cleared, and each project's state is recreated on its next request.
+/// Maximum number of projects besides `home` whose state is cached. When the limit is reached, the
+/// whole cache is cleared, and each project's state is recreated on its next request.
 const MAX_CACHED_PROJECTS: usize = 10_000;
 /// Maximum number of projects whose state can be initialized concurrently.
 const INIT_LOCK_STRIPES: usize = 16;
 
 impl Api {
     /// Authorizes `caller` for a project and opens it, like
-    /// [`larder_services::Access::open_project_or_past`]. If the drive is not open yet, waits while it is opened
-    /// on the user's queue.
+    /// [`larder_services::Access::open_project_or_past`]. If the drive is not open yet, waits while
+    /// it is opened on the user's queue.
     ///
     /// # Errors
     /// Errors from [`larder_services::Access::open_project_or_past`].
@@ -82,8 +82,8 @@ impl Api {
     /// Opens all projects that `caller` can read, sorted by name.
     ///
     /// # Errors
-    /// `Corrupt` if a project is damaged, because omitting it from the list would make it look deleted. Also
-    /// other errors from [`larder_services::Access::open_project`].
+    /// `Corrupt` if a project is damaged, because omitting it from the list would make it look
+    /// deleted. Also other errors from [`larder_services::Access::open_project`].
     pub async fn enter_all(&self, caller: &Caller) -> Result<Vec<ProjectHandle>> {
         let queue = self.0.pool.queue(&caller.user);
         let services = self.0.services.clone();
@@ -148,8 +148,8 @@ struct SharedState {
 pub(crate) struct ProjectStates {
     home: Arc<ProjectState>,
     others: RwLock<HashMap<ProjectNumber, Arc<ProjectState>>>,
-    /// Striped locks, indexed by project number. One is held while a project's state is created, which
-    /// involves a commit, so that no project ends up with two states.
+    /// Striped locks, indexed by project number. One is held while a project's state is created,
+    /// which involves a commit, so that no project ends up with two states.
     init_locks: [Mutex<()>; INIT_LOCK_STRIPES],
     shared: SharedState,
 }

@@ -7,21 +7,23 @@ use larder_core::name::MAX_PATH_DEPTH;
 use larder_device_proto::{parse_cursor, unescape_bytes};
 use larder_store::catalog::Cursor;
 
-/// Maximum length of a percent-encoded query, in bytes. Enough for a path with about a thousand components.
+/// Maximum length of a percent-encoded query, in bytes. Enough for a path with about a thousand
+/// components.
 const MAX_QUERY_BYTES: usize = 32 << 10;
-/// Maximum length of a cursor, in base64 characters. This server's cursors are at most 80 characters long.
+/// Maximum length of a cursor, in base64 characters. This server's cursors are at most 80
+/// characters long.
 const MAX_CURSOR_BYTES: usize = 128;
 
-/// Returns true if the query of `uri` sets the flag `field`. Also returns true for an invalid value, which
-/// the REST API then rejects.
+/// Returns true if the query of `uri` sets the flag `field`. Also returns true for an invalid
+/// value, which the REST API then rejects.
 pub fn is_flag_set_or_invalid(uri: &Uri, field: &str) -> bool {
     Query::from_uri(uri)
         .and_then(|query| query.flag(field))
         .unwrap_or(true)
 }
 
-/// Returns true if the query of `uri` sets the flag `field`. Unlike [`is_flag_set_or_invalid`], returns false
-/// for an invalid value.
+/// Returns true if the query of `uri` sets the flag `field`. Unlike [`is_flag_set_or_invalid`],
+/// returns false for an invalid value.
 pub fn is_flag_set(uri: &Uri, field: &str) -> bool {
     Query::from_uri(uri)
         .and_then(|query| query.flag(field))
@@ -76,8 +78,8 @@ impl<'a> Query<'a> {
         String::from_utf8(bytes).map(Some).map_err(|_| invalid())
     }
 
-    /// Like [`Query::text`], but treats an empty value as absent, because forms send one for every blank
-    /// field.
+    /// Like [`Query::text`], but treats an empty value as absent, because forms send one for every
+    /// blank field.
     ///
     /// # Errors
     /// The same as [`Query::text`].

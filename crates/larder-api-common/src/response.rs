@@ -1,7 +1,7 @@
 //! Builds responses, and reads request bodies with a required media type and a size limit.
 //!
-//! The media type is checked to prevent cross-site request forgery: pages on other sites can make a browser
-//! send bodies of certain other types. Error responses are built by the `failure` module.
+//! The media type is checked to prevent cross-site request forgery: pages on other sites can make a
+//! browser send bodies of certain other types. Error responses are built by the `failure` module.
 
 use crate::failure::Failure;
 use crate::{Body, Incoming};
@@ -39,8 +39,8 @@ pub fn accepts_zstd(headers: &HeaderMap) -> bool {
         .any(|coding| coding.trim().eq_ignore_ascii_case("zstd"))
 }
 
-/// Returns a JSON response for a potentially large `payload`, compressed if the client accepts Zstandard.
-/// This can take a few milliseconds, so call it on a blocking thread.
+/// Returns a JSON response for a potentially large `payload`, compressed if the client accepts
+/// Zstandard. This can take a few milliseconds, so call it on a blocking thread.
 ///
 /// # Errors
 /// `Unavailable` if compression fails.
@@ -96,8 +96,8 @@ pub fn empty(status: StatusCode) -> Response<Body> {
     response
 }
 
-/// Keeps the memory reservation `reservation`, if there is one, until the body of `response` has been sent.
-/// The reservation is shrunk to the size of the body.
+/// Keeps the memory reservation `reservation`, if there is one, until the body of `response` has
+/// been sent. The reservation is shrunk to the size of the body.
 pub fn with_reservation(
     response: Response<Body>,
     reservation: Option<Reservation>,
@@ -158,9 +158,9 @@ pub struct BodyReader {
 impl BodyReader {
     /// Prepares to read up to `limit` bytes of type `media_type`.
     ///
-    /// The `Content-Type` header is required, because browsers skip the CORS preflight for cross-site
-    /// requests that have no such header, or one with a safelisted type. Source: WHATWG Fetch § 2.2.2,
-    /// CORS-safelisted request-header.
+    /// The `Content-Type` header is required, because browsers skip the CORS preflight for
+    /// cross-site requests that have no such header, or one with a safelisted type. Source: WHATWG
+    /// Fetch § 2.2.2, CORS-safelisted request-header.
     ///
     /// # Errors
     /// 415 if the media type is missing or different.
@@ -219,8 +219,8 @@ impl BodyReader {
 /// Reads an entire body of type `media_type`.
 ///
 /// # Errors
-/// 415 if the media type is missing or different, 413 if the body exceeds `limit`, and 400 if the connection
-/// breaks.
+/// 415 if the media type is missing or different, 413 if the body exceeds `limit`, and 400 if the
+/// connection breaks.
 pub async fn read_body(
     headers: &HeaderMap,
     body: Incoming,

@@ -1,5 +1,5 @@
-//! Stores each device's selective sync rules as text, and notifies the device when they change. The rules can
-//! be changed by the device itself, its user, and admins.
+//! Stores each device's selective sync rules as text, and notifies the device when they change. The
+//! rules can be changed by the device itself, its user, and admins.
 
 use larder_core::{Error, Result};
 use larder_device_proto::{RulesRecord, WireRulesUpdate};
@@ -31,8 +31,8 @@ pub fn read(drive: &Drive, device: &str) -> Result<RulesRecord> {
     )
 }
 
-/// Returns the view of a project's files that `caller` sees. For a device with rules, the view omits the
-/// files that the rules exclude, just as WebDAV does for that device.
+/// Returns the view of a project's files that `caller` sees. For a device with rules, the view
+/// omits the files that the rules exclude, just as WebDAV does for that device.
 pub fn filtered_drive(drive: &Arc<Drive>, caller: &Caller) -> Result<Arc<Drive>> {
     let Some(device) = caller.token() else {
         return Ok(drive.clone());

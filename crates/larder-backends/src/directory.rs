@@ -1,13 +1,15 @@
-//! An object store in a directory, on a second disk or a mounted network share. Each object is a file with
-//! the object's name, so a backup can be moved between a directory and a bucket by copying it.
+//! An object store in a directory, on a second disk or a mounted network share. Each object is a
+//! file with the object's name, so a backup can be moved between a directory and a bucket by
+//! copying it.
 //!
-//! Only `mkdir`, `rename`, `unlink` and `fsync` are used, because exFAT and SMB have no hard links, locks or
-//! anonymous files.
+//! Only `mkdir`, `rename`, `unlink` and `fsync` are used, because exFAT and SMB have no hard links,
+//! locks or anonymous files.
 //!
-//! A disk that is not mounted looks like an empty directory. The store therefore has a *marker*, an empty
-//! file with a random name, and every call fails unless it finds that marker. The call then works relative to
-//! the open directory, so it cannot reach the file system under the mount point even if the disk is unmounted
-//! in the meantime. No file stays open between calls, so the disk can be unmounted while a server is running.
+//! A disk that is not mounted looks like an empty directory. The store therefore has a *marker*, an
+//! empty file with a random name, and every call fails unless it finds that marker. The call then
+//! works relative to the open directory, so it cannot reach the file system under the mount point
+//! even if the disk is unmounted in the meantime. No file stays open between calls, so the disk can
+//! be unmounted while a server is running.
 
 use bytes::Bytes;
 use larder_core::{Error, Result, hex, stop};
@@ -42,8 +44,8 @@ const FOLDER_FLAGS: OFlags = OFlags::RDONLY
 
 /// The objects in a directory.
 ///
-/// Calls return early when the thread's work is [canceled](stop), even if the file system hangs. A range that
-/// extends past the end of an object is truncated.
+/// Calls return early when the thread's work is [canceled](stop), even if the file system hangs. A
+/// range that extends past the end of an object is truncated.
 pub struct Directory {
     root: Arc<Root>,
     /// The threads of calls that timed out or were canceled.
@@ -68,8 +70,8 @@ impl Directory {
         }
     }
 
-    /// Makes `path` a store, and returns the name of its marker. Creates the directory if necessary, but not
-    /// its parent. `id` must be random.
+    /// Makes `path` a store, and returns the name of its marker. Creates the directory if
+    /// necessary, but not its parent. `id` must be random.
     ///
     /// # Errors
     /// `Denied` if this user may not write there; `Unavailable` for other failures.
@@ -107,8 +109,8 @@ impl Directory {
         Ok(None)
     }
 
-    /// Runs `work` on its own thread, because system calls on an NFS mount block until its server is back.
-    /// `work` receives the open directory and the object's name.
+    /// Runs `work` on its own thread, because system calls on an NFS mount block until its server
+    /// is back. `work` receives the open directory and the object's name.
     fn call<T: Send + 'static>(
         &self,
         verb: &'static str,
@@ -198,7 +200,8 @@ impl Root {
             || statat(&root, &self.marker, AtFlags::empty()).map_err(|e| self.absent_error(e));
         check_marker()?;
         let result = work(&root, name);
-        // Check again, because an object also seems to be missing if the disk was removed during the call.
+        // Check again, because an object also seems to be missing if the disk was removed during
+        // the call.
         check_marker()?;
         result.map_err(|error| {
             store_error(
@@ -233,7 +236,8 @@ fn write_object(root: &OwnedFd, name: &str, body: &[u8]) -> io::Result<()> {
         let _ = unlinkat(folder, &temp_name, AtFlags::empty());
         return Err(error);
     }
-    // Sync all ancestors, because a concurrent or failed write may have created them without syncing.
+    // Sync all ancestors, because a concurrent or failed write may have created them without
+    // syncing.
     folders.iter().rev().chain([root]).try_for_each(sync_folder)
 }
 
@@ -257,7 +261,8 @@ fn read_object(root: &OwnedFd, name: &str, range: Range<u64>) -> io::Result<Byte
     Ok(bytes.into())
 }
 
-/// Deletes an object. Its folder stays even if it is empty, because a concurrent write may have opened it.
+/// Deletes an object. Its folder stays even if it is empty, because a concurrent write may have
+/// opened it.
 fn delete_object(root: &OwnedFd, name: &str) -> io::Result<()> {
     let (folders, file_name) = open_folders(root, name, false)?;
     let folder = folders.last().unwrap_or(root);
@@ -265,8 +270,9 @@ fn delete_object(root: &OwnedFd, name: &str) -> io::Result<()> {
     sync_folder(folder)
 }
 
-/// Opens the folders between `root` and the object `name`, and returns them with the object's file name.
-/// Symlinks are not followed, because whoever can write to a share could point them at this machine's files.
+/// Opens the folders between `root` and the object `name`, and returns them with the object's file
+/// name. Symlinks are not followed, because whoever can write to a share could point them at this
+/// machine's files.
 fn open_folders<'a>(
     root: &OwnedFd,
     name: &'a str,
@@ -314,7 +320,8 @@ fn create_temp_file(folder: &OwnedFd) -> io::Result<(File, String)> {
 
 fn sync_folder(folder: &OwnedFd) -> io::Result<()> {
     match fsync(folder) {
-        // Some network file systems cannot sync a folder, because their server commits each change itself.
+        // Some network file systems cannot sync a folder, because their server commits each change
+        // itself.
         Err(Errno::INVAL | Errno::NOTSUP | Errno::NOSYS) => Ok(()),
         synced => Ok(synced?),
     }
@@ -327,8 +334,8 @@ fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// Converts an I/O error to one of the two kinds that [`ObjectStore`] allows. Callers would take any other
-/// kind, such as `NoSpace`, for a problem with the drive's own disk.
+/// Converts an I/O error to one of the two kinds that [`ObjectStore`] allows. Callers would take
+/// any other kind, such as `NoSpace`, for a problem with the drive's own disk.
 fn store_error(message: String, error: io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::PermissionDenied => Error::denied(message).with_source(error).with_hint(

@@ -1,15 +1,18 @@
-//! The external storage that a drive can use: S3-compatible object stores, directories and PostgreSQL.
+//! The external storage that a drive can use: S3-compatible object stores, directories and
+//! PostgreSQL.
 //!
-//! `larder-store` does not use the network. It defines a trait for each service, and this crate implements
-//! them:
+//! `larder-store` does not use the network. It defines a trait for each service, and this crate
+//! implements them:
 //!
-//! - [`s3::S3`] implements `ObjectStore`, the object store that holds a drive's backup and offloaded data.
+//! - [`s3::S3`] implements `ObjectStore`, the object store that holds a drive's backup and
+//!   offloaded data.
 //! - [`directory::Directory`] implements `ObjectStore` on a second disk or a mounted network share.
-//! - [`postgres::PrimaryLease`] implements `TailStore`, which holds the WAL tail for high availability. A
-//!   server gets a `PrimaryLease` when its [`postgres::Candidate`] becomes the primary.
+//! - [`postgres::PrimaryLease`] implements `TailStore`, which holds the WAL tail for high
+//!   availability. A server gets a `PrimaryLease` when its [`postgres::Candidate`] becomes the
+//!   primary.
 //!
-//! All APIs block, and the two network clients run their own Tokio runtimes. Start with [`s3`] for backups,
-//! or [`postgres`] for leases and failover.
+//! All APIs block, and the two network clients run their own Tokio runtimes. Start with [`s3`] for
+//! backups, or [`postgres`] for leases and failover.
 //!
 //! # Example
 //! ```no_run

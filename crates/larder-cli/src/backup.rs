@@ -24,14 +24,15 @@ use std::process::ExitCode;
 pub enum BackupCommand {
     /// Show the state, size and estimated cost of the backup
     ///
-    /// Exits with status 1 if uploads are failing or overdue, if the backup has lost data, or if another
-    /// server has taken over the backup.
+    /// Exits with status 1 if uploads are failing or overdue, if the backup has lost data, or if
+    /// another server has taken over the backup.
     Status,
     /// Upload all pending changes now
     Run,
     /// Read every object in the bucket, and upload damaged ones again
     Verify {
-        /// Read only the end of each object, which finds missing objects at a small fraction of the cost
+        /// Read only the end of each object, which finds missing objects at a small fraction of the
+        /// cost
         #[arg(long)]
         quick: bool,
     },
@@ -39,8 +40,8 @@ pub enum BackupCommand {
     Drill,
     /// Free disk space by offloading data that is already backed up
     ///
-    /// Offloaded data is stored only in the bucket, and is downloaded again when it is read. The newest part
-    /// of the drive, up to 256 MiB, always stays on the disk.
+    /// Offloaded data is stored only in the bucket, and is downloaded again when it is read. The
+    /// newest part of the drive, up to 256 MiB, always stays on the disk.
     Offload,
     /// Delete backup data that is older than the retention period
     Prune {
@@ -50,8 +51,8 @@ pub enum BackupCommand {
     },
     /// Take the backup back from a server that was restored from it
     ///
-    /// Use this after a restore that was only meant as a test. The other server is no longer backed up, and
-    /// its changes are not merged into this drive.
+    /// Use this after a restore that was only meant as a test. The other server is no longer backed
+    /// up, and its changes are not merged into this drive.
     Reclaim {
         /// Do not ask for confirmation
         #[arg(long)]
@@ -153,8 +154,8 @@ fn confirm_reclaim(is_confirmed: bool) -> Result<()> {
     Err(Error::invalid(consequence).with_hint("pass `--yes` to reclaim the backup"))
 }
 
-/// Asks for confirmation before stopping the backup. A view of a restore point has no backup to lose, so it
-/// skips the prompt.
+/// Asks for confirmation before stopping the backup. A view of a restore point has no backup to
+/// lose, so it skips the prompt.
 fn confirm_stop(context: &CliContext, no_download: bool) -> Result<()> {
     let store = context.store()?;
     let backup: BackupResponse = decode(&progress::send_request(
@@ -182,8 +183,8 @@ fn confirm_stop(context: &CliContext, no_download: bool) -> Result<()> {
     Err(Error::invalid(consequence).with_hint("pass `--yes` to stop backing up"))
 }
 
-/// Tells the user to which time a drive was restored, and what a salvage could not recover. This goes to
-/// standard error, because standard output starts with the ready message.
+/// Tells the user to which time a drive was restored, and what a salvage could not recover. This
+/// goes to standard error, because standard output starts with the ready message.
 pub fn report_restore(
     store: &StoreSettings,
     restored: &RestoreReport,
@@ -259,8 +260,8 @@ pub fn summary(backup: &BackupResponse) -> String {
         Role::Unknown if backup.unsent_bytes == 0 => {
             "not checked against the backup yet".to_owned()
         }
-        // This is an upper bound, because the data directory does not record every small object that was
-        // uploaded.
+        // This is an upper bound, because the data directory does not record every small object
+        // that was uploaded.
         Role::Unknown => format!("not checked against the backup yet: up to {unsent} not uploaded"),
         Role::Primary if backup.lag_s <= backup.interval_s => {
             format!("{unsent} waiting to be uploaded")

@@ -1,5 +1,5 @@
-//! State shared by all commands: the global options, the configuration file, and the logic that maps a path
-//! to its drive.
+//! State shared by all commands: the global options, the configuration file, and the logic that
+//! maps a path to its drive.
 
 use super::output;
 use super::target::{self, DriveTarget};
@@ -49,8 +49,8 @@ impl CliContext {
         })
     }
 
-    /// Returns the store settings of each project mounted in `folder`. The list is empty for any other
-    /// folder, including a path inside a mount.
+    /// Returns the store settings of each project mounted in `folder`. The list is empty for any
+    /// other folder, including a path inside a mount.
     ///
     /// # Errors
     /// Errors from [`target::projects_in`] and [`Config::store`].
@@ -71,7 +71,8 @@ impl CliContext {
         self.config.store(&self.options)
     }
 
-    /// Like [`CliContext::store`], but falls back to the only remote mount if there is no default drive.
+    /// Like [`CliContext::store`], but falls back to the only remote mount if there is no default
+    /// drive.
     ///
     /// # Errors
     /// `Invalid` if there are several remote mounts; errors from [`Config::store`].
@@ -99,8 +100,8 @@ impl CliContext {
         })
     }
 
-    /// Resolves a PATH argument to a drive and a path. With `--data`, the path must be in a mount or in that
-    /// drive.
+    /// Resolves a PATH argument to a drive and a path. With `--data`, the path must be in a mount
+    /// or in that drive.
     ///
     /// # Errors
     /// Errors from [`DriveTarget::resolve`].
@@ -128,8 +129,8 @@ impl CliContext {
 
     /// Like [`CliContext::resolve`], but with an optional path, for commands about a device.
     ///
-    /// The default is the root of the drive in `--data`, then the current directory if it is in a remote
-    /// mount, then the root of the only remote mount.
+    /// The default is the root of the drive in `--data`, then the current directory if it is in a
+    /// remote mount, then the root of the only remote mount.
     ///
     /// # Errors
     /// Errors from [`CliContext::resolve`] and [`target::only_remote`].
@@ -145,8 +146,8 @@ impl CliContext {
 
     /// Like [`CliContext::resolve_on_device`], but for commands that can apply to several drives.
     ///
-    /// A folder with all projects of a server resolves to the root of each project. The final fallback is the
-    /// root of every remote mount.
+    /// A folder with all projects of a server resolves to the root of each project. The final
+    /// fallback is the root of every remote mount.
     ///
     /// # Errors
     /// `NotFound` if there is no remote mount to fall back to; errors from [`CliContext::resolve`].
@@ -174,8 +175,8 @@ impl CliContext {
 
     /// Returns the drives and folders that a file command applies to.
     ///
-    /// Without `path`, the default is the current directory if it is in a mount, then the root of the local
-    /// drive, then the root of each mounted project.
+    /// Without `path`, the default is the current directory if it is in a mount, then the root of
+    /// the local drive, then the root of each mounted project.
     ///
     /// # Errors
     /// Same as [`CliContext::resolve_all_on_device`].
@@ -193,8 +194,8 @@ impl CliContext {
         self.resolve_all_on_device(path)
     }
 
-    /// Improves a `NotFound` error for a PATH argument outside any mount, if the path exists locally or there
-    /// is no drive.
+    /// Improves a `NotFound` error for a PATH argument outside any mount, if the path exists
+    /// locally or there is no drive.
     pub fn explain(&self, error: Error) -> Error {
         let Some(path) = self
             .unmounted_path
@@ -217,8 +218,8 @@ impl CliContext {
         ))
     }
 
-    /// Returns the data directories for a command without a path: `--data` if given, then the default drive
-    /// if it exists, then all remote mounts. `remote_only` skips the default drive.
+    /// Returns the data directories for a command without a path: `--data` if given, then the
+    /// default drive if it exists, then all remote mounts. `remote_only` skips the default drive.
     ///
     /// # Errors
     /// `NotFound` if there are none; errors from reading the mount table.
@@ -233,11 +234,11 @@ impl CliContext {
             .collect())
     }
 
-    /// Returns the settings of the local drive, if any, and of everything mounted or published on this
-    /// machine.
+    /// Returns the settings of the local drive, if any, and of everything mounted or published on
+    /// this machine.
     ///
-    /// With `--data`, only that drive is returned. With `--json`, the others are only included if there is no
-    /// local drive, because scripts expect a single drive.
+    /// With `--data`, only that drive is returned. With `--json`, the others are only included if
+    /// there is no local drive, because scripts expect a single drive.
     ///
     /// # Errors
     /// Errors from [`Config::store`], and from reading the mount table.
@@ -261,7 +262,8 @@ impl CliContext {
             .collect()
     }
 
-    /// Sends `request` with [`progress::send_request`], and prints the response with [`CliContext::show`].
+    /// Sends `request` with [`progress::send_request`], and prints the response with
+    /// [`CliContext::show`].
     ///
     /// # Errors
     /// Errors from [`progress::send_request`] and [`CliContext::show`].
@@ -275,8 +277,8 @@ impl CliContext {
         Ok(ExitCode::SUCCESS)
     }
 
-    /// Prints a response as one line of JSON with `--json`, and otherwise formatted by `format`, which must
-    /// return complete lines.
+    /// Prints a response as one line of JSON with `--json`, and otherwise formatted by `format`,
+    /// which must return complete lines.
     ///
     /// # Errors
     /// `Unavailable` if the response cannot be decoded because the server runs a different version.

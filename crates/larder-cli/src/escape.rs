@@ -3,8 +3,9 @@
 use std::borrow::Cow;
 use std::fmt::Write;
 
-/// Returns true if `character` could change how a terminal shows a line: control characters (ECMA-48 § 5.2
-/// and § 5.3), and characters that change the text direction (Unicode Standard Annex #9 § 2).
+/// Returns true if `character` could change how a terminal shows a line: control characters
+/// (ECMA-48 § 5.2 and § 5.3), and characters that change the text direction (Unicode Standard
+/// Annex #9 § 2).
 fn is_terminal_control(character: char) -> bool {
     character.is_control()
         || matches!(character, '\u{200E}' | '\u{200F}' | '\u{202A}'..='\u{202E}' | '\u{2066}'..='\u{2069}')

@@ -349,7 +349,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
 ];
 
-/// Returns the purpose and command line of the first examples for `command`, such as `larder user add`.
+/// Returns the purpose and command line of the first examples for `command`, such as
+/// `larder user add`.
 pub fn for_command(command: &str) -> Vec<(&'static str, &'static str)> {
     let mut examples = Vec::new();
     for &(purpose, line) in EXAMPLES {

@@ -1,6 +1,7 @@
 //! Reports a command's failure on standard error, and maps the error kind to an exit code.
 //!
-//! The report is a message with an optional hint, or one line of JSON in the device API's error format.
+//! The report is a message with an optional hint, or one line of JSON in the device API's error
+//! format.
 
 use super::escape;
 use larder_core::{Error, ErrorKind};

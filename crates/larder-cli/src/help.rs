@@ -1,4 +1,5 @@
-//! Lays out `--help`: groups the commands by topic, and lists the global options only on the top-level page.
+//! Lays out `--help`: groups the commands by topic, and lists the global options only on the
+//! top-level page.
 
 use crate::examples;
 use clap::{Arg, Command};
@@ -34,7 +35,8 @@ pub const GROUPS: [(&str, &[&str]); 7] = [
     ("Advanced", &["admin"]),
 ];
 
-/// Settings that belong in the configuration file. Only man pages and the guide show them as options.
+/// Settings that belong in the configuration file. Only man pages and the guide show them as
+/// options.
 const HIDDEN_SETTINGS: [&str; 30] = [
     "admin_only_schedules",
     "audit_days",
@@ -71,8 +73,8 @@ const HIDDEN_SETTINGS: [&str; 30] = [
 /// Hides the global options from the help pages of subcommands.
 pub fn hide_global_options(cli: Command) -> Command {
     let global_options = cli.get_arguments().filter(|option| option.is_global_set());
-    // clap only propagates a global option to commands that lack it, so these hidden copies take precedence
-    // and propagate to nested commands.
+    // clap only propagates a global option to commands that lack it, so these hidden copies take
+    // precedence and propagate to nested commands.
     let hidden: Vec<Arg> = global_options
         .map(|option| option.clone().hide(true))
         .collect();
@@ -117,7 +119,8 @@ fn groups(cli: &Command) -> String {
     list
 }
 
-/// Appends a pointer to the global options, and examples, to the help page of each command under `path`.
+/// Appends a pointer to the global options, and examples, to the help page of each command under
+/// `path`.
 fn with_footers(cli: Command, path: &str) -> Command {
     cli.mut_subcommands(|command| {
         let path = format!("{path} {}", command.get_name());
@@ -129,8 +132,8 @@ fn with_footers(cli: Command, path: &str) -> Command {
     })
 }
 
-/// Hides the current value of an option's environment variable. Options in `HIDDEN_SETTINGS` are hidden
-/// entirely.
+/// Hides the current value of an option's environment variable. Options in `HIDDEN_SETTINGS` are
+/// hidden entirely.
 fn hide_details(option: Arg) -> Arg {
     let is_setting = HIDDEN_SETTINGS.contains(&option.get_id().as_str());
     let option = option.hide_env_values(true);
@@ -334,7 +337,8 @@ mod tests {
 
     #[test]
     fn cursors_and_secrets_may_start_with_a_hyphen() {
-        // Cursors and secrets are random text. IDs are hexadecimal, so they never start with a hyphen.
+        // Cursors and secrets are random text. IDs are hexadecimal, so they never start with a
+        // hyphen.
         let is_random = |argument: &&Arg| ["after", "link"].contains(&argument.get_id().as_str());
         let mut found = 0;
         let mut commands = vec![Cli::command()];

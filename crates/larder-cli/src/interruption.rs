@@ -10,8 +10,8 @@ use std::time::Duration;
 /// Grace period before the process is forced to exit. A second signal exits immediately.
 const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
-/// Calls `cancel` when a stop signal arrives. `cancel` should abort the requests to the server, which stops
-/// the command. The returned flag is set once the signal has arrived.
+/// Calls `cancel` when a stop signal arrives. `cancel` should abort the requests to the server,
+/// which stops the command. The returned flag is set once the signal has arrived.
 pub fn cancel_on_signal(cancel: Box<dyn Fn() + Send>) -> Result<Arc<AtomicBool>> {
     let mut signals = BlockingSignals::listen()?;
     let was_interrupted = Arc::new(AtomicBool::new(false));

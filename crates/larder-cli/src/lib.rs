@@ -1,13 +1,14 @@
 //! The `larder` command line: parses arguments, sends requests and prints the responses.
 //!
-//! Start reading at [`main`]. Note that doc comments on the clap types are the text of `larder --help`.
+//! Start reading at [`main`]. Note that doc comments on the clap types are the text of
+//! `larder --help`.
 //!
-//! - `commands` has one module per command, with its arguments and implementation. `api` has the commands
-//!   that use a server's REST API, and `backup` has `larder backup`.
-//! - `context` holds the state that all commands share. `target` and `project_path` resolve arguments to a
-//!   drive or server.
-//! - `output`, `progress`, `screen`, `prompt` and `failure` write to the terminal, and `escape` sanitizes
-//!   untrusted text for them.
+//! - `commands` has one module per command, with its arguments and implementation. `api` has the
+//!   commands that use a server's REST API, and `backup` has `larder backup`.
+//! - `context` holds the state that all commands share. `target` and `project_path` resolve
+//!   arguments to a drive or server.
+//! - `output`, `progress`, `screen`, `prompt` and `failure` write to the terminal, and `escape`
+//!   sanitizes untrusted text for them.
 //! - `help` and `examples` lay out `larder --help`.
 //! - `systemd` queries and controls Larder's units, and `interruption` stops a command on a signal.
 

@@ -1,4 +1,5 @@
-//! Prints and formats output: labeled fields, tables, and human-readable sizes, numbers and durations.
+//! Prints and formats output: labeled fields, tables, and human-readable sizes, numbers and
+//! durations.
 //!
 //! Every label and cell is escaped, because file names may contain terminal control sequences.
 
@@ -7,7 +8,8 @@ use larder_core::{ByteSize, DrivePath, Error, Result};
 use std::fmt::{self, Display};
 use std::io::{ErrorKind, Write};
 
-/// Prints `text`. Ignores errors, as a reader such as `head` may close the pipe early; `print!` would panic.
+/// Prints `text`. Ignores errors, as a reader such as `head` may close the pipe early; `print!`
+/// would panic.
 pub fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
@@ -127,8 +129,8 @@ pub fn count(amount: u64, noun: &str) -> String {
     )
 }
 
-/// Formats the number of files and folders in a drive. `nodes` includes the root folder, which is left out of
-/// the result.
+/// Formats the number of files and folders in a drive. `nodes` includes the root folder, which is
+/// left out of the result.
 pub fn files(nodes: u64) -> String {
     format!(
         "{}, including folders and deleted files",

@@ -1,5 +1,5 @@
-//! Shows progress bars for long-running requests. The bar is drawn on standard error, which keeps standard
-//! output free for the response.
+//! Shows progress bars for long-running requests. The bar is drawn on standard error, which keeps
+//! standard output free for the response.
 
 use super::escape;
 use indicatif::{ProgressBar, ProgressStyle};

@@ -30,8 +30,8 @@ impl ProjectPath {
     /// Parses `argument`.
     ///
     /// # Errors
-    /// `Invalid` for a local path outside any mount, a URL, or a non-UTF-8 name in a mount; errors from
-    /// [`DriveTarget::resolve`].
+    /// `Invalid` for a local path outside any mount, a URL, or a non-UTF-8 name in a mount; errors
+    /// from [`DriveTarget::resolve`].
     pub fn parse(argument: &str) -> Result<Self> {
         let is_local = is_local_path(argument);
         let target = DriveTarget::resolve(Path::new(argument));
@@ -75,7 +75,8 @@ impl ProjectPath {
     }
 }
 
-/// Returns true if `argument` is clearly a local path, because its first component cannot be a project name.
+/// Returns true if `argument` is clearly a local path, because its first component cannot be a
+/// project name.
 pub fn is_local_path(argument: &str) -> bool {
     let first = argument.split('/').next().unwrap_or_default();
     matches!(first, "" | "." | ".." | "~")

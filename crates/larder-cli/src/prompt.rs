@@ -1,7 +1,7 @@
 //! Prompts for passwords, without echo, and for confirmation.
 //!
-//! Without a terminal, passwords are read from standard input and confirmations are declined. Echo must be
-//! restored on every exit path, including Ctrl-C.
+//! Without a terminal, passwords are read from standard input and confirmations are declined. Echo
+//! must be restored on every exit path, including Ctrl-C.
 
 use super::escape;
 use larder_core::{Error, Result};
@@ -42,12 +42,12 @@ pub fn password_from_stdin() -> Result<String> {
     Ok(password)
 }
 
-/// Reads the current and the new password, either as two lines of standard input or from terminal prompts
-/// without echo.
+/// Reads the current and the new password, either as two lines of standard input or from terminal
+/// prompts without echo.
 ///
 /// # Errors
-/// `Invalid` if standard input is unreadable or not UTF-8, a line is missing, or the two entries of the new
-/// password differ.
+/// `Invalid` if standard input is unreadable or not UTF-8, a line is missing, or the two entries of
+/// the new password differ.
 pub fn password_change() -> Result<(String, String)> {
     if !std::io::stdin().is_terminal() {
         let text = read_piped(2)?;
@@ -140,8 +140,8 @@ pub fn answer(question: &str) -> Result<String> {
     Ok(answer.trim().to_owned())
 }
 
-/// Sends SIGINT to this process, as Ctrl-C normally would. Returns the error to report in case the process
-/// survives the signal.
+/// Sends SIGINT to this process, as Ctrl-C normally would. Returns the error to report in case the
+/// process survives the signal.
 fn raise_interrupt() -> Error {
     let _ = rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::INT);
     Error::invalid("interrupted")
@@ -169,7 +169,8 @@ impl<'a> EchoGuard<'a> {
             return EchoGuard(None);
         };
         let mut without_echo = original_modes.clone();
-        // Make Ctrl-C terminate the line instead of killing the process, which would leave echo off.
+        // Make Ctrl-C terminate the line instead of killing the process, which would leave echo
+        // off.
         without_echo.local_modes -= LocalModes::ECHO | LocalModes::ISIG;
         without_echo.special_codes[SpecialCodeIndex::VEOL] = CTRL_C;
         let _ = tcsetattr(terminal, OptionalActions::Now, &without_echo);

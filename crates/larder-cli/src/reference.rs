@@ -1,7 +1,8 @@
 //! Generates the manual's reference of commands and settings from the definitions that clap parses.
 //!
-//! Each page starts with a handwritten introduction, and everything after [`MARKER`] is generated. The tests
-//! fail if a page is out of date. To update the pages, run `UPDATE_EXPECT=1 cargo test -p larder-cli`.
+//! Each page starts with a handwritten introduction, and everything after [`MARKER`] is generated.
+//! The tests fail if a page is out of date. To update the pages, run
+//! `UPDATE_EXPECT=1 cargo test -p larder-cli`.
 
 use crate::help::GROUPS;
 use crate::{Cli, examples};
@@ -176,7 +177,8 @@ fn description(argument: &Arg) -> String {
 fn paragraphs(text: &str) -> Vec<String> {
     let mut paragraphs = Vec::new();
     for paragraph in text.split("\n\n") {
-        // After splitting at backquotes, every second span is already code, so only the others need quoting.
+        // After splitting at backquotes, every second span is already code, so only the others need
+        // quoting.
         let mut spans: Vec<String> = paragraph
             .trim_end_matches('.')
             .split('`')
@@ -194,7 +196,8 @@ fn paragraphs(text: &str) -> Vec<String> {
     paragraphs
 }
 
-/// Puts `word` in backquotes if it is a flag, a path or a pattern, which Markdown would otherwise alter.
+/// Puts `word` in backquotes if it is a flag, a path or a pattern, which Markdown would otherwise
+/// alter.
 fn quote_code(word: &str) -> String {
     let code = word
         .trim_start_matches('(')
@@ -206,7 +209,8 @@ fn quote_code(word: &str) -> String {
     }
 }
 
-/// Checks that the guide page `name` ends with what `generate` writes, and returns its handwritten part.
+/// Checks that the guide page `name` ends with what `generate` writes, and returns its handwritten
+/// part.
 fn check_page(name: &str, generate: fn(&mut String) -> fmt::Result) -> String {
     let path = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../../docs/guide")

@@ -12,7 +12,8 @@ use std::time::Duration;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 /// Default height if the terminal does not report one.
 const DEFAULT_ROWS: usize = 24;
-/// Disables line wrapping (DECAWM), so that each line takes one row however wide its characters are.
+/// Disables line wrapping (DECAWM), so that each line takes one row however wide its characters
+/// are.
 const NO_WRAP: &str = "\x1b[?7l";
 const WRAP: &str = "\x1b[?7h";
 /// Clears the rest of a row. Source: ECMA-48, EL.
@@ -20,8 +21,9 @@ const CLEAR_ROW: &str = "\x1b[K";
 /// Clears everything below. Source: ECMA-48, ED.
 const CLEAR_BELOW: &str = "\x1b[J";
 
-/// Prints the result of `poll` every second until the output is closed, as one line of JSON with `as_json`
-/// and otherwise formatted by `render`. On a terminal, `render` also receives the number of available rows.
+/// Prints the result of `poll` every second until the output is closed, as one line of JSON with
+/// `as_json` and otherwise formatted by `render`. On a terminal, `render` also receives the number
+/// of available rows.
 pub fn follow(
     as_json: bool,
     poll: impl Fn() -> Result<Value>,

@@ -47,7 +47,8 @@ impl Unit<'_> {
             .is_ok_and(|output| output.status.success())
     }
 
-    /// Runs `systemctl` with `arguments` on the unit. If that takes long, a terminal shows the unit's status.
+    /// Runs `systemctl` with `arguments` on the unit. If that takes long, a terminal shows the
+    /// unit's status.
     ///
     /// # Errors
     /// `Unavailable` if `systemctl` fails, with the reason that the unit logged.
@@ -88,8 +89,8 @@ impl Unit<'_> {
         });
     }
 
-    /// Returns the reason if the unit has failed or is being restarted after a failure. Without permission to
-    /// read the journal, the reason is a generic message.
+    /// Returns the reason if the unit has failed or is being restarted after a failure. Without
+    /// permission to read the journal, the reason is a generic message.
     pub fn failure(self) -> Option<String> {
         let show = ["show", "--property=ActiveState,SubState", "--value"];
         let state = text(&self.systemctl(&show).output().ok()?.stdout);

@@ -1,7 +1,8 @@
-//! Resolves command arguments to a drive and a path within it, or to a server that this machine is logged in
-//! to.
+//! Resolves command arguments to a drive and a path within it, or to a server that this machine is
+//! logged in to.
 //!
-//! In this crate, a "remote mount" is a mount of a server's project, as opposed to a mount of a local drive.
+//! In this crate, a "remote mount" is a mount of a server's project, as opposed to a mount of a
+//! local drive.
 
 use larder_core::{DrivePath, Error, Result};
 use larder_daemon::actor::user_name;
@@ -26,12 +27,12 @@ pub struct DriveTarget {
 }
 
 impl DriveTarget {
-    /// Resolves `argument` as a path in a mount, or else as a path in the drive. The file does not need to
-    /// exist.
+    /// Resolves `argument` as a path in a mount, or else as a path in the drive. The file does not
+    /// need to exist.
     ///
     /// # Errors
-    /// `Invalid` for a malformed path or a folder with all projects of a server; `Denied` inside another
-    /// user's mount; errors from reading the mount table.
+    /// `Invalid` for a malformed path or a folder with all projects of a server; `Denied` inside
+    /// another user's mount; errors from reading the mount table.
     pub fn resolve(argument: &Path) -> Result<Self> {
         reject_projects_folder(argument)?;
         Self::in_mounts(
@@ -41,8 +42,8 @@ impl DriveTarget {
         )
     }
 
-    /// Like [`DriveTarget::resolve`], but `argument` may also start with the name of a mounted project, such
-    /// as `photos/2026`.
+    /// Like [`DriveTarget::resolve`], but `argument` may also start with the name of a mounted
+    /// project, such as `photos/2026`.
     ///
     /// # Errors
     /// Same as [`DriveTarget::resolve`].
@@ -134,8 +135,8 @@ fn has_project(mount: &MountEntry, name: &OsStr) -> bool {
         {
             true
         }
-        // When a whole server is mounted, each mount only records the project ID, but its folder carries the
-        // name.
+        // When a whole server is mounted, each mount only records the project ID, but its folder
+        // carries the name.
         Ok(Some(_)) => {
             let parent = mount.dir.parent().and_then(ProjectsFolder::find);
             parent.is_some() && mount.dir.file_name() == Some(name)
@@ -145,8 +146,8 @@ fn has_project(mount: &MountEntry, name: &OsStr) -> bool {
     }
 }
 
-/// Returns the mounts in a folder with all projects of a server. The list is empty for any other folder,
-/// including a path inside a mount.
+/// Returns the mounts in a folder with all projects of a server. The list is empty for any other
+/// folder, including a path inside a mount.
 ///
 /// # Errors
 /// `Invalid` for an empty path; errors from reading the mount table.
@@ -173,7 +174,8 @@ pub fn remotes_in(folder: &Path) -> Result<Vec<(PathBuf, PathBuf)>> {
     Ok(mounts.map(|mount| (mount.source, mount.dir)).collect())
 }
 
-/// Rejects a folder with all projects of a server, suggesting the individual project folders instead.
+/// Rejects a folder with all projects of a server, suggesting the individual project folders
+/// instead.
 fn reject_projects_folder(path: &Path) -> Result<()> {
     let mounts = projects_in(path)?;
     if mounts.is_empty() {
@@ -231,7 +233,8 @@ pub fn resolve_in_same_drive(argument: &Path, other: &Path) -> Result<DrivePath>
     Ok(second.path)
 }
 
-/// Returns the data directory of the remote mount that contains `path`, and the path within its drive.
+/// Returns the data directory of the remote mount that contains `path`, and the path within its
+/// drive.
 ///
 /// # Errors
 /// `Invalid` if the path is not in a remote mount; errors from reading the mount table.
@@ -279,8 +282,8 @@ pub fn mounted() -> Result<Vec<(PathBuf, PathBuf)>> {
     Ok(mounts)
 }
 
-/// Returns the data directory and mount point of every mount that this user can query, including mounts of
-/// local drives.
+/// Returns the data directory and mount point of every mount that this user can query, including
+/// mounts of local drives.
 pub fn all_mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
     let mut mounts: Vec<_> = mount_table::list()?
         .into_iter()
@@ -313,7 +316,8 @@ pub fn for_each_drive<T>(drives: Vec<T>, action: impl FnMut(T) -> Result<()>) ->
 /// Returns the data directory of the only remote mount.
 ///
 /// # Errors
-/// `Invalid` if there are several, `NotFound` if there is none; errors from reading the mount table.
+/// `Invalid` if there are several, `NotFound` if there is none; errors from reading the mount
+/// table.
 pub fn only_remote() -> Result<PathBuf> {
     match &mounted()?[..] {
         [(data, _)] => Ok(data.clone()),
@@ -332,12 +336,12 @@ pub fn only_remote() -> Result<PathBuf> {
 
 /// Returns the server at `url`, or else the only server that this machine is logged in to.
 ///
-/// Commands that handle local folders use this instead of the last login, so that a later login cannot
-/// redirect their files to another server.
+/// Commands that handle local folders use this instead of the last login, so that a later login
+/// cannot redirect their files to another server.
 ///
 /// # Errors
-/// `Denied` if this machine is not logged in; `Invalid` for a bad URL, or if there are several servers and no
-/// URL is given.
+/// `Denied` if this machine is not logged in; `Invalid` for a bad URL, or if there are several
+/// servers and no URL is given.
 pub fn server(url: Option<&str>) -> Result<RegisteredServer> {
     if let Some(url) = url {
         return RegisteredServer::load(&parse_server_url(url)?);
@@ -372,8 +376,8 @@ fn are_same_server(urls: &[String]) -> bool {
         .all(|certificate| certificate.is_some() && *certificate == certificates[0])
 }
 
-/// Returns the server at `url`, or else the server of the last login. If there are several logins, prints the
-/// choice to standard error unless `as_json` is set.
+/// Returns the server at `url`, or else the server of the last login. If there are several logins,
+/// prints the choice to standard error unless `as_json` is set.
 ///
 /// # Errors
 /// `Denied` if this machine is not logged in; `Invalid` for a bad URL.
@@ -391,7 +395,8 @@ pub fn last_server(url: Option<&str>, as_json: bool) -> Result<RegisteredServer>
     }
 }
 
-/// Removes `.` and `..` from a path. It does not access the file system, because the file may be gone.
+/// Removes `.` and `..` from a path. It does not access the file system, because the file may be
+/// gone.
 fn normalize(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for component in path.components() {

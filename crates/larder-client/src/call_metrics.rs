@@ -1,5 +1,5 @@
-//! Metrics for a device's calls to its server: the count, duration and failures of each kind of call. The
-//! calls and their results pass through unchanged.
+//! Metrics for a device's calls to its server: the count, duration and failures of each kind of
+//! call. The calls and their results pass through unchanged.
 
 use bytes::Bytes;
 use larder_core::{
@@ -52,7 +52,8 @@ const CALL_NAMES: [&str; 12] = [
 pub struct CallCounts {
     /// The time until the whole response arrived or the call failed.
     pub durations: DurationHistogram,
-    /// The number of calls that got no response or were rejected. Calls canceled by this device do not count.
+    /// The number of calls that got no response or were rejected. Calls canceled by this device do
+    /// not count.
     pub failed: AtomicU64,
 }
 

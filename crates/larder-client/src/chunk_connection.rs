@@ -1,8 +1,8 @@
 //! Fetches chunks over dedicated connections.
 //!
-//! The calling thread drives its own connection, and each chunk is read from the socket straight into its
-//! final buffer. With the [`ApiClient`] pool, another thread would have to wake up for every 32 KiB, wake the
-//! caller, and have the data copied.
+//! The calling thread drives its own connection, and each chunk is read from the socket straight
+//! into its final buffer. With the [`ApiClient`] pool, another thread would have to wake up for
+//! every 32 KiB, wake the caller, and have the data copied.
 //!
 //! See `docs/decisions/0131-dedicated-chunk-connections.md`.
 
@@ -24,14 +24,15 @@ use std::time::Duration;
 use tokio::io::{AsyncWriteExt, BufReader};
 use tokio::runtime::Runtime;
 
-/// The maximum number of idle connections, which matches the number that a device uses concurrently.
+/// The maximum number of idle connections, which matches the number that a device uses
+/// concurrently.
 const MAX_IDLE_CONNECTIONS: usize = 8;
-/// How long to wait for a response to start on a reused connection. The request is then resent on a new
-/// connection, because the network may have changed. This must be shorter than the planner's retry interval
-/// while the server is silent, or no attempt would ever open a new connection.
+/// How long to wait for a response to start on a reused connection. The request is then resent on a
+/// new connection, because the network may have changed. This must be shorter than the planner's
+/// retry interval while the server is silent, or no attempt would ever open a new connection.
 const REUSED_CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for the end of a response after its last chunk. The connection can be reused only if the
-/// end of the response has been read.
+/// How long to wait for the end of a response after its last chunk. The connection can be reused
+/// only if the end of the response has been read.
 const BODY_END_TIMEOUT: Duration = Duration::from_secs(1);
 /// The size of the buffer for headers and length prefixes, in bytes. Larger reads bypass it.
 const BUFFER_BYTES: usize = 4 << 10;
@@ -51,10 +52,11 @@ pub(crate) struct ChunkFetch<'a> {
     pub(crate) cancel: &'a Cancel,
     /// In a request for several files, the chunks that are requested instead of `ids`.
     pub(crate) file_chunks: Option<&'a [FileChunk]>,
-    /// In a focused sync, the body that is sent instead of `ids`, and the number of frames in the response.
+    /// In a focused sync, the body that is sent instead of `ids`, and the number of frames in the
+    /// response.
     pub(crate) slices: Option<(&'a [u8], usize)>,
-    /// For a request to a peer, the timeout and the signal that fires when the peer's access is revoked.
-    /// `None` for a request to the server.
+    /// For a request to a peer, the timeout and the signal that fires when the peer's access is
+    /// revoked. `None` for a request to the server.
     pub(crate) peer_timeout: Option<(Duration, &'a Cancel)>,
 }
 
@@ -206,7 +208,8 @@ impl ChunkConnections {
 }
 
 impl ApiClient {
-    /// Fetches chunks over a reused or new connection. Returns the response once all chunks have been read.
+    /// Fetches chunks over a reused or new connection. Returns the response once all chunks have
+    /// been read.
     async fn fetch(
         &self,
         reusable: IdleSockets<'_>,
@@ -311,9 +314,9 @@ impl ApiClient {
                 }
                 // The server has closed this connection.
                 Ok(_) => {}
-                // The network has dropped this connection, and probably all the other idle ones, so close
-                // them too. During an outage, a read waits no longer than this timeout, so it would otherwise
-                // fail once for each stale connection even if the server is back.
+                // The network has dropped this connection, and probably all the other idle ones, so
+                // close them too. During an outage, a read waits no longer than this timeout, so it
+                // would otherwise fail once for each stale connection even if the server is back.
                 Err(_) => {
                     reusable.idle.drop_idle();
                     self.drop_idle();
@@ -396,8 +399,8 @@ impl OpenResponse<'_> {
         Ok(bytes)
     }
 
-    /// Reads more bytes into `buffer`, up to a total of `len`, as soon as the rate limit allows. Returns the
-    /// number of bytes read, or 0 at the end of the body.
+    /// Reads more bytes into `buffer`, up to a total of `len`, as soon as the rate limit allows.
+    /// Returns the number of bytes read, or 0 at the end of the body.
     async fn read(&mut self, buffer: &mut Vec<u8>, len: usize) -> Result<usize> {
         let server = &self.connection.server;
         let allowed = self.pacer.acquire(len - buffer.len()).await;

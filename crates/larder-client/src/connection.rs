@@ -32,8 +32,9 @@ const ZSTD: &str = "zstd";
 const OPTIONS: ClientOptions = ClientOptions {
     idle_timeout: Duration::from_secs(60),
     max_idle: usize::MAX,
-    // Up to twice this much is read before the rate limit applies. With hyper's default of 400 KiB, a call
-    // limited to 8 KiB/s read nothing from the socket for 50 s, and a server drops such a client after 30 s.
+    // Up to twice this much is read before the rate limit applies. With hyper's default of 400 KiB,
+    // a call limited to 8 KiB/s read nothing from the socket for 50 s, and a server drops such a
+    // client after 30 s.
     buffer_bytes: 32 << 10,
     quick_ack: false,
 };
@@ -98,7 +99,8 @@ pub(crate) struct ResponseStream {
 }
 
 impl ApiClient {
-    /// Creates a client of `server`. It trusts only `trusted`, or the system's certificates if that is empty.
+    /// Creates a client of `server`. It trusts only `trusted`, or the system's certificates if that
+    /// is empty.
     ///
     /// # Errors
     /// `Invalid` for invalid certificates; errors from starting a thread.
@@ -128,8 +130,8 @@ impl ApiClient {
         })
     }
 
-    /// Creates a client for a peer on the same network. It shares this client's rate limits, network mode and
-    /// shutdown signal.
+    /// Creates a client for a peer on the same network. It shares this client's rate limits,
+    /// network mode and shutdown signal.
     ///
     /// # Errors
     /// `Invalid` for an invalid certificate.
@@ -157,16 +159,17 @@ impl ApiClient {
         })
     }
 
-    /// Sets callbacks for refreshing credentials. `token` is called if the server rejects the current token,
-    /// and `trust` is called for the certificates to trust if the server presents a different one.
+    /// Sets callbacks for refreshing credentials. `token` is called if the server rejects the
+    /// current token, and `trust` is called for the certificates to trust if the server presents a
+    /// different one.
     pub fn with_renewal(mut self, token: TokenSource, trust: TrustSource) -> Self {
         self.server.renew_with(token);
         self.verifier.set_trust_source(trust);
         self
     }
 
-    /// Sets how long a response body may take before a minimum transfer rate is enforced. The default is 20
-    /// s.
+    /// Sets how long a response body may take before a minimum transfer rate is enforced. The
+    /// default is 20 s.
     pub fn with_body_timeout(mut self, timeout: Duration) -> Self {
         self.body_timeout = timeout;
         self
@@ -189,12 +192,12 @@ impl ApiClient {
         self.network_mode.send_replace(mode);
     }
 
-    /// Sends a request with a JSON body, and decodes the JSON response. `path` is relative to `/api/v1/`
-    /// unless it starts with a slash. An empty response is decoded as `null`.
+    /// Sends a request with a JSON body, and decodes the JSON response. `path` is relative to
+    /// `/api/v1/` unless it starts with a slash. An empty response is decoded as `null`.
     ///
     /// # Errors
-    /// The errors common to all [`Origin`](larder_device_proto::Origin) calls, and any error that the server
-    /// returns.
+    /// The errors common to all [`Origin`](larder_device_proto::Origin) calls, and any error that
+    /// the server returns.
     pub fn json<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -317,20 +320,21 @@ impl ApiClient {
         self.received.load(Ordering::Relaxed)
     }
 
-    /// Records that the server sent something. Error pages from a proxy in front of the server must not be
-    /// recorded.
+    /// Records that the server sent something. Error pages from a proxy in front of the server must
+    /// not be recorded.
     pub(crate) fn record_received(&self) {
         self.received.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Closes the pool's idle connections. Call this when the server did not respond on another connection.
-    /// The network has probably dropped them all, and each would delay a call even if the server is back.
+    /// Closes the pool's idle connections. Call this when the server did not respond on another
+    /// connection. The network has probably dropped them all, and each would delay a call even if
+    /// the server is back.
     pub(crate) fn drop_idle(&self) {
         self.http.close_idle();
     }
 
-    /// Sends a request, replacing its headers with a `Content-Type` of the given media type. Returns an error
-    /// unless the response has the same type.
+    /// Sends a request, replacing its headers with a `Content-Type` of the given media type.
+    /// Returns an error unless the response has the same type.
     pub(crate) async fn send(
         &self,
         request: ApiRequest<'_>,
@@ -473,8 +477,8 @@ impl ApiClient {
         self.server.invalid_response("a response that is too long")
     }
 
-    /// Returns the next bytes of the body, or `None` at its end. The bytes must arrive within the response's
-    /// timeout, and are returned once the rate limit admits them.
+    /// Returns the next bytes of the body, or `None` at its end. The bytes must arrive within the
+    /// response's timeout, and are returned once the rate limit admits them.
     pub(crate) async fn next_bytes(&self, response: &mut ResponseStream) -> Result<Option<Bytes>> {
         let data = match response.timeout.wait(response.body.next()).await {
             Some(Ok(Some(data))) => data,
@@ -507,8 +511,8 @@ fn offline_error() -> Error {
         .expect("offline mode rejects every request")
 }
 
-/// Starts a thread that drives connections until `stop` becomes true, so that callers do not need a runtime
-/// of their own.
+/// Starts a thread that drives connections until `stop` becomes true, so that callers do not need a
+/// runtime of their own.
 fn spawn_runtime(mut stop: watch::Receiver<bool>) -> Result<(Handle, JoinHandle<()>)> {
     let spawn_error = |e| Error::io("start a thread", e);
     let runtime = tokio::runtime::Builder::new_current_thread()

@@ -17,8 +17,8 @@ pub(crate) fn push_frame(out: &mut Vec<u8>, chunk: &[u8]) {
 
 /// Returns the unverified chunk in a frame, or `None` if the chunk is unavailable.
 ///
-/// A payload that cannot be decompressed is returned as it is. It then fails verification, so that callers
-/// handle all damage in the same way.
+/// A payload that cannot be decompressed is returned as it is. It then fails verification, so that
+/// callers handle all damage in the same way.
 pub(crate) fn unpack_frame(header: FrameHeader, payload: Bytes) -> Option<Bytes> {
     match header {
         FrameHeader::Absent => None,

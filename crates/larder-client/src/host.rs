@@ -1,8 +1,8 @@
 //! Serves this device's chunks to the server on request, over a WebSocket. See
 //! `crates/larder-device-proto/PROTOCOL.md` § Device-hosted content.
 //!
-//! Reading must never wait for sending, which a rate limit can delay, because the server uses this connection
-//! to announce which peers have lost access.
+//! Reading must never wait for sending, which a rate limit can delay, because the server uses this
+//! connection to announce which peers have lost access.
 
 use crate::origin::HttpOrigin;
 use crate::rate_limits::{Flow, ResponsePacer};
@@ -20,15 +20,15 @@ use tokio::sync::Notify;
 
 /// How often an idle device checks whether sending has been paused or resumed.
 const STATE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the server may be silent before it is considered gone: three heartbeat intervals. Other sockets
-/// allow only one, but on this socket the server sends no heartbeats while it has no buffer space for the
-/// next chunk.
+/// How long the server may be silent before it is considered gone: three heartbeat intervals. Other
+/// sockets allow only one, but on this socket the server sends no heartbeats while it has no buffer
+/// space for the next chunk.
 const MAX_SILENCE: Duration = Duration::from_secs(45);
 /// The maximum number of queued calls. A server makes eight at a time.
 const MAX_QUEUED_CALLS: usize = 64;
 
-/// Reads a chunk of a file on this device and appends it to the buffer. Appends nothing if the chunk no
-/// longer exists.
+/// Reads a chunk of a file on this device and appends it to the buffer. Appends nothing if the
+/// chunk no longer exists.
 type ReadChunk<'a> = &'a mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>);
 /// Returns the current sending pause, if any.
 type CurrentPause<'a> = &'a dyn Fn() -> Option<SendingPause>;
@@ -127,7 +127,8 @@ impl HostSession<'_> {
             let length = message.len() - ChunkReply::HEADER_BYTES;
             socket.send(connection, message).await?;
             pacer.charge(length).await;
-            // Let the reader run, because messages that have arrived may cancel some of the queued calls.
+            // Let the reader run, because messages that have arrived may cancel some of the queued
+            // calls.
             tokio::task::yield_now().await;
         }
     }

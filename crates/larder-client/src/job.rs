@@ -20,11 +20,13 @@ struct JobState {
 }
 
 impl ApiClient {
-    /// Like [`ApiClient::json`], but lets the server continue a slow request as a job. The endpoint's own
-    /// response must not have both of the fields `id` and `done`, which identify a job.
+    /// Like [`ApiClient::json`], but lets the server continue a slow request as a job. The
+    /// endpoint's own response must not have both of the fields `id` and `done`, which identify a
+    /// job.
     ///
-    /// Calls `wait` before each poll, with the job's phase as the step. `wait` should pause briefly, and cancels
-    /// the job by returning false. The result is then still the job's, because it may have been about to finish.
+    /// Calls `wait` before each poll, with the job's phase as the step. `wait` should pause
+    /// briefly, and cancels the job by returning false. The result is then still the job's, because
+    /// it may have been about to finish.
     ///
     /// # Errors
     /// Same as [`ApiClient::json`].

@@ -1,4 +1,5 @@
-//! Queries the server for the devices that host a file's content. The result is only used for display.
+//! Queries the server for the devices that host a file's content. The result is only used for
+//! display.
 
 use crate::connection::{ApiClient, ApiRequest, JSON};
 use larder_core::{DrivePath, percent};
@@ -11,7 +12,8 @@ use std::time::{Duration, Instant};
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a response is cached, because `larder status --watch` queries every second.
 const CACHE_TTL: Duration = Duration::from_secs(10);
-/// How long to wait for a concurrent query to finish. This is enough for a server on another continent.
+/// How long to wait for a concurrent query to finish. This is enough for a server on another
+/// continent.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Caches the server's most recent response.
@@ -32,11 +34,12 @@ struct CachedResponse {
 
 impl KnownHosts {
     /// Returns the names of the devices that have published the file at `path`. `project` must be
-    /// percent-encoded. If the server does not respond, returns the cached names for this file, if any, and
-    /// the next call tries again.
+    /// percent-encoded. If the server does not respond, returns the cached names for this file, if
+    /// any, and the next call tries again.
     ///
-    /// Only one call queries the server at a time. While the server is unresponsive, the other calls do not
-    /// wait, so that applications that query many files do not tie up all threads of a mount.
+    /// Only one call queries the server at a time. While the server is unresponsive, the other
+    /// calls do not wait, so that applications that query many files do not tie up all threads of a
+    /// mount.
     pub(crate) fn get(
         &self,
         connection: &ApiClient,

@@ -1,15 +1,17 @@
-//! A client for a Larder server. It speaks the device protocol and the REST API over HTTP, and receives
-//! notifications over a WebSocket.
+//! A client for a Larder server. It speaks the device protocol and the REST API over HTTP, and
+//! receives notifications over a WebSocket.
 //!
 //! Calls are blocking and have timeouts. Internally they are async, so that they can be canceled.
 //!
-//! Start with [`ApiClient`], which holds the connection pool and [`Credentials`] for one server, and provides
-//! the REST API calls. The other types build on it:
+//! Start with [`ApiClient`], which holds the connection pool and [`Credentials`] for one server,
+//! and provides the REST API calls. The other types build on it:
 //!
-//! - [`HttpOrigin`] implements [`larder_device_proto::Origin`] for one project. It does not decide what to
-//!   fetch or when to retry. [`CountedOrigin`] adds metrics, and [`Peers`] fetches chunks from other devices.
+//! - [`HttpOrigin`] implements [`larder_device_proto::Origin`] for one project. It does not decide
+//!   what to fetch or when to retry. [`CountedOrigin`] adds metrics, and [`Peers`] fetches chunks
+//!   from other devices.
 //! - [`transfer`] uploads and downloads files and folders without a mirror.
-//! - [`scheduled`] runs this device's schedules, and [`ProjectFollower`] tracks its user's projects.
+//! - [`scheduled`] runs this device's schedules, and [`ProjectFollower`] tracks its user's
+//!   projects.
 //! - [`room`] sends files from one person to another.
 //!
 //! # Example

@@ -1,5 +1,5 @@
-//! Notifications of changes from a server, over a WebSocket, or as server-sent events if a proxy does not
-//! support WebSockets.
+//! Notifications of changes from a server, over a WebSocket, or as server-sent events if a proxy
+//! does not support WebSockets.
 //!
 //! Sources: RFC 6455; WHATWG HTML, § 9.2 Server-sent events.
 
@@ -15,16 +15,16 @@ use tokio::sync::watch;
 const EVENT_STREAM: &str = "text/event-stream";
 /// The maximum length of a message or event line.
 const MAX_MESSAGE_BYTES: usize = 8 << 10;
-/// The statuses returned by proxies that do not support WebSockets, and that reject the request instead of
-/// ignoring the upgrade.
+/// The statuses returned by proxies that do not support WebSockets, and that reject the request
+/// instead of ignoring the upgrade.
 const NO_WEBSOCKET_STATUSES: [StatusCode; 3] = [
     StatusCode::BAD_REQUEST,
     StatusCode::UPGRADE_REQUIRED,
     StatusCode::NOT_IMPLEMENTED,
 ];
 
-/// An open notification stream. It is reused for successive waits, and messages that arrive in between stay
-/// buffered.
+/// An open notification stream. It is reused for successive waits, and messages that arrive in
+/// between stay buffered.
 pub(crate) struct NotificationStream {
     transport: Transport,
     /// The rules version that the stream last reported, or was opened with.
@@ -39,8 +39,8 @@ enum Transport {
 }
 
 impl NotificationStream {
-    /// Opens a stream at `path` for a device whose rules have version `rules_version`. If `use_sse` is set,
-    /// uses server-sent events instead of a WebSocket.
+    /// Opens a stream at `path` for a device whose rules have version `rules_version`. If `use_sse`
+    /// is set, uses server-sent events instead of a WebSocket.
     pub(crate) async fn open(
         connection: &ApiClient,
         path: &str,
@@ -88,19 +88,20 @@ impl NotificationStream {
         })
     }
 
-    /// Returns true if the stream can be reused by a device whose rules have version `rules_version`.
+    /// Returns true if the stream can be reused by a device whose rules have version
+    /// `rules_version`.
     pub(crate) fn is_reusable_for(&self, rules_version: u64) -> bool {
         self.rules_version == rules_version
     }
 
-    /// Returns true if nothing has ever arrived, which suggests that a proxy blocks WebSockets or buffers
-    /// events.
+    /// Returns true if nothing has ever arrived, which suggests that a proxy blocks WebSockets or
+    /// buffers events.
     pub(crate) fn is_silent(&self) -> bool {
         !self.has_received
     }
 
-    /// Waits for the next notification that files or rules have changed. The server's requests for a status
-    /// report are forwarded to `report_requests`.
+    /// Waits for the next notification that files or rules have changed. The server's requests for
+    /// a status report are forwarded to `report_requests`.
     ///
     /// # Cancel safety
     /// A notification that is being received may be lost.
@@ -135,8 +136,8 @@ impl NotificationStream {
                 self.has_received = true;
                 match received {
                     Received::Closed { .. } => break None,
-                    // An unknown message comes from a newer release. Treat it as a change, and let the change
-                    // feed supply the details.
+                    // An unknown message comes from a newer release. Treat it as a change, and let
+                    // the change feed supply the details.
                     Received::Text(text) => {
                         break Some(serde_json::from_str(&text).unwrap_or_default());
                     }

@@ -76,8 +76,8 @@ impl HttpOrigin {
         }
     }
 
-    /// Returns a receiver for the server's status report requests, each of which carries the id of the
-    /// notification stream that it arrived on. Requests arrive only during [`Origin::wait`].
+    /// Returns a receiver for the server's status report requests, each of which carries the id of
+    /// the notification stream that it arrived on. Requests arrive only during [`Origin::wait`].
     pub fn report_requests(&self) -> watch::Receiver<Option<u64>> {
         self.report_requests.subscribe()
     }
@@ -85,8 +85,8 @@ impl HttpOrigin {
     /// Sends a status report, and returns the user's pending commands.
     ///
     /// # Errors
-    /// The errors common to all [`Origin`] calls; `NotFound` if the stream that requested the report has
-    /// closed.
+    /// The errors common to all [`Origin`] calls; `NotFound` if the stream that requested the
+    /// report has closed.
     pub fn report(&self, report: &DeviceReport) -> Result<DeviceCommands> {
         self.connection
             .call(Method::PUT, "/api/devices/current/report", report)
@@ -136,8 +136,8 @@ impl HttpOrigin {
     /// Returns the server's 256-pixel thumbnail of the file at `path`, as a JPEG or PNG.
     ///
     /// # Errors
-    /// The errors common to all [`Origin`] calls. Also fails if there is no thumbnail, or if the file on the
-    /// server does not have the entity tag `etag`.
+    /// The errors common to all [`Origin`] calls. Also fails if there is no thumbnail, or if the
+    /// file on the server does not have the entity tag `etag`.
     pub fn thumbnail(&self, path: &DrivePath, etag: &str) -> Result<Bytes> {
         let mut encoded = Vec::new();
         for name in path.names() {
@@ -173,7 +173,8 @@ impl HttpOrigin {
         })
     }
 
-    /// Checks that the server can read a chunk. Unlike a batch, this request fails with the server's reason.
+    /// Checks that the server can read a chunk. Unlike a batch, this request fails with the
+    /// server's reason.
     pub(crate) fn check_chunk(&self, file: NodeId, id: &ChunkId) -> Result<()> {
         let path = self.path(&format!("/nodes/{file}/chunks/{id}"));
         let client = &self.connection;
@@ -485,15 +486,16 @@ impl Origin for HttpOrigin {
                     Ok(outcome)
                 }
                 Ok(Err(error)) => {
-                    // If nothing ever arrived, a proxy may be blocking this transport, so try the other one next.
+                    // If nothing ever arrived, a proxy may be blocking this transport, so try the
+                    // other one next.
                     self.use_sse
                         .fetch_xor(notification_stream.is_silent(), Ordering::Relaxed);
                     Err(error)
                 }
             };
         let listen = async {
-            // The server closes streams that are idle for a long time. That does not mean it is unreachable,
-            // so open a new stream.
+            // The server closes streams that are idle for a long time. That does not mean it is
+            // unreachable, so open a new stream.
             if let Some(notification_stream) = open_stream
                 && let Ok(outcome) = next_outcome(notification_stream).await
             {

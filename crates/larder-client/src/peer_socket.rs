@@ -1,5 +1,5 @@
-//! Maintains the connection over which the server sends this device its list of peers, and requests cached
-//! chunks from it.
+//! Maintains the connection over which the server sends this device its list of peers, and requests
+//! cached chunks from it.
 
 use crate::host::HostSession;
 use crate::origin::HttpOrigin;
@@ -13,18 +13,18 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The maximum reconnect delay. It is short because, while disconnected, this device does not learn which
-/// peers lose access.
+/// The maximum reconnect delay. It is short because, while disconnected, this device does not learn
+/// which peers lose access.
 const MAX_RECONNECT_DELAY: Duration = Duration::from_secs(5);
 /// The reconnect delay after the server has rejected the connection.
 const REJECTED_DELAY: Duration = Duration::from_secs(60);
 /// The interval at which the cache is checked for changes.
 const CACHE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// After listing the cached chunks for the server, wait this many times as long as the listing took before
-/// listing again. This limits listing to 2% of the time.
+/// After listing the cached chunks for the server, wait this many times as long as the listing took
+/// before listing again. This limits listing to 2% of the time.
 const RELIST_IDLE_FACTOR: u32 = 50;
-/// The bandwidth budget for sending Bloom filters to the server, in bytes per second. It allows the largest
-/// filter once a minute.
+/// The bandwidth budget for sending Bloom filters to the server, in bytes per second. It allows the
+/// largest filter once a minute.
 const FILTER_BYTES_PER_S: u64 = 4 << 10;
 
 /// Keeps the peer list of an [`HttpOrigin`] up to date until it is dropped.
@@ -38,7 +38,8 @@ struct SocketTask {
 }
 
 impl PeerSocket {
-    /// Lets `origin` also fetch chunks from peers. The server can request the chunks in `served_chunks`.
+    /// Lets `origin` also fetch chunks from peers. The server can request the chunks in
+    /// `served_chunks`.
     pub fn start(
         origin: &Arc<HttpOrigin>,
         served_chunks: Option<Arc<ServedChunks>>,
@@ -96,8 +97,8 @@ impl SocketTask {
                     error.kind(),
                     ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::Unsupported
                 ) {
-                    // This device has lost access, the server does not support peers, or a proxy does not
-                    // support WebSockets.
+                    // This device has lost access, the server does not support peers, or a proxy
+                    // does not support WebSockets.
                     peers.update(connection, WirePeers::default());
                     reconnect_delay = if retry.failures() > 1 {
                         REJECTED_DELAY
@@ -142,8 +143,8 @@ impl SocketTask {
         }
     }
 
-    /// Adds the Bloom filter to `state` if it has changed and is due. `last_sent_filter` holds the last
-    /// filter sent, and the earliest time for the next.
+    /// Adds the Bloom filter to `state` if it has changed and is due. `last_sent_filter` holds the
+    /// last filter sent, and the earliest time for the next.
     fn add_bloom_filter(
         &self,
         state: &mut WireHostState,
@@ -168,8 +169,8 @@ impl SocketTask {
         }
     }
 
-    /// Relists the cached chunks after changes. Listing can take seconds, so it runs on a blocking thread
-    /// while peer lists keep arriving.
+    /// Relists the cached chunks after changes. Listing can take seconds, so it runs on a blocking
+    /// thread while peer lists keep arriving.
     async fn relist_loop(&self) -> Infallible {
         let Some(served_chunks) = &self.served_chunks else {
             return std::future::pending().await;

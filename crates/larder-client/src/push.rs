@@ -152,8 +152,8 @@ impl HttpOrigin {
     }
 }
 
-/// Encodes as many leading `entries` as the server accepts in one request, and at least one. Returns the
-/// request body and the number of entries included.
+/// Encodes as many leading `entries` as the server accepts in one request, and at least one.
+/// Returns the request body and the number of entries included.
 fn encode_push_body(entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> (Vec<u8>, usize) {
     let held = sources.is_some();
     let sources: Vec<String> = sources

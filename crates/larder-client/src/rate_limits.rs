@@ -1,6 +1,6 @@
 //! Rate limiting for calls to a server. The owner of the connection supplies the limiter, which the
-//! application implements in `larder-daemon/src/remote/meter.rs`. This module waits as the limiter requires,
-//! and reports the bytes transferred.
+//! application implements in `larder-daemon/src/remote/meter.rs`. This module waits as the limiter
+//! requires, and reports the bytes transferred.
 
 use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
 
-/// The maximum number of request body bytes handed to the connection at once. The connection takes more only
-/// when the socket has room, so progress is visible even on a slow connection.
+/// The maximum number of request body bytes handed to the connection at once. The connection takes
+/// more only when the socket has room, so progress is visible even on a slow connection.
 const MAX_FRAME_BYTES: usize = 64 << 10;
 
 /// The direction and purpose of a stream.
@@ -30,8 +30,9 @@ pub trait RateLimiter: Send + Sync {
     /// Returns the limiter for a new stream.
     fn stream(&self, flow: Flow) -> Box<dyn StreamLimiter>;
 
-    /// Also applies the limits that are set on the server for this device, replacing the previous ones.
-    /// Returns false if this limiter cannot enforce them, in which case the client does not use peers.
+    /// Also applies the limits that are set on the server for this device, replacing the previous
+    /// ones. Returns false if this limiter cannot enforce them, in which case the client does not
+    /// use peers.
     fn apply_server_limits(&self, limits: WireLimits) -> bool {
         // The upload limit does not matter, because a client without a limiter serves no chunks.
         limits.down.is_none()
@@ -40,9 +41,9 @@ pub trait RateLimiter: Send + Sync {
 
 /// Limits the transfer rate of one stream.
 pub trait StreamLimiter: Send {
-    /// Returns how many of the `wanted` bytes may be transferred now, at least one. If `wanted` is 0, becomes
-    /// ready once the limit covers all bytes transferred so far. `urgent` is true if an application is
-    /// waiting for the bytes.
+    /// Returns how many of the `wanted` bytes may be transferred now, at least one. If `wanted` is
+    /// 0, becomes ready once the limit covers all bytes transferred so far. `urgent` is true if an
+    /// application is waiting for the bytes.
     fn poll_allowed(
         &mut self,
         context: &mut Context<'_>,
@@ -74,8 +75,8 @@ impl StreamLimiter for Unlimited {
 /// The rate limit of a response.
 pub(crate) struct ResponsePacer {
     pub(crate) limiter: Box<dyn StreamLimiter>,
-    /// Indicates whether an application is waiting for the response. If `None`, the response is always
-    /// treated as urgent.
+    /// Indicates whether an application is waiting for the response. If `None`, the response is
+    /// always treated as urgent.
     pub(crate) urgency: Option<Cancel>,
 }
 
@@ -86,8 +87,8 @@ impl ResponsePacer {
         self.acquire(0).await;
     }
 
-    /// Waits until bytes may be read. Returns how many of the `wanted` bytes may be read, which is at least
-    /// one. The caller must then charge them with [`StreamLimiter::record_transferred`].
+    /// Waits until bytes may be read. Returns how many of the `wanted` bytes may be read, which is
+    /// at least one. The caller must then charge them with [`StreamLimiter::record_transferred`].
     pub(crate) async fn acquire(&mut self, wanted: usize) -> usize {
         loop {
             let not_yet_urgent = self.urgency.as_ref().filter(|urgency| !urgency.is_urgent());
@@ -107,8 +108,8 @@ impl ResponsePacer {
     }
 }
 
-/// Tracks the progress of a request body, so that waiting for the rate limit is not mistaken for a dead
-/// server.
+/// Tracks the progress of a request body, so that waiting for the rate limit is not mistaken for a
+/// dead server.
 #[derive(Default)]
 pub(crate) struct SendProgress {
     sent_bytes: AtomicU64,
@@ -116,8 +117,8 @@ pub(crate) struct SendProgress {
 }
 
 impl SendProgress {
-    /// Returns true if more bytes have been sent since the previous call, or if the rate limit is delaying
-    /// them. The argument holds the byte count of the previous call, and is updated.
+    /// Returns true if more bytes have been sent since the previous call, or if the rate limit is
+    /// delaying them. The argument holds the byte count of the previous call, and is updated.
     pub(crate) fn is_progressing(&self, last_sent_bytes: &mut u64) -> bool {
         let sent_bytes = self.sent_bytes.load(Ordering::Relaxed);
         std::mem::replace(last_sent_bytes, sent_bytes) != sent_bytes

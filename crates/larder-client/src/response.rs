@@ -109,8 +109,8 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
         })
     }
 
-    /// Appends the next bytes to `buffer`: at least one and at most `max`, which must not be 0. Returns their
-    /// number; 0 at the end of the body.
+    /// Appends the next bytes to `buffer`: at least one and at most `max`, which must not be 0.
+    /// Returns their number; 0 at the end of the body.
     ///
     /// # Errors
     /// `InvalidData` for invalid framing; `UnexpectedEof` and other socket errors.
@@ -130,8 +130,8 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
         Ok(read)
     }
 
-    /// Returns true if the whole body has been read. In a chunked body, this first consumes the framing lines
-    /// that precede the next bytes.
+    /// Returns true if the whole body has been read. In a chunked body, this first consumes the
+    /// framing lines that precede the next bytes.
     ///
     /// # Errors
     /// Same as [`Body::read`].
@@ -156,8 +156,8 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
         Ok(self.remaining == 0)
     }
 
-    /// Returns the socket. If [`Body::is_finished`] returned true, the socket is positioned at the start of
-    /// the next response.
+    /// Returns the socket. If [`Body::is_finished`] returned true, the socket is positioned at the
+    /// start of the next response.
     pub(crate) fn into_socket(self) -> S {
         self.socket
     }
@@ -183,8 +183,8 @@ mod tests {
     use larder_testkit::fuzz;
     use tokio::io::BufReader;
 
-    /// Reads a response from a socket that delivers `step` bytes at a time. Returns its status and its body,
-    /// and whether another response may follow.
+    /// Reads a response from a socket that delivers `step` bytes at a time. Returns its status and
+    /// its body, and whether another response may follow.
     fn read(response: impl AsRef<[u8]>, step: usize) -> io::Result<(u16, Vec<u8>, bool)> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()

@@ -1,13 +1,13 @@
-//! Response timeouts. The time allowed grows with each byte received. Time spent waiting for a rate limit
-//! must not count, so callers do that outside `ResponseTimeout::wait`.
+//! Response timeouts. The time allowed grows with each byte received. Time spent waiting for a rate
+//! limit must not count, so callers do that outside `ResponseTimeout::wait`.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The timeout for the start of a response, and for each subsequent read.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The minimum average rate of a response after the initial timeout. Without it, a server that trickles bytes
-/// could block a caller forever.
+/// The minimum average rate of a response after the initial timeout. Without it, a server that
+/// trickles bytes could block a caller forever.
 const MIN_BYTES_PER_S: u64 = 256;
 
 /// The timeouts for fetching chunks from a server or peer.
@@ -25,9 +25,9 @@ impl ResponseLimits {
         response_timeout: RESPONSE_TIMEOUT,
         min_bytes_per_s: MIN_BYTES_PER_S,
     };
-    /// The limits for a peer on the same network, which accepts a connection within milliseconds. The timeout
-    /// is short because the reader waits for all of it if a firewall drops the request. At the minimum rate,
-    /// a 1 MiB chunk takes 64 s, and the server could send it faster.
+    /// The limits for a peer on the same network, which accepts a connection within milliseconds.
+    /// The timeout is short because the reader waits for all of it if a firewall drops the request.
+    /// At the minimum rate, a 1 MiB chunk takes 64 s, and the server could send it faster.
     pub(crate) const PEER: Self = Self {
         response_timeout: Duration::from_secs(2),
         min_bytes_per_s: 16 << 10,
@@ -95,8 +95,8 @@ impl ResponseTimeout {
 mod tests {
     use super::*;
 
-    /// Returns the seconds until a sender of `bytes_per_s` bytes per second times out, or `None` if it lasts
-    /// ten minutes.
+    /// Returns the seconds until a sender of `bytes_per_s` bytes per second times out, or `None` if
+    /// it lasts ten minutes.
     fn timeout_s(mut timeout: ResponseTimeout, bytes_per_s: usize) -> Option<u32> {
         (1..600).find(|_| {
             timeout.spend(Duration::from_secs(1));

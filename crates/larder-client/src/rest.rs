@@ -1,5 +1,5 @@
-//! Typed wrappers for the REST API calls that a device makes on its own. CLI commands make other calls with
-//! [`ApiClient::call`].
+//! Typed wrappers for the REST API calls that a device makes on its own. CLI commands make other
+//! calls with [`ApiClient::call`].
 
 use crate::connection::{ApiClient, ApiRequest, CallOptions, JSON};
 use crate::server::Session;
@@ -16,8 +16,8 @@ use serde_json::Value;
 
 /// The page size for listing projects.
 const PAGE_SIZE: usize = 1000;
-/// The header that requests a session of only 10 minutes. The session is kept short because its cookie will
-/// be stored on disk.
+/// The header that requests a session of only 10 minutes. The session is kept short because its
+/// cookie will be stored on disk.
 const BRIEF_SESSION: HeaderName = HeaderName::from_static("larder-brief");
 
 impl ApiClient {
@@ -47,8 +47,8 @@ impl ApiClient {
         )
     }
 
-    /// Requests a file download. If an earlier command on this device was interrupted, the server returns
-    /// that command's transfer.
+    /// Requests a file download. If an earlier command on this device was interrupted, the server
+    /// returns that command's transfer.
     pub(crate) fn request_file(
         &self,
         project: &str,
@@ -87,8 +87,8 @@ impl ApiClient {
         )
     }
 
-    /// Logs in with the given JSON-encoded credentials and returns the session, so that the user only types
-    /// the password once for several commands.
+    /// Logs in with the given JSON-encoded credentials and returns the session, so that the user
+    /// only types the password once for several commands.
     ///
     /// # Errors
     /// `Denied` for wrong credentials or a missing second factor code; connection errors.

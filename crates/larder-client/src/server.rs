@@ -1,5 +1,5 @@
-//! The server's URL and this device's credentials, along with the errors that refer to them. This module maps
-//! rejected requests to the error kinds that callers use to decide whether to retry.
+//! The server's URL and this device's credentials, along with the errors that refer to them. This
+//! module maps rejected requests to the error kinds that callers use to decide whether to retry.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -59,9 +59,9 @@ pub(crate) struct RemoteServer {
     token_source: Option<TokenSource>,
     /// The error message for rejected credentials.
     rejected_message: String,
-    /// The error kind to use if something other than a Larder server responds. For a user who is logging in,
-    /// this means that the URL is wrong. A device retries later, because something on the network may be
-    /// responding in place of its server.
+    /// The error kind to use if something other than a Larder server responds. For a user who is
+    /// logging in, this means that the URL is wrong. A device retries later, because something on
+    /// the network may be responding in place of its server.
     foreign_error_kind: ErrorKind,
 }
 
@@ -158,8 +158,8 @@ impl RemoteServer {
         self.authorization.read().clone()
     }
 
-    /// Converts an error response into an error. `problem` is its body if that has the type [`PROBLEM_JSON`];
-    /// `sent_authorization` is the Authorization header of the request.
+    /// Converts an error response into an error. `problem` is its body if that has the type
+    /// [`PROBLEM_JSON`]; `sent_authorization` is the Authorization header of the request.
     pub(crate) fn rejection(
         &self,
         head: &Parts,
@@ -178,8 +178,8 @@ impl RemoteServer {
             .headers
             .get(header::RETRY_AFTER)
             .and_then(|value| value.to_str().ok());
-        // Only the seconds form of `Retry-After` is supported. The date form would need a clock that agrees
-        // with the server's.
+        // Only the seconds form of `Retry-After` is supported. The date form would need a clock
+        // that agrees with the server's.
         let retry_after = value
             .and_then(|seconds| seconds.trim().parse().ok())
             .map(Duration::from_secs);
@@ -196,8 +196,8 @@ impl RemoteServer {
                 if rejected.kind() == ErrorKind::Denied {
                     rejected = rejected.with_code(code.unwrap_or(ErrorCode::InvalidCredentials));
                 }
-                // A device ignores the server's hint, because our own message already advises logging in
-                // again.
+                // A device ignores the server's hint, because our own message already advises
+                // logging in again.
                 return match problem.hint.filter(|_| self.token_source.is_none()) {
                     Some(hint) => rejected.with_hint(hint),
                     None => rejected,
@@ -225,8 +225,8 @@ impl RemoteServer {
         }
     }
 
-    /// Returns the error for rejected credentials. If a new token is available, the error is `Unavailable` so
-    /// that the caller retries.
+    /// Returns the error for rejected credentials. If a new token is available, the error is
+    /// `Unavailable` so that the caller retries.
     fn rejected_credentials(&self, sent_authorization: &str) -> Error {
         let renewed = self
             .token_source
@@ -243,8 +243,8 @@ impl RemoteServer {
         Error::denied(self.rejected_message.clone())
     }
 
-    /// Returns the error for a response from something other than a Larder server, such as a proxy or a
-    /// captive portal.
+    /// Returns the error for a response from something other than a Larder server, such as a proxy
+    /// or a captive portal.
     fn foreign_response(&self, status: StatusCode) -> Error {
         let message = format!(
             "{}: the response is not from a Larder server: {status}",
@@ -254,8 +254,8 @@ impl RemoteServer {
         if is_busy || self.foreign_error_kind == ErrorKind::Unavailable {
             return Error::unavailable(message);
         }
-        // A path in the URL may be a project name that was included by mistake. It may also be the server's
-        // base path, so this is only a hint.
+        // A path in the URL may be a project name that was included by mistake. It may also be the
+        // server's base path, so this is only a hint.
         let has_path = self.base_url.matches('/').count() > 2;
         let project_hint = "if this is the URL of a project, leave out the project name";
         Error::new(self.foreign_error_kind, message).with_hint(if has_path {

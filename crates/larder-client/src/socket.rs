@@ -1,5 +1,5 @@
-//! The client's WebSocket transport (RFC 6455): handshake, idle timeout and closing. The messages themselves
-//! are handled by other modules.
+//! The client's WebSocket transport (RFC 6455): handshake, idle timeout and closing. The messages
+//! themselves are handled by other modules.
 
 use crate::connection::{ApiClient, ApiRequest, CallOptions, ResponseHead};
 use crate::response_timeout::RESPONSE_TIMEOUT;
@@ -39,8 +39,9 @@ pub(crate) enum Received {
 }
 
 impl Socket {
-    /// Opens a WebSocket at `path` as in RFC 6455 § 4.1, adding `headers` to the handshake. Returns the HTTP
-    /// response instead if the server rejects the request or a proxy does not support WebSockets.
+    /// Opens a WebSocket at `path` as in RFC 6455 § 4.1, adding `headers` to the handshake. Returns
+    /// the HTTP response instead if the server rejects the request or a proxy does not support
+    /// WebSockets.
     pub(crate) async fn open(
         client: &ApiClient,
         path: &str,
@@ -108,7 +109,8 @@ impl Socket {
 /// The receiving half, which also responds to heartbeats.
 pub(crate) struct SocketReader {
     stream: SplitStream<Stream>,
-    /// How long the server may be silent before it is considered gone. It sends a heartbeat every 15 s.
+    /// How long the server may be silent before it is considered gone. It sends a heartbeat every
+    /// 15 s.
     pub(crate) max_silence: Duration,
 }
 

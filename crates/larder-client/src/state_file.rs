@@ -4,8 +4,8 @@ use larder_core::Result;
 use larder_store::log::Disk;
 use serde::Serialize;
 
-/// Saves `value` as JSON in the file `name`, readable only by this user. The write is atomic, even across a
-/// power failure.
+/// Saves `value` as JSON in the file `name`, readable only by this user. The write is atomic, even
+/// across a power failure.
 ///
 /// # Errors
 /// Disk errors, after which the old file is unchanged.

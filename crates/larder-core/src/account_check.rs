@@ -3,8 +3,8 @@
 use crate::{Error, Result};
 use std::sync::Arc;
 
-/// Checks that a user or device still has access. Runs before a long request publishes its data, and
-/// periodically while a response is streamed. A check takes microseconds.
+/// Checks that a user or device still has access. Runs before a long request publishes its data,
+/// and periodically while a response is streamed. A check takes microseconds.
 ///
 /// The default check always succeeds. It does not allocate, because every request creates one.
 #[derive(Clone, Default)]

@@ -1,7 +1,8 @@
 //! Content-defined chunking with FastCDC.
 //!
-//! Chunk boundaries depend on the bytes only, not on how they are split into writes. The boundaries are a
-//! storage format: parameters and crate version are pinned, and golden vectors in the tests guard them.
+//! Chunk boundaries depend on the bytes only, not on how they are split into writes. The boundaries
+//! are a storage format: parameters and crate version are pinned, and golden vectors in the tests
+//! guard them.
 
 use crate::ChunkId;
 use bytes::{Bytes, BytesMut};
@@ -16,8 +17,8 @@ pub const MAX_BYTES: usize = 1024 * 1024;
 
 /// Returns the length of the first chunk of `bytes`.
 ///
-/// The result is final if `bytes` holds [`MAX_BYTES`] bytes or reaches the end of the file. With fewer bytes,
-/// the result may be the length of `bytes` although the chunk continues.
+/// The result is final if `bytes` holds [`MAX_BYTES`] bytes or reaches the end of the file. With
+/// fewer bytes, the result may be the length of `bytes` although the chunk continues.
 pub fn first_chunk_len(bytes: &[u8]) -> usize {
     if bytes.len() <= MIN_BYTES {
         return bytes.len();
@@ -59,8 +60,8 @@ impl Chunker {
         Self::default()
     }
 
-    /// Appends bytes to the stream. To keep memory at 1 MiB plus this write, call [`Chunker::next_chunk`]
-    /// afterwards until it returns `None`.
+    /// Appends bytes to the stream. To keep memory at 1 MiB plus this write, call
+    /// [`Chunker::next_chunk`] afterwards until it returns `None`.
     pub fn push(&mut self, bytes: &[u8]) {
         self.pending.extend_from_slice(bytes);
     }
@@ -88,8 +89,8 @@ impl Chunker {
 mod tests {
     use super::*;
 
-    /// SplitMix64 (Steele, Lea, Flood 2014). Written out here because the golden input must not depend on a
-    /// crate.
+    /// SplitMix64 (Steele, Lea, Flood 2014). Written out here because the golden input must not
+    /// depend on a crate.
     fn noise(len: usize) -> Vec<u8> {
         let mut state = 0u64;
         let next = std::iter::repeat_with(|| {

@@ -1,5 +1,5 @@
-//! Outbox entries: the changes that a device sends to its server, and the node timestamps that accompany
-//! them.
+//! Outbox entries: the changes that a device sends to its server, and the node timestamps that
+//! accompany them.
 
 use crate::time::DAY_NS;
 use crate::{ManifestRoot, NodeId, OpId, OutboxStep, Timestamp};
@@ -33,15 +33,16 @@ impl QueuedEntry {
         self.manifest_roots().any(|root| root.size_bytes > 0)
     }
 
-    /// Returns true if the entry does more than unlink names, so a server that is out of space may reject it.
+    /// Returns true if the entry does more than unlink names, so a server that is out of space may
+    /// reject it.
     pub fn needs_space(&self) -> bool {
         self.steps
             .iter()
             .any(|step| !matches!(step, OutboxStep::Unlink { .. }))
     }
 
-    /// Returns the net number of bytes the entry allocates, or `None` if it overwrites content of unknown
-    /// size.
+    /// Returns the net number of bytes the entry allocates, or `None` if it overwrites content of
+    /// unknown size.
     pub fn growth_bytes(&self) -> Option<u64> {
         let mut new_bytes = 0_u64;
         let mut old_bytes = 0_u64;
@@ -53,8 +54,8 @@ impl QueuedEntry {
                     head: root,
                     ..
                 } => (Some(root), Some(was)),
-                // A content change without a precondition usually restores the server's own content after a
-                // conflict, which adds no data.
+                // A content change without a precondition usually restores the server's own content
+                // after a conflict, which adds no data.
                 OutboxStep::Content { was: None, .. } => return None,
                 OutboxStep::Unlink { was: Some(was), .. }
                 | OutboxStep::Rename {
@@ -77,22 +78,22 @@ pub struct OutboxEntry {
     pub op_id: OpId,
     /// At most [`MAX_STEPS`] steps, applied all or nothing.
     pub steps: Vec<OutboxStep>,
-    /// The device's timestamps for the nodes after this change. If empty, the server assigns them. Timestamps
-    /// of nodes that no step touches are ignored.
+    /// The device's timestamps for the nodes after this change. If empty, the server assigns them.
+    /// Timestamps of nodes that no step touches are ignored.
     pub times: Vec<NodeTimes>,
 }
 
 /// The timestamps of a node on the device or mount that changed it.
 ///
-/// They are applied only if the server's node is still in the state the device saw. Otherwise another client
-/// has changed the node in the meantime and neither client has seen the merged state, so the node gets the
-/// commit time, which makes both clients notice the change.
+/// They are applied only if the server's node is still in the state the device saw. Otherwise
+/// another client has changed the node in the meantime and neither client has seen the merged
+/// state, so the node gets the commit time, which makes both clients notice the change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeTimes {
     /// The node.
     pub node: NodeId,
-    /// The server's ctime before the change, as last seen by the device. `None` if the node is new, or if its
-    /// ctime on the server already equals `ctime`.
+    /// The server's ctime before the change, as last seen by the device. `None` if the node is new,
+    /// or if its ctime on the server already equals `ctime`.
     pub base_ctime: Option<Timestamp>,
     /// The new mtime. `None` keeps the mtime set by the steps.
     pub mtime: Option<Timestamp>,

@@ -1,7 +1,7 @@
 //! The error type shared by all crates: a kind, a message and an optional source error.
 //!
-//! Each frontend (FUSE, HTTP, command line) maps the kind to its own error codes. Errors must never contain
-//! secrets.
+//! Each frontend (FUSE, HTTP, command line) maps the kind to its own error codes. Errors must never
+//! contain secrets.
 
 use crate::{ErrorCode, ErrorParams};
 use std::borrow::Cow;
@@ -11,8 +11,8 @@ use std::time::Duration;
 /// The result of an operation that can fail with [`Error`].
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// The category of an error, which tells the caller how to react. Each frontend maps it with one exhaustive
-/// `match`.
+/// The category of an error, which tells the caller how to react. Each frontend maps it with one
+/// exhaustive `match`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ErrorKind {
     /// The file, record or resource does not exist.
@@ -85,8 +85,8 @@ impl ErrorKind {
         ErrorKind::Unsupported,
     ];
 
-    /// Returns the name of this kind, which is the same over HTTP, on the control socket and with `--json`.
-    /// Source: crates/larder-device-proto/PROTOCOL.md.
+    /// Returns the name of this kind, which is the same over HTTP, on the control socket and with
+    /// `--json`. Source: crates/larder-device-proto/PROTOCOL.md.
     pub fn as_str(self) -> &'static str {
         match self {
             ErrorKind::NotFound => "not-found",
@@ -191,8 +191,8 @@ pub struct Error {
 }
 
 impl Error {
-    /// Creates an error of `kind`. `message` is a short phrase, without a trailing period, that names the
-    /// affected resource in terms the user knows.
+    /// Creates an error of `kind`. `message` is a short phrase, without a trailing period, that
+    /// names the affected resource in terms the user knows.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         let message = message.into();
         Self {
@@ -263,8 +263,8 @@ impl Error {
         self.retry_after
     }
 
-    /// Marks the error as concerning content hosted on another machine, so that callers do not conclude that
-    /// the server itself is unavailable.
+    /// Marks the error as concerning content hosted on another machine, so that callers do not
+    /// conclude that the server itself is unavailable.
     pub fn hosted_elsewhere(mut self) -> Self {
         self.is_hosted_elsewhere = true;
         self
@@ -275,8 +275,8 @@ impl Error {
         self.is_hosted_elsewhere
     }
 
-    /// Marks the error as caused by a persistent condition that has already been logged, so that callers do
-    /// not log every operation that fails because of it.
+    /// Marks the error as caused by a persistent condition that has already been logged, so that
+    /// callers do not log every operation that fails because of it.
     pub fn logged(mut self) -> Self {
         self.is_logged = true;
         self
@@ -292,17 +292,19 @@ impl Error {
         matches!(self.kind, ErrorKind::Unavailable | ErrorKind::RateLimited)
     }
 
-    /// Returns true if one of Larder's own quotas is exhausted, as opposed to a disk quota of the operating
-    /// system. The two are told apart by the source error, which only disk quota errors have.
+    /// Returns true if one of Larder's own quotas is exhausted, as opposed to a disk quota of the
+    /// operating system. The two are told apart by the source error, which only disk quota errors
+    /// have.
     pub fn is_over_quota(&self) -> bool {
         self.kind == ErrorKind::QuotaExceeded && self.source.is_none()
     }
 
     /// Converts an I/O error, deriving the [`ErrorKind`] from the I/O error's kind.
     ///
-    /// `# Errors` sections refer to the results as *disk errors* or *I/O errors*, or name the system call.
-    /// They are `NoSpace`, `QuotaExceeded`, `TooLarge` or `ReadOnly` if the disk rejects a write, `Denied`,
-    /// `OutOfMemory`, and `Unavailable` for most other failures, such as a failed read or thread spawn.
+    /// `# Errors` sections refer to the results as *disk errors* or *I/O errors*, or name the
+    /// system call. They are `NoSpace`, `QuotaExceeded`, `TooLarge` or `ReadOnly` if the disk
+    /// rejects a write, `Denied`, `OutOfMemory`, and `Unavailable` for most other failures, such as
+    /// a failed read or thread spawn.
     pub fn io(message: impl Into<String>, source: std::io::Error) -> Self {
         use std::io::ErrorKind as E;
         let kind = match source.kind() {
@@ -343,8 +345,8 @@ impl Error {
         &self.message
     }
 
-    /// Returns the hint set with [`Error::with_hint`], or else the default hint for the kind. The default is
-    /// omitted if the message already suggests a command in backquotes.
+    /// Returns the hint set with [`Error::with_hint`], or else the default hint for the kind. The
+    /// default is omitted if the message already suggests a command in backquotes.
     pub fn hint(&self) -> Option<&str> {
         let mentions_command = self.message.contains('`');
         self.hint
@@ -358,7 +360,8 @@ impl fmt::Display for Error {
         f.write_str(&self.message)?;
         let mut source = std::error::Error::source(self);
         while let Some(error) = source {
-            // Print only the message of a nested `Error`. Its `Display` would repeat the remaining sources.
+            // Print only the message of a nested `Error`. Its `Display` would repeat the remaining
+            // sources.
             match error.downcast_ref::<Self>() {
                 Some(nested) => write!(f, ": {}", nested.message)?,
                 None => write!(f, ": {error}")?,

@@ -1,10 +1,11 @@
 //! Stable, machine-readable error codes. Clients branch on codes, so that messages can be reworded.
 //!
-//! An `ErrorKind` decides how an error is handled in general: its HTTP status, errno or exit status. An
-//! [`ErrorCode`] identifies the cause. Every kind has a code of the same name, which an error gets unless it
-//! is given a more specific code.
+//! An `ErrorKind` decides how an error is handled in general: its HTTP status, errno or exit
+//! status. An [`ErrorCode`] identifies the cause. Every kind has a code of the same name, which an
+//! error gets unless it is given a more specific code.
 //!
-//! The names are part of the API and appear in stored transfers. Add codes freely, but never rename one.
+//! The names are part of the API and appear in stored transfers. Add codes freely, but never rename
+//! one.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -110,8 +111,8 @@ impl ErrorCode {
         Self::ALL.iter().copied().find(|code| code.as_str() == name)
     }
 
-    /// Deserializes an optional code, for `#[serde(deserialize_with)]`. A code from a later release becomes
-    /// `None`, so that the rest of the message or record can still be read.
+    /// Deserializes an optional code, for `#[serde(deserialize_with)]`. A code from a later release
+    /// becomes `None`, so that the rest of the message or record can still be read.
     ///
     /// # Errors
     /// Fails if the value is neither a string nor null.
@@ -129,8 +130,8 @@ impl Serialize for ErrorCode {
     }
 }
 
-/// The values that a client needs to write its own message for an error. Each [`ErrorCode`] documents the
-/// parameters that it uses.
+/// The values that a client needs to write its own message for an error. Each [`ErrorCode`]
+/// documents the parameters that it uses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ErrorParams {

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Inclusive upper bounds of the buckets, in microseconds. They range from requests that never block to
-/// requests that wait for a server.
+/// Inclusive upper bounds of the buckets, in microseconds. They range from requests that never
+/// block to requests that wait for a server.
 const BOUNDS_US: [u64; 10] = [
     100, 500, 1_000, 5_000, 25_000, 100_000, 500_000, 2_500_000, 10_000_000, 60_000_000,
 ];
@@ -50,8 +50,8 @@ impl DurationHistogram {
         self.sum_ns.fetch_add(ns, Ordering::Relaxed);
     }
 
-    /// Returns the current counts. The snapshot is not atomic, so a concurrent recording may be only partly
-    /// reflected.
+    /// Returns the current counts. The snapshot is not atomic, so a concurrent recording may be
+    /// only partly reflected.
     pub fn counts(&self) -> DurationCounts {
         let bound_s = |index: usize| {
             BOUNDS_US

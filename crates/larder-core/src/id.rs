@@ -1,7 +1,7 @@
 //! Identifiers of nodes, projects, chunks, operations and positions in the change feed.
 //!
-//! The catalog of a server assigns node ids from range 0. `larder-api-common` grants other ranges to devices,
-//! which create nodes while they are offline.
+//! The catalog of a server assigns node ids from range 0. `larder-api-common` grants other ranges
+//! to devices, which create nodes while they are offline.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -11,10 +11,11 @@ use std::fmt;
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// The root folder of a project. FUSE requires the number 1 for its root (`fuse.h`, FUSE_ROOT_ID).
+    /// The root folder of a project. FUSE requires the number 1 for its root (`fuse.h`,
+    /// FUSE_ROOT_ID).
     pub const ROOT: NodeId = NodeId(1);
-    /// The parent of permanently deleted nodes until the next purge removes them. No node has this id, so
-    /// these nodes never appear in history listings.
+    /// The parent of permanently deleted nodes until the next purge removes them. No node has this
+    /// id, so these nodes never appear in history listings.
     pub const NOWHERE: NodeId = NodeId(0);
 }
 
@@ -39,8 +40,9 @@ impl fmt::Display for ProjectNumber {
     }
 }
 
-/// The number of low bits in a node id that identify the node within its id range. The remaining high bits
-/// are the range number. The server uses range 0, and each device is granted its own ranges.
+/// The number of low bits in a node id that identify the node within its id range. The remaining
+/// high bits are the range number. The server uses range 0, and each device is granted its own
+/// ranges.
 pub const RANGE_BITS: u32 = 40;
 
 /// The id of a chunk: the BLAKE3-256 hash of its raw bytes.
@@ -51,8 +53,8 @@ impl ChunkId {
     /// Marks an extent as a hole: its bytes read as zeros and are not stored.
     pub const HOLE: ChunkId = ChunkId([0; 32]);
 
-    /// Marks an extent as allocated but not written: it is like a hole, but its bytes count as allocated.
-    /// Source: fallocate(2).
+    /// Marks an extent as allocated but not written: it is like a hole, but its bytes count as
+    /// allocated. Source: fallocate(2).
     pub const UNWRITTEN: ChunkId = {
         let mut id = [0; 32];
         id[31] = 1;
@@ -91,7 +93,8 @@ impl fmt::Debug for ChunkId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct OpId(pub u128);
 
-/// An opaque position in the change feed, valid only in the store that issued it. Later cursors compare
-/// greater bytewise, except for cursors that a device receives from its server, which are unordered.
+/// An opaque position in the change feed, valid only in the store that issued it. Later cursors
+/// compare greater bytewise, except for cursors that a device receives from its server, which are
+/// unordered.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cursor(pub Vec<u8>);

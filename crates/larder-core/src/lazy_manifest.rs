@@ -6,12 +6,12 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The maximum number of extents in a [`LazyManifest`]. This takes 400 MiB of memory and covers 2 TiB at the
-/// average chunk size. Use a [`crate::ManifestCursor`] for larger files.
+/// The maximum number of extents in a [`LazyManifest`]. This takes 400 MiB of memory and covers
+/// 2 TiB at the average chunk size. Use a [`crate::ManifestCursor`] for larger files.
 pub const MAX_ENTRIES: usize = 8 << 20;
 
-/// The extents of a file, with unread pages as placeholders for the extents they contain. Reading the start
-/// of a multi-terabyte file loads only one page per level.
+/// The extents of a file, with unread pages as placeholders for the extents they contain. Reading
+/// the start of a multi-terabyte file loads only one page per level.
 #[derive(Clone, Debug)]
 pub struct LazyManifest {
     /// In file order, without gaps.
@@ -117,8 +117,8 @@ impl LazyManifest {
         self.entry_count
     }
 
-    /// Returns an upper bound on [`LazyManifest::entry_count`] after expanding the unread pages that overlap
-    /// `range` by one level.
+    /// Returns an upper bound on [`LazyManifest::entry_count`] after expanding the unread pages
+    /// that overlap `range` by one level.
     pub fn entry_count_after_expanding(&self, range: &Range<u64>) -> usize {
         let parts = self.parts[self.index_at(range.start)..].iter();
         let unread_pages = parts
@@ -127,7 +127,8 @@ impl LazyManifest {
         self.entry_count + unread_pages.count() * PAGE_EXTENTS
     }
 
-    /// Returns up to `max` distinct pages that must be read next in order to find the extents in `range`.
+    /// Returns up to `max` distinct pages that must be read next in order to find the extents in
+    /// `range`.
     pub fn unread_pages(&self, range: &Range<u64>, max: usize) -> Vec<ChunkId> {
         let mut unread_pages = Vec::new();
         for part in &self.parts[self.index_at(range.start)..] {
@@ -143,13 +144,13 @@ impl LazyManifest {
         unread_pages
     }
 
-    /// Replaces each page that overlaps `range` with its entries. `read` returns the raw bytes of a page, or
-    /// `None` to leave the page unexpanded.
+    /// Replaces each page that overlaps `range` with its entries. `read` returns the raw bytes of a
+    /// page, or `None` to leave the page unexpanded.
     ///
     /// # Errors
-    /// Any error from `read`; `Corrupt` if a page's extents do not add up to the length recorded in its
-    /// parent; `Unsupported` if there would be more than [`MAX_ENTRIES`] extents. The manifest is unchanged
-    /// on error.
+    /// Any error from `read`; `Corrupt` if a page's extents do not add up to the length recorded in
+    /// its parent; `Unsupported` if there would be more than [`MAX_ENTRIES`] extents. The manifest
+    /// is unchanged on error.
     pub fn expand_pages(
         &mut self,
         range: &Range<u64>,
@@ -251,16 +252,16 @@ impl LazyManifest {
         Some(Arc::new(combined))
     }
 
-    /// Returns the index of the part that contains byte `offset`, or the number of parts if `offset` is not
-    /// below the size of the file.
+    /// Returns the index of the part that contains byte `offset`, or the number of parts if
+    /// `offset` is not below the size of the file.
     fn index_at(&self, offset: u64) -> usize {
         self.parts
             .partition_point(|part| part.start + part.content.len_bytes() <= offset)
     }
 }
 
-/// Appends the extents of a manifest root or page that begins at `start` and has `depth` page levels below
-/// it.
+/// Appends the extents of a manifest root or page that begins at `start` and has `depth` page
+/// levels below it.
 fn append_parts(extents: &[Extent], depth: u8, mut start: u64, parts: &mut Vec<ManifestPart>) {
     if depth == 0 {
         parts.push(ManifestPart {

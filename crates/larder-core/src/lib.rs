@@ -1,16 +1,18 @@
 //! The data types shared by all Larder crates.
 //!
 //! A drive is a tree of [`Node`]s (inodes), identified by [`NodeId`] and addressed by [`Name`] and
-//! [`DrivePath`]. A [`Chunker`] splits file content into chunks, each identified by its hash, a [`ChunkId`].
-//! A [`Manifest`] lists the chunks and holes of one file version, and its root, a [`ManifestRoot`], is stored
-//! in the node. Devices describe their changes as [`OutboxEntry`] values, and every crate reports failures as
-//! an [`Error`]. Start reading at [`node`] and [`manifest`].
+//! [`DrivePath`]. A [`Chunker`] splits file content into chunks, each identified by its hash, a
+//! [`ChunkId`]. A [`Manifest`] lists the chunks and holes of one file version, and its root, a
+//! [`ManifestRoot`], is stored in the node. Devices describe their changes as [`OutboxEntry`]
+//! values, and every crate reports failures as an [`Error`]. Start reading at [`node`] and
+//! [`manifest`].
 //!
 //! The crate also has small shared utilities: roles, byte sizes, histograms, reference counts, text
 //! encodings, authenticated encryption and cancellation.
 //!
-//! This crate is pure: it uses no clock, disk, network or randomness, and depends on no other Larder crate.
-//! The only exception is [`Stop::pause`], which sleeps on behalf of threads in other crates.
+//! This crate is pure: it uses no clock, disk, network or randomness, and depends on no other
+//! Larder crate. The only exception is [`Stop::pause`], which sleeps on behalf of threads in other
+//! crates.
 //!
 //! # Example
 //! ```
@@ -32,7 +34,8 @@
 
 #![warn(unreachable_pub)]
 
-// Every other crate depends on this one, so this is the first error that a build on such a system shows.
+// Every other crate depends on this one, so this is the first error that a build on such a system
+// shows.
 #[cfg(not(all(
     target_pointer_width = "64",
     any(target_arch = "x86_64", target_arch = "aarch64")

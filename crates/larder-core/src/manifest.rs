@@ -1,8 +1,8 @@
 //! Manifests: the ordered chunks and holes that make up one version of a file.
 //!
-//! A node stores only the manifest root, a [`ManifestRoot`]. For a small file, the root lists the extents
-//! directly. For a large file, it lists pages of extents, and each page is stored as a chunk. A localized
-//! edit therefore rewrites only one page, and a node stays below 4 KiB.
+//! A node stores only the manifest root, a [`ManifestRoot`]. For a small file, the root lists the
+//! extents directly. For a large file, it lists pages of extents, and each page is stored as a
+//! chunk. A localized edit therefore rewrites only one page, and a node stays below 4 KiB.
 //!
 //! A page is encoded as a sequence of extents:
 //!
@@ -20,12 +20,13 @@ pub const MAX_ROOT_EXTENTS: usize = 64;
 pub const PAGE_EXTENTS: usize = 1024;
 /// The size of one extent in a page, in bytes.
 pub const EXTENT_BYTES: usize = 40;
-/// The maximum number of page levels below a valid manifest root. Two levels hold [`MAX_EXTENTS`] extents.
+/// The maximum number of page levels below a valid manifest root. Two levels hold [`MAX_EXTENTS`]
+/// extents.
 pub const MAX_DEPTH: u8 = 4;
 
-/// The maximum number of extents in a file. This is the capacity of two page levels, or 16 TiB at the average
-/// chunk size. The limit is needed because a page may reference the same child page repeatedly, so a few
-/// untrusted bytes could otherwise describe more extents than fit in memory.
+/// The maximum number of extents in a file. This is the capacity of two page levels, or 16 TiB at
+/// the average chunk size. The limit is needed because a page may reference the same child page
+/// repeatedly, so a few untrusted bytes could otherwise describe more extents than fit in memory.
 pub const MAX_EXTENTS: usize = MAX_ROOT_EXTENTS * PAGE_EXTENTS * PAGE_EXTENTS;
 
 /// A range of a file that is covered by one chunk, one page of extents, or a hole.
@@ -51,8 +52,8 @@ pub struct ManifestRoot {
 }
 
 impl ManifestRoot {
-    /// Checks that there are at most [`MAX_DEPTH`] levels, and that the extents add up to the size of the
-    /// file.
+    /// Checks that there are at most [`MAX_DEPTH`] levels, and that the extents add up to the size
+    /// of the file.
     ///
     /// # Errors
     /// `Corrupt` if either check fails.
@@ -66,13 +67,14 @@ impl ManifestRoot {
         check_total(&self.extents, self.size_bytes)
     }
 
-    /// Returns a strong validator: equal for equal manifests, different for different content. Source:
-    /// RFC 9110 § 8.8.1.
+    /// Returns a strong validator: equal for equal manifests, different for different content.
+    /// Source: RFC 9110 § 8.8.1.
     pub fn etag(&self) -> String {
         hex::encode(&self.digest())
     }
 
-    /// Returns the raw bytes of [`ManifestRoot::etag`], used as the key of records about this content.
+    /// Returns the raw bytes of [`ManifestRoot::etag`], used as the key of records about this
+    /// content.
     pub fn digest(&self) -> [u8; 16] {
         // All bytes are hashed in one call, because the state of an incremental hasher takes 2 KB.
         let mut bytes = Vec::with_capacity(9 + self.extents.len() * EXTENT_BYTES);
@@ -84,8 +86,8 @@ impl ManifestRoot {
             .expect("the range has 16 bytes")
     }
 
-    /// Returns the BLAKE3 hash of the whole content if it is known without reading the file. This is the case
-    /// for empty files and single-chunk files (up to a few hundred KiB).
+    /// Returns the BLAKE3 hash of the whole content if it is known without reading the file. This
+    /// is the case for empty files and single-chunk files (up to a few hundred KiB).
     pub fn content_hash(&self) -> Option<ChunkId> {
         match &self.extents[..] {
             [] => Some(ChunkId::from_body(b"")),
@@ -94,8 +96,8 @@ impl ManifestRoot {
         }
     }
 
-    /// Moves the extents into pages until at most [`MAX_ROOT_EXTENTS`] are left. Each page is passed to
-    /// `put`.
+    /// Moves the extents into pages until at most [`MAX_ROOT_EXTENTS`] are left. Each page is
+    /// passed to `put`.
     pub(crate) fn into_paged(
         mut self,
         mut put: impl FnMut(ChunkId, &[u8]) -> Result<()>,
@@ -139,7 +141,8 @@ impl Manifest {
         manifest
     }
 
-    /// Appends `len_bytes` bytes of chunk `id`, or a hole. Adjacent holes of the same kind are merged.
+    /// Appends `len_bytes` bytes of chunk `id`, or a hole. Adjacent holes of the same kind are
+    /// merged.
     pub fn push(&mut self, id: ChunkId, len_bytes: u64) {
         if len_bytes == 0 {
             return;
@@ -167,8 +170,8 @@ impl Manifest {
         &self.extents
     }
 
-    /// Returns the index of the extent that contains byte `offset`, or the number of extents if `offset` is
-    /// not below the size of the file.
+    /// Returns the index of the extent that contains byte `offset`, or the number of extents if
+    /// `offset` is not below the size of the file.
     pub fn index_at(&self, offset: u64) -> usize {
         self.ends.partition_point(|end| *end <= offset)
     }
@@ -270,7 +273,8 @@ fn encode_into(page: &mut Vec<u8>, extents: &[Extent]) {
     }
 }
 
-/// Returns `Corrupt` unless every extent is at least 1 byte long and their lengths add up to `len_bytes`.
+/// Returns `Corrupt` unless every extent is at least 1 byte long and their lengths add up to
+/// `len_bytes`.
 fn check_total(extents: &[Extent], len_bytes: u64) -> Result<()> {
     let sum = extents.iter().try_fold(0u64, |sum, e| {
         sum.checked_add(e.len_bytes).filter(|_| e.len_bytes > 0)
@@ -289,7 +293,8 @@ pub(crate) mod tests {
     use bytes::Bytes;
     use std::collections::HashMap;
 
-    /// Returns the manifest root, the manifest and the pages of a file with `chunks` chunks of 10 bytes each.
+    /// Returns the manifest root, the manifest and the pages of a file with `chunks` chunks of 10
+    /// bytes each.
     pub(crate) fn file(chunks: u32) -> (ManifestRoot, Manifest, HashMap<ChunkId, Bytes>) {
         let mut manifest = Manifest::default();
         (0..chunks).for_each(|i| manifest.push(ChunkId::from_body(&i.to_le_bytes()), 10));

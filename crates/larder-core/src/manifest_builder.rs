@@ -1,18 +1,18 @@
-//! Builds manifest roots incrementally, for files whose extents do not fit in memory. The result must be
-//! identical to the root from [`Manifest::to_root`](crate::Manifest::to_root), because contents are compared
-//! by their manifest roots.
+//! Builds manifest roots incrementally, for files whose extents do not fit in memory. The result
+//! must be identical to the root from [`Manifest::to_root`](crate::Manifest::to_root), because
+//! contents are compared by their manifest roots.
 
 use crate::manifest::{
     Extent, MAX_EXTENTS, MAX_ROOT_EXTENTS, ManifestRoot, PAGE_EXTENTS, store_page,
 };
 use crate::{ChunkId, Error, Result};
 
-/// The maximum size of a file in bytes, which is the largest value of the signed type `off_t`. Source:
-/// sys_types.h(0P).
+/// The maximum size of a file in bytes, which is the largest value of the signed type `off_t`.
+/// Source: sys_types.h(0P).
 pub const MAX_FILE_BYTES: u64 = i64::MAX as u64;
 
-/// Builds a manifest root from extents supplied in file order. Each page of 1024 extents is stored as soon as
-/// it is full, and only a 40-byte reference to it stays in memory.
+/// Builds a manifest root from extents supplied in file order. Each page of 1024 extents is stored
+/// as soon as it is full, and only a 40-byte reference to it stays in memory.
 #[derive(Debug, Default)]
 pub struct ManifestBuilder {
     size_bytes: u64,
@@ -23,12 +23,12 @@ pub struct ManifestBuilder {
 }
 
 impl ManifestBuilder {
-    /// Appends `len_bytes` bytes of chunk `id`, or a hole. Adjacent holes of the same kind are merged. Full
-    /// pages are passed to `put`, which must store them as chunks.
+    /// Appends `len_bytes` bytes of chunk `id`, or a hole. Adjacent holes of the same kind are
+    /// merged. Full pages are passed to `put`, which must store them as chunks.
     ///
     /// # Errors
-    /// Any error from `put`; `Invalid` if the file exceeds [`MAX_FILE_BYTES`]; `Unsupported` if it exceeds
-    /// [`MAX_EXTENTS`] extents.
+    /// Any error from `put`; `Invalid` if the file exceeds [`MAX_FILE_BYTES`]; `Unsupported` if it
+    /// exceeds [`MAX_EXTENTS`] extents.
     pub fn push(
         &mut self,
         id: ChunkId,
@@ -116,8 +116,8 @@ mod tests {
                 Ok(())
             };
             for i in 0..count {
-                // Adjacent holes every 7 extents and at the start of each page, usually followed by two
-                // unwritten ranges.
+                // Adjacent holes every 7 extents and at the start of each page, usually followed by
+                // two unwritten ranges.
                 let id = match i {
                     _ if i % 7 < 2 || i % 1024 < 2 => ChunkId::HOLE,
                     _ if i % 7 < 4 => ChunkId::UNWRITTEN,

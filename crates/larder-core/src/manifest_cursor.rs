@@ -1,14 +1,14 @@
 //! Looks up extents by offset in bounded memory, regardless of file size.
 //!
-//! A cursor resolves one offset at a time. In contrast, [`LazyManifest`](crate::LazyManifest) keeps every
-//! page it has read, and [`PageWalk`](crate::PageWalk) enumerates all extents.
+//! A cursor resolves one offset at a time. In contrast, [`LazyManifest`](crate::LazyManifest) keeps
+//! every page it has read, and [`PageWalk`](crate::PageWalk) enumerates all extents.
 
 use crate::manifest::{self, Manifest, ManifestRoot};
 use crate::{ChunkId, ManifestEntry, Result};
 use bytes::Bytes;
 
-/// The path of pages from the root of a file to the position that was looked up last. It keeps one page of
-/// each level in memory, at most 250 KiB. A sequential walk reads each page once.
+/// The path of pages from the root of a file to the position that was looked up last. It keeps one
+/// page of each level in memory, at most 250 KiB. A sequential walk reads each page once.
 ///
 /// # Examples
 /// ```rust
@@ -84,12 +84,13 @@ impl ManifestCursor {
         self.size_bytes
     }
 
-    /// Returns the chunk or hole that contains byte `offset`, or `None` at or past the end of the file.
-    /// `read` returns the raw bytes of a page. If `read` returns `None`, the unread page is returned instead.
+    /// Returns the chunk or hole that contains byte `offset`, or `None` at or past the end of the
+    /// file. `read` returns the raw bytes of a page. If `read` returns `None`, the unread page is
+    /// returned instead.
     ///
     /// # Errors
-    /// Any error from `read`; `Corrupt` if a page's extents do not add up to the length recorded in its
-    /// parent.
+    /// Any error from `read`; `Corrupt` if a page's extents do not add up to the length recorded in
+    /// its parent.
     pub fn locate(
         &mut self,
         offset: u64,
@@ -218,7 +219,8 @@ mod tests {
                     return;
                 }
                 assert_eq!(manifest::encode(&extents), page);
-                // The root declares the page's actual length, so only the page itself can be invalid.
+                // The root declares the page's actual length, so only the page itself can be
+                // invalid.
                 let size_bytes = extents
                     .iter()
                     .fold(0, |sum: u64, extent| sum.wrapping_add(extent.len_bytes));
@@ -227,7 +229,8 @@ mod tests {
                     len_bytes: size_bytes,
                 };
                 let read = |_: &ChunkId| Ok(Some(Bytes::copy_from_slice(page)));
-                // At depth 2, the page's extents are read as pages, which all have the same content.
+                // At depth 2, the page's extents are read as pages, which all have the same
+                // content.
                 for depth in [1, 2] {
                     let root = ManifestRoot {
                         size_bytes,

@@ -1,7 +1,7 @@
 //! File names and paths.
 //!
-//! A name is a byte string, as in POSIX; most names are UTF-8. Names are validated when they are parsed, so
-//! the rest of the code can rely on them.
+//! A name is a byte string, as in POSIX; most names are UTF-8. Names are validated when they are
+//! parsed, so the rest of the code can rely on them.
 
 use crate::{Error, ErrorKind, Result, name_text};
 use serde::de::value::SeqAccessDeserializer;
@@ -27,8 +27,8 @@ impl Name {
     /// Validates `bytes` as a name.
     ///
     /// # Errors
-    /// `NameTooLong` if the name is too long; `Invalid` if it breaks any other rule. The error message says
-    /// which.
+    /// `NameTooLong` if the name is too long; `Invalid` if it breaks any other rule. The error
+    /// message says which.
     pub fn new(bytes: impl AsRef<[u8]>) -> Result<Self> {
         let bytes = bytes.as_ref();
         let reason = match bytes {
@@ -47,8 +47,8 @@ impl Name {
         )))
     }
 
-    /// Converts `text` to a name, truncating the stem if the name is too long. Other systems limit names to
-    /// 255 characters, which can take three times as many bytes.
+    /// Converts `text` to a name, truncating the stem if the name is too long. Other systems limit
+    /// names to 255 characters, which can take three times as many bytes.
     ///
     /// # Errors
     /// `Invalid`, as for [`Name::new`].
@@ -71,16 +71,18 @@ impl Name {
         name_text::encode(&self.0)
     }
 
-    /// Inserts a label before the extension, giving `name (label).ext`. The stem is truncated if the result
-    /// would be too long.
+    /// Inserts a label before the extension, giving `name (label).ext`. The stem is truncated if
+    /// the result would be too long.
     ///
     /// # Errors
-    /// `NameTooLong` if the label itself is too long; `Invalid` if it contains a slash or a NUL byte.
+    /// `NameTooLong` if the label itself is too long; `Invalid` if it contains a slash or a NUL
+    /// byte.
     pub fn with_label(&self, label: &str) -> Result<Self> {
         Self::insert_before_extension(self.as_bytes(), &format!(" ({label})"))
     }
 
-    /// Inserts `infix` before the extension of `bytes`, truncating the stem if the result would be too long.
+    /// Inserts `infix` before the extension of `bytes`, truncating the stem if the result would be
+    /// too long.
     fn insert_before_extension(bytes: &[u8], infix: &str) -> Result<Self> {
         let dot = bytes.iter().rposition(|byte| *byte == b'.');
         let dot = dot.filter(|at| *at > 0 && bytes.len() - at <= MAX_EXTENSION_BYTES);
@@ -149,7 +151,8 @@ impl<'de> Visitor<'de> for NameVisitor {
     }
 }
 
-/// A path from the root of a project, as the names from the top down. The path of the root is empty.
+/// A path from the root of a project, as the names from the top down. The path of the root is
+/// empty.
 ///
 /// # Examples
 /// ```rust

@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 
 /// The maximum size of an extended attribute's value. Source: XATTR_SIZE_MAX of limits.h, xattr(7).
 pub const MAX_XATTR_BYTES: usize = 65_536;
-/// The maximum length of an extended attribute's name. The longest names belong to WebDAV properties,
-/// `dav.{NAMESPACE}LOCAL`, where the namespace and the local name together may take 1024 bytes. Mounts list
-/// and accept only names of up to 255 bytes.
+/// The maximum length of an extended attribute's name. The longest names belong to WebDAV
+/// properties, `dav.{NAMESPACE}LOCAL`, where the namespace and the local name together may take
+/// 1024 bytes. Mounts list and accept only names of up to 255 bytes.
 pub const MAX_XATTR_NAME_BYTES: usize = 1030;
 
 /// The type of a node.
@@ -42,8 +42,9 @@ pub enum NodeContent {
     Device(u32),
 }
 
-/// A purge is signaled by advancing a node's creation time by one nanosecond. If the creation time has
-/// advanced by this much or more, the change is assumed to come from a client setting the time instead.
+/// A purge is signaled by advancing a node's creation time by one nanosecond. If the creation time
+/// has advanced by this much or more, the change is assumed to come from a client setting the time
+/// instead.
 const MAX_PURGE_OFFSET_NS: i64 = 1_000_000;
 
 /// A file, folder, symlink or special file in its last committed state.
@@ -61,8 +62,8 @@ pub struct Node {
     pub gid: u32,
     /// Number of hard links. A folder counts 2 plus one for each subfolder, as in inode(7).
     pub nlink: u32,
-    /// Increases with each committed change of the content or the attributes. On a device, 0 marks a node for
-    /// which any state from the server counts as newer.
+    /// Increases with each committed change of the content or the attributes. On a device, 0 marks
+    /// a node for which any state from the server counts as newer.
     pub version: u64,
     /// Time of the last access.
     pub atime: Timestamp,
@@ -72,13 +73,14 @@ pub struct Node {
     pub ctime: Timestamp,
     /// Time of creation.
     pub btime: Timestamp,
-    /// The parent folder. For a node with several hard links, this is the folder of the newest link.
+    /// The parent folder. For a node with several hard links, this is the folder of the newest
+    /// link.
     pub parent: NodeId,
-    /// The node's name in `parent`. `None` for a project root, and for a hard-linked node whose newest link
-    /// has been removed.
+    /// The node's name in `parent`. `None` for a project root, and for a hard-linked node whose
+    /// newest link has been removed.
     pub name: Option<Name>,
-    /// True until the mount that created the file first closes or syncs it. A draft is invisible to other
-    /// frontends and does not survive a crash.
+    /// True until the mount that created the file first closes or syncs it. A draft is invisible to
+    /// other frontends and does not survive a crash.
     pub draft: bool,
     /// The part that depends on `kind`.
     pub content: NodeContent,
@@ -95,8 +97,8 @@ impl Node {
         self.kind == NodeKind::File
     }
 
-    /// Returns the node with its creation time advanced by one nanosecond. This marks a node that reappears
-    /// after a purge has deleted it or some of its contents.
+    /// Returns the node with its creation time advanced by one nanosecond. This marks a node that
+    /// reappears after a purge has deleted it or some of its contents.
     #[must_use]
     pub fn with_purge_marker(self) -> Self {
         Self {
@@ -105,8 +107,8 @@ impl Node {
         }
     }
 
-    /// Returns true if a purge has deleted the node or some of its contents since the state `before`. If so,
-    /// everything known about the node and its descendants is stale.
+    /// Returns true if a purge has deleted the node or some of its contents since the state
+    /// `before`. If so, everything known about the node and its descendants is stale.
     pub fn was_purged_since(&self, before: &Self) -> bool {
         (1..MAX_PURGE_OFFSET_NS).contains(&self.btime.0.saturating_sub(before.btime.0))
     }
@@ -136,8 +138,8 @@ pub struct NodeWithXattrs {
     pub node: Node,
     /// Its extended attributes.
     pub xattrs: Vec<(Vec<u8>, Vec<u8>)>,
-    /// The names of further extended attributes whose values are corrupt on the server. A device keeps its
-    /// own values for these. This field is never persisted.
+    /// The names of further extended attributes whose values are corrupt on the server. A device
+    /// keeps its own values for these. This field is never persisted.
     #[serde(skip)]
     pub damaged: Vec<Vec<u8>>,
 }
@@ -153,8 +155,8 @@ impl NodeWithXattrs {
     }
 }
 
-/// Attributes to set on a node. `None` leaves an attribute unchanged. Setting attributes increments the
-/// version and sets ctime to the commit time.
+/// Attributes to set on a node. `None` leaves an attribute unchanged. Setting attributes increments
+/// the version and sets ctime to the commit time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attrs {
     /// Permission bits, 0o7777.

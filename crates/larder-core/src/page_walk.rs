@@ -1,13 +1,14 @@
-//! Enumerates the extents of arbitrarily large files with little memory. A repeated page is visited only
-//! once, so a walk cannot report file offsets. Use [`ManifestCursor`](crate::ManifestCursor) for those.
+//! Enumerates the extents of arbitrarily large files with little memory. A repeated page is visited
+//! only once, so a walk cannot report file offsets. Use [`ManifestCursor`](crate::ManifestCursor)
+//! for those.
 
 use crate::manifest::{self, Extent, ManifestRoot};
 use crate::{ChunkId, Result, stop};
 use bytes::Bytes;
 use std::collections::HashSet;
 
-/// Reads the manifests of one or several contents page by page, and each page once. Contents may list a page
-/// any number of times, so a few small pages can stand for millions.
+/// Reads the manifests of one or several contents page by page, and each page once. Contents may
+/// list a page any number of times, so a few small pages can stand for millions.
 ///
 /// # Examples
 /// ```rust
@@ -47,15 +48,16 @@ impl PageWalk {
         self.seen.insert((page, level));
     }
 
-    /// Calls `visit` with the extents of the manifest root and of each page not yet visited, in file order.
-    /// The second argument is the number of page levels below the extents, where 0 means that they are chunks
-    /// and holes. The walk stops when `visit` returns false.
+    /// Calls `visit` with the extents of the manifest root and of each page not yet visited, in
+    /// file order. The second argument is the number of page levels below the extents, where 0
+    /// means that they are chunks and holes. The walk stops when `visit` returns false.
     ///
-    /// `read` returns the raw bytes of a page, or `None` to skip it. One page per level is kept in memory.
+    /// `read` returns the raw bytes of a page, or `None` to skip it. One page per level is kept in
+    /// memory.
     ///
     /// # Errors
-    /// Any error from `read` or `visit`; `Corrupt` if the manifest is invalid; `Unavailable` if this thread's
-    /// work was canceled ([`stop::check`]).
+    /// Any error from `read` or `visit`; `Corrupt` if the manifest is invalid; `Unavailable` if
+    /// this thread's work was canceled ([`stop::check`]).
     pub fn visit(
         &mut self,
         root: &ManifestRoot,

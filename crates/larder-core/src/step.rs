@@ -1,15 +1,15 @@
-//! The individual steps of a device's changes. A step records both the new state and the state the device
-//! started from.
+//! The individual steps of a device's changes. A step records both the new state and the state the
+//! device started from.
 //!
-//! Steps refer to nodes by id, so they keep their meaning when the server's tree changes. If a precondition
-//! fails, the server rejects the whole entry and the device resolves the conflict.
+//! Steps refer to nodes by id, so they keep their meaning when the server's tree changes. If a
+//! precondition fails, the server rejects the whole entry and the device resolves the conflict.
 
 use crate::{Attrs, ManifestRoot, Name, NodeContent, NodeId, NodeWithXattrs, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The maximum total size of the extended attribute names and values in one [`OutboxStep::Create`]. Further
-/// attributes are sent separately, so that an entry stays below the server's request size limit even when
-/// encoded as base64.
+/// The maximum total size of the extended attribute names and values in one [`OutboxStep::Create`].
+/// Further attributes are sent separately, so that an entry stays below the server's request size
+/// limit even when encoded as base64.
 pub const MAX_CREATE_XATTRS_BYTES: usize = 1 << 20;
 
 /// A folder and a name in it.
@@ -78,7 +78,8 @@ pub enum OutboxStep {
         from: Location,
         /// The new name.
         to: Location,
-        /// The node that `to` must refer to, and its expected content. If `None`, the name must be unused.
+        /// The node that `to` must refer to, and its expected content. If `None`, the name must be
+        /// unused.
         over: Option<(NodeId, Option<ManifestRoot>)>,
     },
     /// Swaps two names.
@@ -200,8 +201,8 @@ impl OutboxStep {
         }
     }
 
-    /// Returns true if the step creates a node that was renamed on the device after its creation. The
-    /// embedded node still has the original name.
+    /// Returns true if the step creates a node that was renamed on the device after its creation.
+    /// The embedded node still has the original name.
     pub fn is_renamed_creation(&self) -> bool {
         let OutboxStep::Create { at, node } = self else {
             return false;
@@ -236,8 +237,8 @@ impl OutboxStep {
         }
     }
 
-    /// Coalesces a later step about the same node into this one. Returns false if one step cannot express
-    /// both.
+    /// Coalesces a later step about the same node into this one. Returns false if one step cannot
+    /// express both.
     pub fn coalesce(&mut self, later: &OutboxStep) -> bool {
         match (self, later) {
             (

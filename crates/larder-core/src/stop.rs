@@ -1,12 +1,14 @@
 //! Cooperative cancellation of blocking work.
 //!
-//! The code that starts work on a thread runs it inside [`Stop::scope`] and sets the flag when the result is
-//! no longer needed. Long loops call [`check`] between steps. A loop inside a commit must not do so, because
-//! commits are atomic. Work outside [`Stop::scope`], such as work on a mount's threads, is never canceled.
+//! The code that starts work on a thread runs it inside [`Stop::scope`] and sets the flag when the
+//! result is no longer needed. Long loops call [`check`] between steps. A loop inside a commit must
+//! not do so, because commits are atomic. Work outside [`Stop::scope`], such as work on a mount's
+//! threads, is never canceled.
 //!
 //! Use [`finish`] for work that a client's retry would otherwise restart from scratch.
 //!
-//! The flag also carries the work's progress, which the work reports with [`start_phase`] and [`step`].
+//! The flag also carries the work's progress, which the work reports with [`start_phase`] and
+//! [`step`].
 
 use crate::{Error, ErrorKind, Result};
 use std::cell::RefCell;
@@ -37,7 +39,8 @@ impl WorkContext {
 pub struct Progress {
     /// The name of the current phase. `None` if the work has not started one.
     pub phase: Option<&'static str>,
-    /// The number of calls to [`step`] since the start of the phase, or of the work if it has no phases.
+    /// The number of calls to [`step`] since the start of the phase, or of the work if it has no
+    /// phases.
     pub done: u64,
     /// The number of steps in the phase; 0 if unknown.
     pub total: u64,
@@ -54,7 +57,8 @@ struct StopState {
     pause_lock: Mutex<()>,
     wakeup: Condvar,
     progress: Mutex<Progress>,
-    /// Decides whether canceled work may continue inside [`finish`]. `None` means that it always may.
+    /// Decides whether canceled work may continue inside [`finish`]. `None` means that it always
+    /// may.
     may_finish: Option<Box<dyn Fn() -> bool + Send + Sync>>,
 }
 
@@ -64,9 +68,9 @@ impl Stop {
         Self::default()
     }
 
-    /// Creates a flag whose work may continue inside [`finish`] as long as `may_finish` returns true. After
-    /// cancellation, each [`check`] inside `finish` calls `may_finish`, which may block in order to pause the
-    /// work.
+    /// Creates a flag whose work may continue inside [`finish`] as long as `may_finish` returns
+    /// true. After cancellation, each [`check`] inside `finish` calls `may_finish`, which may block
+    /// in order to pause the work.
     pub fn with_finish(may_finish: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self(Arc::new(StopState {
             may_finish: Some(Box::new(may_finish)),
@@ -74,7 +78,8 @@ impl Stop {
         }))
     }
 
-    /// Cancels the work. Its next [`check`] fails, and any [`Stop::pause`] returns. The flag cannot be reset.
+    /// Cancels the work. Its next [`check`] fails, and any [`Stop::pause`] returns. The flag cannot
+    /// be reset.
     pub fn set(&self) {
         self.0.is_set.store(true, Ordering::Release);
         drop(self.0.pause_lock.lock());
@@ -144,10 +149,10 @@ impl Drop for RestoreOnDrop {
     }
 }
 
-/// Runs `work` so that it continues even if this thread's work is canceled. Use this for operations that can
-/// outlast a client's timeout, where each retry would otherwise start over and never complete. The work may
-/// be paused for a long time (see [`Stop::with_finish`]), so it must not hold a lock that other users wait
-/// for.
+/// Runs `work` so that it continues even if this thread's work is canceled. Use this for operations
+/// that can outlast a client's timeout, where each retry would otherwise start over and never
+/// complete. The work may be paused for a long time (see [`Stop::with_finish`]), so it must not
+/// hold a lock that other users wait for.
 pub fn finish<T>(work: impl FnOnce() -> T) -> T {
     match CURRENT.with_borrow(Option::clone) {
         Some(WorkContext { stop, .. }) => run_in_context(
@@ -187,8 +192,8 @@ pub fn step() -> Result<()> {
     check()
 }
 
-/// Reports progress: this thread's work is starting the phase `name`, which takes `total` calls to [`step`], or
-/// an unknown number if `total` is 0.
+/// Reports progress: this thread's work is starting the phase `name`, which takes `total` calls to
+/// [`step`], or an unknown number if `total` is 0.
 pub fn start_phase(name: &'static str, total: usize) {
     update_progress(|progress| {
         *progress = Progress {

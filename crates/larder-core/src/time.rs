@@ -11,15 +11,16 @@ pub const HOUR_NS: i64 = 60 * MINUTE_NS;
 /// A day in nanoseconds.
 pub const DAY_NS: i64 = 24 * HOUR_NS;
 
-/// A point in time in nanoseconds since 1970-01-01T00:00:00Z. An `i64` covers the years 1677 to 2262.
+/// A point in time in nanoseconds since 1970-01-01T00:00:00Z. An `i64` covers the years 1677
+/// to 2262.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct Timestamp(pub i64);
 
 impl Timestamp {
-    /// Returns the time `secs` seconds and `nanos` nanoseconds after the epoch, clamped to the range of the
-    /// type.
+    /// Returns the time `secs` seconds and `nanos` nanoseconds after the epoch, clamped to the
+    /// range of the type.
     pub fn new(secs: i64, nanos: u32) -> Self {
         let total = i128::from(secs) * i128::from(SECOND_NS) + i128::from(nanos);
         Timestamp(total.clamp(i64::MIN.into(), i64::MAX.into()) as i64)

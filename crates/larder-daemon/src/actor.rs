@@ -4,7 +4,8 @@ use larder_drive::actor::SERVER_MACHINE;
 use larder_drive::{Actor, Frontend};
 use std::path::PathBuf;
 
-/// Returns the actor for the server and for commands: the drive's owner, with this process's uid and gid.
+/// Returns the actor for the server and for commands: the drive's owner, with this process's uid
+/// and gid.
 pub fn server() -> Actor {
     let (uid, gid) = ids();
     let device = Some(SERVER_MACHINE.to_owned());
@@ -33,8 +34,8 @@ pub fn home_directory(name: &str) -> Option<PathBuf> {
     find_account(|account_name, _| account_name == name).map(|[_, _, home]| home.into())
 }
 
-/// Returns the name, uid and home directory of the first `/etc/passwd` entry whose name and uid satisfy
-/// `is_wanted`.
+/// Returns the name, uid and home directory of the first `/etc/passwd` entry whose name and uid
+/// satisfy `is_wanted`.
 fn find_account(is_wanted: impl Fn(&str, &str) -> bool) -> Option<[String; 3]> {
     let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     passwd.lines().find_map(|line| {

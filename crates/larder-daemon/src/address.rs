@@ -12,7 +12,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 pub struct ServerAddress {
     listen: SocketAddr,
     scheme: &'static str,
-    /// True if the certificate comes from a CA or the operator, and so is unlikely to cover an IP address.
+    /// True if the certificate comes from a CA or the operator, and so is unlikely to cover an IP
+    /// address.
     needs_host_name: bool,
 }
 
@@ -41,8 +42,8 @@ impl ServerAddress {
         })
     }
 
-    /// Returns the URL for other machines, or `None` if they cannot connect. The address is looked up on each
-    /// call, because it can change while the server runs.
+    /// Returns the URL for other machines, or `None` if they cannot connect. The address is looked
+    /// up on each call, because it can change while the server runs.
     pub(crate) fn network_url(self) -> Option<String> {
         if self.needs_host_name && self.listen.ip().is_unspecified() {
             return Some(format!(
@@ -69,8 +70,9 @@ impl ServerAddress {
     }
 }
 
-/// Returns the IP address at which other machines reach a socket that is bound to `listen`. For a wildcard
-/// address, this is the source address of the default route or, on a network without a router, of any route.
+/// Returns the IP address at which other machines reach a socket that is bound to `listen`. For a
+/// wildcard address, this is the source address of the default route or, on a network without a
+/// router, of any route.
 pub(crate) fn network_ip(listen: SocketAddr) -> Option<IpAddr> {
     if !listen.ip().is_unspecified() {
         return Some(listen.ip()).filter(|ip| !ip.is_loopback());

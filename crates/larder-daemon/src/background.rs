@@ -1,9 +1,9 @@
-//! Daemonizes a command: the process re-executes itself as a child, waits until the child is ready, and
-//! returns.
+//! Daemonizes a command: the process re-executes itself as a child, waits until the child is ready,
+//! and returns.
 //!
-//! The child's stdout is a pipe to the parent. The child prints the same lines as a foreground server would,
-//! and then closes the pipe, which unblocks the parent. If the child exits before it is ready, the command
-//! fails with the child's exit code.
+//! The child's stdout is a pipe to the parent. The child prints the same lines as a foreground
+//! server would, and then closes the pipe, which unblocks the parent. If the child exits before it
+//! is ready, the command fails with the child's exit code.
 
 use larder_core::{Error, Result};
 use std::ffi::OsStr;
@@ -53,21 +53,21 @@ pub fn start() -> Result<ExitCode> {
     ))
 }
 
-/// Returns true if `line` is the final line that a process prints once it is ready, in text or JSON form. The
-/// JSON check cannot match inside a string value, because quotes are escaped there.
+/// Returns true if `line` is the final line that a process prints once it is ready, in text or JSON
+/// form. The JSON check cannot match inside a string value, because quotes are escaped there.
 pub fn is_ready_line(line: &str) -> bool {
     line.starts_with("Ready") || line.contains("\"ready\":true")
 }
 
-/// Moves the child into a new session, so that it survives when the terminal closes. Must run before anything
-/// else.
+/// Moves the child into a new session, so that it survives when the terminal closes. Must run
+/// before anything else.
 pub fn detach() {
     // Fails only for a process group leader, which a child never is.
     let _ = rustix::process::setsid();
 }
 
-/// Closes the pipe to the parent, which lets the parent return, and redirects stderr to the file `log`. Call
-/// this in the child once it is ready.
+/// Closes the pipe to the parent, which lets the parent return, and redirects stderr to the file
+/// `log`. Call this in the child once it is ready.
 pub fn detach_from_parent(log: &Path) -> Result<()> {
     let io_error = |e| Error::io(format!("log {}", log.display()), e);
     let file = File::options()

@@ -1,10 +1,10 @@
-//! Runs a server in a high-availability cluster: it waits as a standby, serves as the primary, and hands the
-//! drive over when it stops.
+//! Runs a server in a high-availability cluster: it waits as a standby, serves as the primary, and
+//! hands the drive over when it stops.
 //!
-//! A process is the primary at most once. If it loses that role for any reason other than a signal, it
-//! re-executes itself, so that nothing of the former primary survives: no socket, no cache and no blocked
-//! thread. To the store this looks like a crash, which is safe because every acknowledged write is in the
-//! database.
+//! A process is the primary at most once. If it loses that role for any reason other than a signal,
+//! it re-executes itself, so that nothing of the former primary survives: no socket, no cache and
+//! no blocked thread. To the store this looks like a crash, which is safe because every
+//! acknowledged write is in the database.
 
 use super::run::{self, DaemonPlan};
 use super::signals::Signals;
@@ -36,11 +36,11 @@ const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const TAIL_FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for a primary's final backup. After a signal, clients are still served during this time.
 const FINAL_BACKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time between closing the port and releasing the drive. No server responds to clients during this
-/// time.
+/// Maximum time between closing the port and releasing the drive. No server responds to clients
+/// during this time.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
-/// If a signal arrives while this server is taking over the drive, how long to wait for the takeover to
-/// finish, so that the drive can then be released.
+/// If a signal arrives while this server is taking over the drive, how long to wait for the
+/// takeover to finish, so that the drive can then be released.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Why this process stopped being a standby or the primary.
@@ -53,8 +53,8 @@ enum ExitReason {
 /// Runs `plan` whenever this server is the primary, until a termination signal arrives.
 ///
 /// # Errors
-/// `Conflict` if the data directory or the port is in use. Also any non-transient error from waiting as a
-/// standby (`standby::wait_until_primary`) or from startup.
+/// `Conflict` if the data directory or the port is in use. Also any non-transient error from
+/// waiting as a standby (`standby::wait_until_primary`) or from startup.
 pub fn run(plan: DaemonPlan, backup: BackupConfig, database: PostgresUrl) -> Result<()> {
     // Look this up now: after an upgrade, the kernel no longer has a path for the running binary.
     let binary = std::env::current_exe().map_err(|e| Error::io("locating the larder binary", e))?;
@@ -154,11 +154,12 @@ async fn run_standby_then_primary(
     })
 }
 
-/// Announces that the standby has started, and reports configuration errors that would otherwise only surface
-/// during a failover.
+/// Announces that the standby has started, and reports configuration errors that would otherwise
+/// only surface during a failover.
 fn announce_standby(plan: &DaemonPlan, standby: &StandbyPlan) -> Result<()> {
     plan.check_certificate()?;
-    // Not fatal: a floating IP address may be assigned later, and the primary may be running on this machine.
+    // Not fatal: a floating IP address may be assigned later, and the primary may be running on
+    // this machine.
     if let Some(Err(error)) = plan
         .http
         .as_ref()
@@ -218,9 +219,10 @@ async fn run_as_primary(
         reason = replaced => ExitReason::LostPrimary(reason),
         error = flush_tail_periodically(&store) => ExitReason::LostPrimary(error.to_string()),
     };
-    // Back up as much as possible now. Whatever is left has to be read from the database and backed up by the
-    // next primary before it can serve requests, and is lost if the database has been lost. This is safe
-    // without the lease, because a newer primary's epoch marker stops the upload.
+    // Back up as much as possible now. Whatever is left has to be read from the database and backed
+    // up by the next primary before it can serve requests, and is lost if the database has been
+    // lost. This is safe without the lease, because a newer primary's epoch marker stops the
+    // upload.
     let is_primary = matches!(exit_reason, ExitReason::Signal);
     let handler = daemon.handler.clone();
     let back_up = move || {
@@ -246,7 +248,8 @@ async fn wait_for_lease_loss(primary_lease: &PrimaryLease) -> String {
     }
 }
 
-/// Periodically writes all commits to the database. Returns only when a write fails, with the error.
+/// Periodically writes all commits to the database. Returns only when a write fails, with the
+/// error.
 async fn flush_tail_periodically(store: &Arc<LogStore>) -> Error {
     loop {
         sleep(TAIL_FLUSH_INTERVAL).await;

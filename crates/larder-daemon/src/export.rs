@@ -1,8 +1,8 @@
 //! Writes all projects of a data directory out as plain files.
 //!
-//! An export needs neither a server nor an index, and only reads the data directory. It continues past
-//! damage, so that it also works as a rescue tool. That is why it reads the catalogs directly: opening a
-//! drive and its services relies on records that may be lost.
+//! An export needs neither a server nor an index, and only reads the data directory. It continues
+//! past damage, so that it also works as a rescue tool. That is why it reads the catalogs directly:
+//! opening a drive and its services relies on records that may be lost.
 
 use crate::config::StoreSettings;
 use crate::config::data_directory::{ORIGIN_FILE, contains_drive, create_private};
@@ -44,10 +44,11 @@ pub struct ExportReport {
     pub bytes: u64,
     /// The files and folders that were left out.
     pub skipped: Vec<Skipped>,
-    /// True if a part of the log is damaged, missing or offloaded. Files may then be outdated or absent
-    /// without appearing in `skipped`.
+    /// True if a part of the log is damaged, missing or offloaded. Files may then be outdated or
+    /// absent without appearing in `skipped`.
     pub is_log_incomplete: bool,
-    /// Number of files that were written to a `lost+found` folder, because their place in the tree is lost.
+    /// Number of files that were written to a `lost+found` folder, because their place in the tree
+    /// is lost.
     pub rescued: u64,
     /// True for the data directory of a device, which may know only a part of its project.
     pub is_device: bool,
@@ -64,8 +65,8 @@ pub struct Skipped {
 
 /// Writes the current files of each project to a folder in `target`, which must be empty or absent.
 ///
-/// Modification times, permissions, symlinks and hard links are kept. History, owners, set-id bits and
-/// extended attributes are not. All files are durable when this function returns.
+/// Modification times, permissions, symlinks and hard links are kept. History, owners, set-id bits
+/// and extended attributes are not. All files are durable when this function returns.
 ///
 /// # Errors
 /// - `NotFound` if there is no drive, and `Conflict` if a server has it open.
@@ -258,8 +259,8 @@ impl ProjectExport<'_> {
     }
 
     fn write_folder(&mut self, folder: NodeId, path: &Path) -> Result<()> {
-        // This fails if the name exists, so the export never follows a symlink that it has created, even on a
-        // file system that ignores case.
+        // This fails if the name exists, so the export never follows a symlink that it has created,
+        // even on a file system that ignores case.
         fs::create_dir(path).map_err(write_error)?;
         let catalog = self.catalog;
         for entry in catalog.entry_ids(folder) {
@@ -292,8 +293,8 @@ impl ProjectExport<'_> {
         Ok(())
     }
 
-    /// Returns as much of a file's path as its ancestors remember, with node ids in place of lost names.
-    /// Returns `None` for other kinds of nodes, and for files that belong to the history.
+    /// Returns as much of a file's path as its ancestors remember, with node ids in place of lost
+    /// names. Returns `None` for other kinds of nodes, and for files that belong to the history.
     fn orphan_path(&self, file: NodeId) -> Result<Option<PathBuf>> {
         let mut names = Vec::new();
         let mut ancestors = HashSet::from([NodeId::ROOT]);
@@ -396,8 +397,8 @@ fn free_path(mut path: PathBuf, number: u64) -> PathBuf {
     path
 }
 
-/// Sets the permissions and times of `path`. Errors are ignored, because file systems such as exFAT cannot
-/// store all of them.
+/// Sets the permissions and times of `path`. Errors are ignored, because file systems such as exFAT
+/// cannot store all of them.
 fn set_attributes(node: &Node, path: &Path) {
     if node.kind != NodeKind::Symlink {
         let _ = fs::set_permissions(path, Permissions::from_mode(u32::from(node.mode) & 0o777));

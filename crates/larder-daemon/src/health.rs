@@ -1,8 +1,8 @@
-//! Tracks a server's health for `GET /api/server/status`: the result of the last scrub, warnings that need an
-//! admin's attention, and the last day's activity.
+//! Tracks a server's health for `GET /api/server/status`: the result of the last scrub, warnings
+//! that need an admin's attention, and the last day's activity.
 //!
-//! A report only reads counters and a single record, and never scans files. Samples are kept in memory only.
-//! Use Prometheus for longer histories.
+//! A report only reads counters and a single record, and never scans files. Samples are kept in
+//! memory only. Use Prometheus for longer histories.
 
 use crate::actor;
 use crate::backup::status::{BackupResponse, Role, is_disk_full};
@@ -34,7 +34,8 @@ const MIN_CERTIFICATE_VALIDITY_S: i64 = 14 * 86_400;
 const SAMPLE_PERIOD: Duration = Duration::from_secs(15 * 60);
 /// Maximum number of samples, including the one in progress. Together they cover a day.
 const MAX_SAMPLES: usize = 96;
-/// Maximum number of damaged files whose paths are recorded. `larder admin scrub` prints all of them.
+/// Maximum number of damaged files whose paths are recorded. `larder admin scrub` prints all of
+/// them.
 const MAX_DAMAGED_PATHS: usize = 20;
 
 /// A server's health monitor.
@@ -132,8 +133,8 @@ impl Health {
             .and_then(|notifier| notifier.last_error());
         let certificate = self.tls.as_ref().and_then(|tls| tls.validity());
         let now = drive.now();
-        // Only warn once renewal is due, because some CAs issue certificates that are valid for just a few
-        // days.
+        // Only warn once renewal is due, because some CAs issue certificates that are valid for
+        // just a few days.
         let expires_soon = certificate.is_some_and(|validity| {
             validity.time_until_due(now).is_none()
                 && validity.end.secs() - now.secs() < MIN_CERTIFICATE_VALIDITY_S
@@ -182,8 +183,8 @@ impl Health {
             .collect())
     }
 
-    /// Like [`Health::report`], and adds where the space went. This may start a measurement, so call it only on
-    /// behalf of a user.
+    /// Like [`Health::report`], and adds where the space went. This may start a measurement, so
+    /// call it only on behalf of a user.
     pub fn report_with_space(&self) -> Result<HealthReport> {
         // Periodic reports omit this, because looking for files could wake the disk.
         let missing_decoders = larder_thumbnails::missing_decoders();

@@ -71,8 +71,8 @@ pub struct HttpServer {
     pub generated_password: Option<String>,
 }
 
-/// Binds a server's address without listening, so that it is reserved before the drive is opened or created.
-/// Until [`HttpServer::open`] is called, connections are refused rather than left waiting.
+/// Binds a server's address without listening, so that it is reserved before the drive is opened or
+/// created. Until [`HttpServer::open`] is called, connections are refused rather than left waiting.
 ///
 /// # Errors
 /// `Conflict` if the address is in use, and `Unavailable` if this process cannot bind it.
@@ -91,12 +91,13 @@ pub fn reserve(address: SocketAddr) -> Result<TcpSocket> {
 }
 
 impl HttpServer {
-    /// Starts listening on `socket`, which must come from [`reserve`], and assembles the services for the
-    /// drive in `metrics`. On first start, creates the user `admin` with `admin_password` or a generated
-    /// password.
+    /// Starts listening on `socket`, which must come from [`reserve`], and assembles the services
+    /// for the drive in `metrics`. On first start, creates the user `admin` with `admin_password`
+    /// or a generated password.
     ///
     /// # Errors
-    /// `Conflict` if another process has started listening on the address in the meantime, and store errors.
+    /// `Conflict` if another process has started listening on the address in the meantime, and
+    /// store errors.
     pub fn open(
         http: &ServerSettings,
         socket: TcpSocket,
@@ -293,8 +294,8 @@ fn guard(http: &ServerSettings, address: SocketAddr, has_tls: bool) -> RequestGu
     }
 }
 
-/// Loads the server's certificate, or returns `None` for plain HTTP. If the operator did not provide
-/// certificate files, the first start generates a certificate in the data directory.
+/// Loads the server's certificate, or returns `None` for plain HTTP. If the operator did not
+/// provide certificate files, the first start generates a certificate in the data directory.
 ///
 /// # Errors
 /// `Invalid` if the operator's files are unusable, and I/O errors.
@@ -344,8 +345,8 @@ fn known_names(http: &ServerSettings) -> Vec<String> {
 /// Converts a failure to listen on `address` into an error with advice.
 fn listen_error(address: SocketAddr, error: io::Error) -> Error {
     let (kind, hint) = match error.kind() {
-        // This process is the system service. The port may be held by a drive that the user was trying out,
-        // so the hint explains how to turn that drive into the service's drive.
+        // This process is the system service. The port may be held by a drive that the user was
+        // trying out, so the hint explains how to turn that drive into the service's drive.
         io::ErrorKind::AddrInUse if sd_notify::is_enabled() => (
             ErrorKind::Conflict,
             "another process is using this port: stop it, or choose another port with --listen. If it is \

@@ -1,28 +1,31 @@
 //! Assembles the other Larder crates into a running server or device.
 //!
-//! This crate covers configuration, startup and shutdown, and the control socket through which commands reach
-//! a running process. `larder-cli` builds the `larder` binary on top of it. These two are the only crates
-//! that read the environment or get randomness from the operating system; the others receive such things as
-//! parameters. See `docs/design/application.md`.
+//! This crate covers configuration, startup and shutdown, and the control socket through which
+//! commands reach a running process. `larder-cli` builds the `larder` binary on top of it. These
+//! two are the only crates that read the environment or get randomness from the operating system;
+//! the others receive such things as parameters. See `docs/design/application.md`.
 //!
-//! [`config::Config`] merges flags, environment variables and the configuration file into settings. A
-//! [`run::DaemonPlan`] combines those settings into a description of what the process should do: serve a
-//! drive over HTTP, mount it, publish a local folder, or several of these. [`start`] executes the plan. It
-//! opens the data directory as a [`drive::open_drive::OpenDrive`], which only one process can do at a time,
-//! and serves requests from other processes with a [`control::handlers::RequestHandler`].
+//! [`config::Config`] merges flags, environment variables and the configuration file into settings.
+//! A [`run::DaemonPlan`] combines those settings into a description of what the process should do:
+//! serve a drive over HTTP, mount it, publish a local folder, or several of these. [`start`]
+//! executes the plan. It opens the data directory as a [`drive::open_drive::OpenDrive`], which only
+//! one process can do at a time, and serves requests from other processes with a
+//! [`control::handlers::RequestHandler`].
 //!
-//! Start reading at [`run`], which starts the components and shuts them down in the right order. From there:
+//! Start reading at [`run`], which starts the components and shuts them down in the right order.
+//! From there:
 //!
 //! - [`http_server`] assembles the HTTP services, and [`drive`] opens and mounts the drive.
-//! - [`address`] finds the URL at which other machines reach the server, and [`qr`] shows it to phones.
+//! - [`address`] finds the URL at which other machines reach the server, and [`qr`] shows it to
+//!   phones.
 //! - [`control`] is the control socket, including its client.
 //! - [`remote`] is the device side: logins, and keeping a mirror in sync with its server.
-//! - [`backup`] sets up backups and restores from them, and [`cluster`] runs a server in a high-availability
-//!   cluster.
+//! - [`backup`] sets up backups and restores from them, and [`cluster`] runs a server in a
+//!   high-availability cluster.
 //! - [`export`] writes the files of a data directory out as plain files.
 //! - [`health`] collects a server's warnings, and [`notify`] tells the operator about them.
-//! - [`process`], [`background`], [`signals`], [`ready`] and [`sd_notify`] integrate with the operating
-//!   system and systemd, and [`startup`] reports the progress of a slow start.
+//! - [`process`], [`background`], [`signals`], [`ready`] and [`sd_notify`] integrate with the
+//!   operating system and systemd, and [`startup`] reports the progress of a slow start.
 //!
 //! # Example
 //!
@@ -87,7 +90,8 @@ use larder_core::Result;
 use run::DaemonPlan;
 use std::process::ExitCode;
 
-/// Runs `plan` in this process or, if `in_background` is true, in a child process that outlives the command.
+/// Runs `plan` in this process or, if `in_background` is true, in a child process that outlives the
+/// command.
 ///
 /// # Errors
 /// Errors from starting the child, and from [`run::run`].
@@ -95,7 +99,8 @@ pub fn start(plan: DaemonPlan, in_background: bool) -> Result<ExitCode> {
     start_with(in_background, || run::run(plan))
 }
 
-/// Like [`start`], but runs arbitrary `work`, which must announce its readiness through [`ready::Ready`].
+/// Like [`start`], but runs arbitrary `work`, which must announce its readiness through
+/// [`ready::Ready`].
 pub fn start_with(in_background: bool, work: impl FnOnce() -> Result<()>) -> Result<ExitCode> {
     if in_background && !background::is_child() {
         return background::start();

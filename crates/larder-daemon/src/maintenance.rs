@@ -1,8 +1,8 @@
-//! Periodic maintenance in a long-running process: garbage collection, checkpoints, and retrying files that
-//! its mounts could not store.
+//! Periodic maintenance in a long-running process: garbage collection, checkpoints, and retrying
+//! files that its mounts could not store.
 //!
-//! A server also removes expired records and hashes large files. Tasks scheduled by admins are run by
-//! `scheduler`.
+//! A server also removes expired records and hashes large files. Tasks scheduled by admins are run
+//! by `scheduler`.
 
 use super::{reports, scheduler};
 use crate::control::handlers::RequestHandler;
@@ -16,49 +16,54 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
-/// Delay before the first garbage collection, so that it does not disturb a user who has just started Larder.
+/// Delay before the first garbage collection, so that it does not disturb a user who has just
+/// started Larder.
 const FIRST_GC_DELAY: Duration = Duration::from_secs(3600);
 /// Interval between garbage collections.
 const GC_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// The daily garbage collection waits until the log grows by less than [`QUIET_UPLOAD_BYTES`] in this period.
+/// The daily garbage collection waits until the log grows by less than [`QUIET_UPLOAD_BYTES`] in
+/// this period.
 const QUIET_PERIOD: Duration = Duration::from_secs(600);
 /// About 0.5 Mbit/s over a [`QUIET_PERIOD`].
 const QUIET_UPLOAD_BYTES: u64 = 32 << 20;
-/// Maximum number of periods by which uploads delay the daily garbage collection, which is six days.
+/// Maximum number of periods by which uploads delay the daily garbage collection, which is six
+/// days.
 const MAX_BUSY_PERIODS: u64 = 6 * 24 * 6;
 /// Minimum pause between garbage collections that are triggered by a full disk.
 const MIN_GC_PAUSE: Duration = Duration::from_secs(1);
-/// The pause after such a collection is also at least this many times as long as the collection took.
+/// The pause after such a collection is also at least this many times as long as the collection
+/// took.
 const GC_PAUSE_FACTOR: u32 = 4;
 /// Interval at which a server removes expired records and deleted projects.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(3600);
-/// Delay before removing expired share links. The delay lets several changes be handled at once, and gives a
-/// file that is in use time to be released.
+/// Delay before removing expired share links. The delay lets several changes be handled at once,
+/// and gives a file that is in use time to be released.
 const LINK_REMOVAL_DELAY: Duration = Duration::from_millis(200);
 /// How often a server checks for new content to hash.
 const HASH_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// After each batch of hashing or record removal, pause for this many times as long as the batch took. This
-/// limits the work to a quarter of a CPU core.
+/// After each batch of hashing or record removal, pause for this many times as long as the batch
+/// took. This limits the work to a quarter of a CPU core.
 const BATCH_PAUSE_FACTOR: u32 = 3;
 /// When clients transfer more bytes per second than this, they need the CPU, so hashing pauses for
 /// [`HASH_POLL_INTERVAL`] after each batch. Below this rate, a transfer uses about 1% of a core.
 const HEAVY_TRAFFIC_BYTES_PER_S: u64 = 16 << 20;
 /// Minimum interval between attempts to store files that mounts could not store.
 const UNSAVED_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause between attempts is also at least this many times as long as the attempt took, because an
-/// attempt may have to chunk a large file.
+/// The pause between attempts is also at least this many times as long as the attempt took, because
+/// an attempt may have to chunk a large file.
 const UNSAVED_PAUSE_FACTOR: u32 = 10;
 /// How often the store checks whether a checkpoint is due because of its age.
 const CHECKPOINT_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Spawns the maintenance tasks. `counters` is only given for a server, which also removes expired records,
-/// hashes large files, and runs scheduled tasks.
+/// Spawns the maintenance tasks. `counters` is only given for a server, which also removes expired
+/// records, hashes large files, and runs scheduled tasks.
 pub fn start(
     handler: &Arc<RequestHandler>,
     counters: Option<&Arc<HttpCounters>>,
 ) -> Vec<JoinHandle<()>> {
     let mut tasks = vec![tokio::spawn(checkpoint_periodically(handler.clone()))];
-    // A point-in-time view must keep data that has since expired, and schedules are the real server's job.
+    // A point-in-time view must keep data that has since expired, and schedules are the real
+    // server's job.
     if handler.opened().is_point_in_time_view() {
         return tasks;
     }
@@ -81,8 +86,8 @@ pub fn start(
     tasks
 }
 
-/// Purges old history and collects garbage once a day, unless an admin has set up a schedule for that.
-/// Deferred records are stored at the same time, so that an idle disk wakes only once.
+/// Purges old history and collects garbage once a day, unless an admin has set up a schedule for
+/// that. Deferred records are stored at the same time, so that an idle disk wakes only once.
 async fn collect_daily(handler: Arc<RequestHandler>, is_server: bool) {
     let mut ticks = tokio::time::interval_at(Instant::now() + FIRST_GC_DELAY, GC_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -103,8 +108,8 @@ async fn collect_daily(handler: Arc<RequestHandler>, is_server: bool) {
     }
 }
 
-/// Waits for a `period` without large uploads. A device commits a file only after its last chunk, so a
-/// garbage collection during the upload would delete the earlier chunks.
+/// Waits for a `period` without large uploads. A device commits a file only after its last chunk,
+/// so a garbage collection during the upload would delete the earlier chunks.
 async fn wait_for_uploads(period: Duration, mut log_bytes: impl FnMut() -> u64) {
     let mut before = log_bytes();
     for _ in 0..MAX_BUSY_PERIODS {
@@ -141,8 +146,8 @@ async fn sweep_hourly(handler: Arc<RequestHandler>) {
     loop {
         ticks.tick().await;
         let sweep = |opened: &OpenDrive| {
-            // Record the current time, because the clock may have been set from the network since boot. After
-            // a restart, that time is only trusted if it was recorded.
+            // Record the current time, because the clock may have been set from the network since
+            // boot. After a restart, that time is only trusted if it was recorded.
             let recorded = opened.drive.retention().record_time_if_needed();
             opened.services()?.sweep().and(recorded).map(|()| false)
         };
@@ -169,8 +174,8 @@ async fn remove_expired_links(handler: Arc<RequestHandler>) {
         let services = services.clone();
         let next_expiry =
             tokio::task::spawn_blocking(move || services.shares().remove_expired()).await;
-        // Ignore errors, because the hourly sweep reports them. The wait is capped so that a jump of the
-        // clock cannot delay the removal for long.
+        // Ignore errors, because the hourly sweep reports them. The wait is capped so that a jump
+        // of the clock cannot delay the removal for long.
         let wait = next_expiry
             .ok()
             .and_then(Result::ok)
@@ -182,8 +187,8 @@ async fn remove_expired_links(handler: Arc<RequestHandler>) {
     }
 }
 
-/// Runs one batch of a sweep. Returns true if `batch` reports that nothing is left, or if it fails, in which
-/// case the error is logged.
+/// Runs one batch of a sweep. Returns true if `batch` reports that nothing is left, or if it fails,
+/// in which case the error is logged.
 async fn sweep_batch(handler: &Arc<RequestHandler>, batch: fn(&OpenDrive) -> Result<bool>) -> bool {
     let handler = handler.clone();
     let swept = tokio::task::spawn_blocking(move || batch(handler.opened())).await;
@@ -229,7 +234,8 @@ impl Traffic {
         }
     }
 
-    /// Returns true if the transfer rate since the last call exceeded [`HEAVY_TRAFFIC_BYTES_PER_S`].
+    /// Returns true if the transfer rate since the last call exceeded
+    /// [`HEAVY_TRAFFIC_BYTES_PER_S`].
     fn is_heavy(&mut self) -> bool {
         let elapsed = std::mem::replace(&mut self.measured_at, Instant::now()).elapsed();
         let previous_bytes = std::mem::replace(
@@ -263,8 +269,8 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
     }
 }
 
-/// Retries files that could not be stored when an application closed them, because the disk or a quota was
-/// full.
+/// Retries files that could not be stored when an application closed them, because the disk or a
+/// quota was full.
 async fn retry_unsaved(handler: Arc<RequestHandler>) {
     // On a device, the pusher thread does this.
     if handler.opened().remote_session().is_some() {
@@ -275,15 +281,15 @@ async fn retry_unsaved(handler: Arc<RequestHandler>) {
         tokio::time::sleep(pause).await;
         let handler = handler.clone();
         let started = Instant::now();
-        // Ignore a panic. It cannot block the other files, because the next attempt starts with a different
-        // file.
+        // Ignore a panic. It cannot block the other files, because the next attempt starts with a
+        // different file.
         let _ = tokio::task::spawn_blocking(move || handler.opened().drive.unsaved().retry()).await;
         pause = UNSAVED_RETRY_INTERVAL.max(started.elapsed() * UNSAVED_PAUSE_FACTOR);
     }
 }
 
-/// Writes checkpoints periodically even if there are few writes. This bounds how much of the log the next
-/// start must replay.
+/// Writes checkpoints periodically even if there are few writes. This bounds how much of the log
+/// the next start must replay.
 async fn checkpoint_periodically(handler: Arc<RequestHandler>) {
     let mut checks = tokio::time::interval(CHECKPOINT_CHECK_INTERVAL);
     loop {

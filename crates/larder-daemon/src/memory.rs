@@ -1,4 +1,5 @@
-//! Finds out how much memory this process may use, and divides it between caches and thumbnail decoders.
+//! Finds out how much memory this process may use, and divides it between caches and thumbnail
+//! decoders.
 //!
 //! See `docs/decisions/0751-size-caches-and-decoders-by-memory.md`.
 
@@ -8,7 +9,8 @@ use std::path::Path;
 const CACHE_DIVISOR: u64 = 32;
 /// The smallest default size of either cache.
 const MIN_CACHE_MIB: u64 = 8;
-/// The largest default size of either cache. The kernel's page cache makes use of any further memory.
+/// The largest default size of either cache. The kernel's page cache makes use of any further
+/// memory.
 const MAX_CACHE_MIB: u64 = 64;
 
 /// Returns the size of the index cache, and the default size of the chunk cache.
@@ -25,8 +27,8 @@ fn limit_bytes() -> u64 {
     lowest_limit(|path| std::fs::read_to_string(path).unwrap_or_default()).unwrap_or(u64::MAX)
 }
 
-/// Returns the machine's memory in bytes, or a lower limit of this process's control group or its ancestors.
-/// `read` returns the text of a file, which is empty if the file is missing.
+/// Returns the machine's memory in bytes, or a lower limit of this process's control group or its
+/// ancestors. `read` returns the text of a file, which is empty if the file is missing.
 ///
 /// Sources: proc_meminfo(5), cgroups(7).
 fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {

@@ -2,7 +2,8 @@
 
 use qrcodegen::{QrCode, QrCodeEcc};
 
-/// Width of a QR code's quiet zone, in modules. The standard asks for four, but two are enough on a screen.
+/// Width of a QR code's quiet zone, in modules. The standard asks for four, but two are enough on a
+/// screen.
 const QUIET_ZONE: i32 = 2;
 
 /// Renders `link` as a QR code for the terminal: black on white, with two modules per character.

@@ -1,6 +1,8 @@
-//! Announces that a long-running process is ready, as text or JSON on stdout and as a status for systemd.
+//! Announces that a long-running process is ready, as text or JSON on stdout and as a status for
+//! systemd.
 //!
-//! The systemd status must not contain the password, because any user can read it with `systemctl status`.
+//! The systemd status must not contain the password, because any user can read it with
+//! `systemctl status`.
 
 use super::{background, qr, sd_notify};
 use crate::config::backup_record::{DriveBackup, KEY_FILE};
@@ -49,10 +51,11 @@ pub struct Ready {
 }
 
 impl Ready {
-    /// Prints the startup message, notifies systemd, and detaches a background process from its parent. When
-    /// a server is first started on a desktop, also opens the web app.
+    /// Prints the startup message, notifies systemd, and detaches a background process from its
+    /// parent. When a server is first started on a desktop, also opens the web app.
     pub fn announce(&self, as_json: bool) -> Result<()> {
-        // The stdout of a background process is a pipe to its parent, but its stderr is still the terminal.
+        // The stdout of a background process is a pipe to its parent, but its stderr is still the
+        // terminal.
         if let Some(url) = self
             .url_for_others()
             .filter(|_| !as_json && std::io::stderr().is_terminal())
@@ -158,8 +161,8 @@ impl Ready {
         lines
     }
 
-    /// Returns the backup key if it was newly generated, unless printing it would leave it in a service's
-    /// journal.
+    /// Returns the backup key if it was newly generated, unless printing it would leave it in a
+    /// service's journal.
     fn new_key(&self) -> Option<String> {
         let backup = self
             .backup
@@ -191,8 +194,8 @@ impl Ready {
         } else if self.is_read_only {
             "read files in"
         } else if self.is_remote {
-            // Do not suggest copying files: the user may have been demoted to viewer, and the device only
-            // learns that from the server.
+            // Do not suggest copying files: the user may have been demoted to viewer, and the
+            // device only learns that from the server.
             "open the files in"
         } else {
             "copy files to"
@@ -326,8 +329,8 @@ impl Ready {
     }
 }
 
-/// Returns true if a user started this process from a terminal on their own desktop. Returns false under
-/// sudo, where the browser would run as root.
+/// Returns true if a user started this process from a terminal on their own desktop. Returns false
+/// under sudo, where the browser would run as root.
 #[expect(
     clippy::disallowed_methods,
     reason = "only the program itself reads the environment"
@@ -341,8 +344,8 @@ fn is_desktop_session() -> bool {
         && std::io::stdout().is_terminal()
 }
 
-/// Opens a URL in the desktop's browser, which survives a Ctrl-C in this terminal. Failures are ignored,
-/// because the URL is also printed.
+/// Opens a URL in the desktop's browser, which survives a Ctrl-C in this terminal. Failures are
+/// ignored, because the URL is also printed.
 fn open_in_browser(url: &str) {
     // xdg-open may run for as long as the browser does, so start it in the background of a shell.
     let mut shell = Command::new("sh");

@@ -1,8 +1,8 @@
-//! Reports a device's status when its server requests it, and executes the commands that the user issued
-//! through the server.
+//! Reports a device's status when its server requests it, and executes the commands that the user
+//! issued through the server.
 //!
-//! The device only sends reports unprompted while it is fetching files for the server. A remote command does
-//! the same as the corresponding local one, and must never lose content.
+//! The device only sends reports unprompted while it is fetching files for the server. A remote
+//! command does the same as the corresponding local one, and must never lose content.
 
 use crate::control::conflicts;
 use crate::control::handlers::RequestHandler;
@@ -21,8 +21,8 @@ use larder_sync::conflict::{ConflictPaths, Keep};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// After a report, pause for this many times as long as the report took. The pause only becomes noticeable
-/// with very many fetches: with 100,000, it lasts seconds.
+/// After a report, pause for this many times as long as the report took. The pause only becomes
+/// noticeable with very many fetches: with 100,000, it lasts seconds.
 const PAUSE_FACTOR: u32 = 3;
 /// Maximum number of rounds of reports and commands per request.
 const MAX_ROUNDS: usize = 16;

@@ -1,7 +1,7 @@
 //! The lifecycle of a long-running process that serves a drive, mounts it, or both.
 //!
-//! The shutdown order matters: first requests finish, then mounts are saved and unmounted, then commands
-//! finish, and finally the store is closed.
+//! The shutdown order matters: first requests finish, then mounts are saved and unmounted, then
+//! commands finish, and finally the store is closed.
 
 use super::http_server::{self, HttpServer};
 use super::ready::Ready;
@@ -35,19 +35,21 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Maximum number of blocking threads, which are spawned on demand. Each upload, password hash and command
-/// occupies one. The fair thread pools for the API, WebDAV and share links run up to 224 jobs at a time, and
-/// up to 224 more jobs may be paused while still occupying a thread.
+/// Maximum number of blocking threads, which are spawned on demand. Each upload, password hash and
+/// command occupies one. The fair thread pools for the API, WebDAV and share links run up to 224
+/// jobs at a time, and up to 224 more jobs may be paused while still occupying a thread.
 const MAX_BLOCKING_THREADS: usize = 512;
 /// How often a mount-only process checks whether its mount still exists.
 const MOUNT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// At shutdown, how long saving the open files in a mount of a server's project may wait for missing data to
-/// be fetched. If the data does not arrive, the changes are still saved, in a file next to the original.
-/// Together with the wait for applications that are using the mount, this takes less than 5 s.
+/// At shutdown, how long saving the open files in a mount of a server's project may wait for
+/// missing data to be fetched. If the data does not arrive, the changes are still saved, in a file
+/// next to the original. Together with the wait for applications that are using the mount, this
+/// takes less than 5 s.
 const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for running requests before it tells the user.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_secs(1);
-/// How long a start may continue after a termination signal, so that it can be followed by a clean shutdown.
+/// How long a start may continue after a termination signal, so that it can be followed by a clean
+/// shutdown.
 const INTERRUPTED_START_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long running commands get to finish at shutdown.
 const COMMANDS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -97,12 +99,13 @@ pub struct MountPlan {
     pub dir: PathBuf,
     /// Mount options, as in mount(8).
     pub options: Vec<String>,
-    /// If true, the mount point is created when it is missing, and a failure to mount is reported without
-    /// stopping the process.
+    /// If true, the mount point is created when it is missing, and a failure to mount is reported
+    /// without stopping the process.
     pub is_optional: bool,
 }
 
-/// Runs `plan` until a termination signal arrives or, for a mount-only process, until its mount is gone.
+/// Runs `plan` until a termination signal arrives or, for a mount-only process, until its mount is
+/// gone.
 pub fn run(plan: DaemonPlan) -> Result<()> {
     let runtime = runtime()?;
     let outcome = runtime.block_on(serve(plan));
@@ -220,7 +223,8 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     if let Some(mount) = &plan.mount {
         create_mount(mount, &opened, &mounts, &mut ready)?;
     }
-    // Start after creating the certificate and the first user, so that the first restore point includes them.
+    // Start after creating the certificate and the first user, so that the first restore point
+    // includes them.
     opened.start_backup()?;
     ready.backup = opened.backup().map(|(_, backup)| backup.clone());
     let is_server = http_server.is_some();
@@ -258,8 +262,8 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     })
 }
 
-/// In a cluster, backs up the certificate before any client sees it, because another server may have to
-/// present it after a failover.
+/// In a cluster, backs up the certificate before any client sees it, because another server may
+/// have to present it after a failover.
 async fn back_up_certificate(opened: &OpenDrive) -> Result<()> {
     let Some(store) = opened.primary_lease().map(|_| opened.store.clone()) else {
         return Ok(());
@@ -276,7 +280,8 @@ async fn open(store: StoreSettings) -> Result<OpenDrive> {
     opened.unwrap_or_else(|_| Err(Error::internal("opening the drive failed")))
 }
 
-/// Creates the planned mount and records the result in `ready`. Failure of an optional mount is not an error.
+/// Creates the planned mount and records the result in `ready`. Failure of an optional mount is not
+/// an error.
 fn create_mount(
     mount: &MountPlan,
     opened: &OpenDrive,
@@ -405,7 +410,8 @@ impl Tasks {
             if let Ok(Err(error)) = saved_rx.recv_timeout(SAVE_TIMEOUT) {
                 tracing::error!(%error, "cannot save open files");
             }
-            // Push now, or others will not see these changes until this device mounts the project again.
+            // Push now, or others will not see these changes until this device mounts the project
+            // again.
             match handler.push_before_exit() {
                 Ok(UnsentFiles { changes: 0, .. }) => {}
                 Ok(UnsentFiles {
@@ -427,7 +433,8 @@ impl Tasks {
             handler.mounts().map_or(Ok(()), Mounts::shut_down)
         };
         let unmounted = tokio::task::spawn_blocking(unmount).await;
-        // Wait for commands only after unmounting, because a command may be waiting for a mount to shut down.
+        // Wait for commands only after unmounting, because a command may be waiting for a mount to
+        // shut down.
         let commands_deadline = commands_deadline.max(Instant::now() + MIN_RESPONSE_TIME);
         if tokio::time::timeout_at(commands_deadline, &mut commands)
             .await
@@ -444,7 +451,8 @@ impl Tasks {
     }
 }
 
-/// Waits for the HTTP server to stop. If that takes a while, lets a user at a terminal abort its requests.
+/// Waits for the HTTP server to stop. If that takes a while, lets a user at a terminal abort its
+/// requests.
 async fn finish_requests(mut http: JoinHandle<()>) {
     if tokio::time::timeout(WAIT_NOTICE_DELAY, &mut http)
         .await

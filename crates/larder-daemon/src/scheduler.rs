@@ -1,5 +1,5 @@
-//! Runs a server's scheduled tasks, one at a time. Schedules are stored as records, so a task that is
-//! interrupted by shutdown starts over after the next start.
+//! Runs a server's scheduled tasks, one at a time. Schedules are stored as records, so a task that
+//! is interrupted by shutdown starts over after the next start.
 
 use crate::control::client::decode;
 use crate::control::handlers::RequestHandler;
@@ -24,8 +24,8 @@ const CLOCK_JUMP_THRESHOLD_NS: i64 = 60_000_000_000;
 pub async fn run(handler: Arc<RequestHandler>) {
     let mut ticks = tokio::time::interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // Treat the first check as a clock change: the clock or the time zone rules may have changed while the
-    // server was down.
+    // Treat the first check as a clock change: the clock or the time zone rules may have changed
+    // while the server was down.
     let mut last_check = Timestamp(i64::MAX);
     loop {
         ticks.tick().await;
@@ -121,8 +121,8 @@ async fn run_task(handler: &Arc<RequestHandler>, run: ClaimedRun) {
     }
 }
 
-/// Runs a task and returns its result. `since` is the start of its previous run or, if it has never run, the
-/// time when its schedule was created.
+/// Runs a task and returns its result. `since` is the start of its previous run or, if it has never
+/// run, the time when its schedule was created.
 fn execute(handler: &RequestHandler, task: ServerTask, since: Timestamp) -> Result<RunOutcome> {
     let request = match task {
         ServerTask::AuditReport => {

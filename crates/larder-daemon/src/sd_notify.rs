@@ -17,8 +17,8 @@ pub fn notify(state: &str) {
 
 /// Reports that the service is ready, with a line that describes it.
 pub fn ready(status: &str) {
-    // A file name in the status could contain a newline, which systemd would treat as the start of another
-    // `KEY=VALUE` line.
+    // A file name in the status could contain a newline, which systemd would treat as the start of
+    // another `KEY=VALUE` line.
     notify(&format!("READY=1\nSTATUS={}", status.replace('\n', " ")));
 }
 
@@ -56,8 +56,8 @@ fn try_notify(state: &str) -> std::io::Result<()> {
         .map(|_| ())
 }
 
-/// Returns how often to send `WATCHDOG=1`, which is half of systemd's timeout, or `None` if the watchdog is
-/// not enabled. Source: sd_watchdog_enabled(3).
+/// Returns how often to send `WATCHDOG=1`, which is half of systemd's timeout, or `None` if the
+/// watchdog is not enabled. Source: sd_watchdog_enabled(3).
 #[expect(
     clippy::disallowed_methods,
     reason = "only the program itself reads the environment"

@@ -1,7 +1,7 @@
 //! Decides when to measure where a server's space went.
 //!
-//! A measurement reads the whole index, so it runs only when someone asks for it, only if the drive has
-//! changed, and in the background. The last result is kept in memory.
+//! A measurement reads the whole index, so it runs only when someone asks for it, only if the drive
+//! has changed, and in the background. The last result is kept in memory.
 //!
 //! See `docs/decisions/0630-measure-space-on-demand.md`.
 
@@ -29,7 +29,8 @@ pub(crate) struct SpaceMeter {
 #[derive(Default)]
 struct MeterState {
     latest: Option<SpaceReport>,
-    /// The length of the log when the last successful measurement began. Every change alters the length.
+    /// The length of the log when the last successful measurement began. Every change alters the
+    /// length.
     measured_log_bytes: Option<u64>,
     paused_until: Option<Instant>,
     /// True if a garbage collection has finished since the last measurement began.
@@ -42,15 +43,16 @@ impl MeterState {
     fn is_due(&self, log_bytes: u64, has_offloaded: bool, now: Instant) -> bool {
         let has_changed = self.measured_log_bytes != Some(log_bytes);
         let is_paused = self.paused_until.is_some_and(|until| now < until);
-        // Reading offloaded manifest pages costs money, so do it no more often than garbage collection does.
+        // Reading offloaded manifest pages costs money, so do it no more often than garbage
+        // collection does.
         let is_allowed = self.has_collected || !(is_paused || has_offloaded);
         has_changed && is_allowed && !self.is_running && !self.is_stopped
     }
 }
 
 impl SpaceMeter {
-    /// Returns the latest result, if there is one. If a new measurement is due, first starts `measure` in the
-    /// background and waits briefly for it.
+    /// Returns the latest result, if there is one. If a new measurement is due, first starts
+    /// `measure` in the background and waits briefly for it.
     pub(crate) fn report(
         &self,
         log_bytes: u64,

@@ -1,8 +1,8 @@
-//! A standby server. It watches the primary through the database, keeps its data directory nearly up to date
-//! with the backup, and takes over when there is no primary.
+//! A standby server. It watches the primary through the database, keeps its data directory nearly
+//! up to date with the backup, and takes over when there is no primary.
 //!
-//! A standby does not open a port. It never takes over a drive that it could not serve, for example because
-//! the bucket is unreachable or its keys do not match.
+//! A standby does not open a port. It never takes over a drive that it could not serve, for example
+//! because the bucket is unreachable or its keys do not match.
 
 use super::sd_notify;
 use crate::actor;
@@ -27,8 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const ERROR_BACKOFF: Duration = Duration::from_secs(1);
 /// How often the data directory catches up with the backup.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a standby waits after the database has lost the drive. The primary needs this time to notice the
-/// loss, and to upload the acknowledged writes that now exist only on its disk.
+/// How long a standby waits after the database has lost the drive. The primary needs this time to
+/// notice the loss, and to upload the acknowledged writes that now exist only on its disk.
 const LOST_DATABASE_DELAY: Duration = Duration::from_secs(10);
 
 /// Everything that a server needs to run as a standby.
@@ -53,8 +53,8 @@ pub fn report_state(instance_lock: &InstanceLock, state: &str) {
     }
 }
 
-/// Blocks until this server has become the primary, and returns the backup with its WAL tail. Returns `None`
-/// if `stop` is set first.
+/// Blocks until this server has become the primary, and returns the backup with its WAL tail.
+/// Returns `None` if `stop` is set first.
 ///
 /// # Errors
 /// - `Invalid` if the backup or a key does not belong to the drive.
@@ -176,8 +176,9 @@ impl<'a> PrimaryWatch<'a> {
     }
 }
 
-/// Returns a fingerprint of the keys and backup location, which all of a drive's servers must share. The
-/// endpoint is excluded, because each server may reach the bucket through a different one.
+/// Returns a fingerprint of the keys and backup location, which all of a drive's servers must
+/// share. The endpoint is excluded, because each server may reach the bucket through a different
+/// one.
 fn fingerprint(backup: &DriveBackup, deps: &LogDeps) -> String {
     let mut fingerprint = blake3::Hasher::new_derive_key("larder: mark of a drive in its database");
     fingerprint

@@ -1,4 +1,5 @@
-//! Reports the progress of a slow start, such as an index rebuild or a restore, to the log and to systemd.
+//! Reports the progress of a slow start, such as an index rebuild or a restore, to the log and to
+//! systemd.
 //!
 //! See `docs/decisions/0750-long-starts.md`.
 
@@ -14,8 +15,8 @@ const MAX_LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// How long work that cannot measure its progress runs before it is reported.
 const UNMEASURED_DELAY: Duration = Duration::from_secs(20);
 
-/// Runs `work` while reporting its phases and extending systemd's start timeout. `task` describes the work
-/// outside of its phases.
+/// Runs `work` while reporting its phases and extending systemd's start timeout. `task` describes
+/// the work outside of its phases.
 pub fn with_progress<T>(task: &str, work: impl FnOnce() -> T) -> T {
     let stop = &Stop::new();
     std::thread::scope(|scope| {
@@ -57,7 +58,8 @@ fn report(task: &str, stop: &Stop, finished: &Receiver<()>) {
     }
 }
 
-/// Describes a phase that has recently taken `steps` in `elapsed`. Returns `None` if no phase is running.
+/// Describes a phase that has recently taken `steps` in `elapsed`. Returns `None` if no phase is
+/// running.
 fn describe(progress: Progress, steps: u64, elapsed: Duration) -> Option<String> {
     let Progress { phase, done, total } = progress;
     let phase = phase.filter(|_| done < total)?;

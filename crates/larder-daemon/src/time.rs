@@ -36,8 +36,8 @@ pub fn parse(text: &str, now: Timestamp) -> Result<Timestamp> {
     point_in_time::parse(text, now, &TimeZone::system())
 }
 
-/// Parses an expiry time. Accepts the same absolute times as [`parse`], but a duration such as `90d` means
-/// that long after `now`.
+/// Parses an expiry time. Accepts the same absolute times as [`parse`], but a duration such as
+/// `90d` means that long after `now`.
 ///
 /// # Errors
 /// `Invalid`, with examples of valid times.

@@ -1,6 +1,8 @@
-//! Fetches the files that were requested for this device through the REST API, and reports their progress.
+//! Fetches the files that were requested for this device through the REST API, and reports their
+//! progress.
 //!
-//! The server lists all wanted files in its response to each report, so a lost response does no harm.
+//! The server lists all wanted files in its response to each report, so a lost response does no
+//! harm.
 
 use larder_client::HttpOrigin;
 use larder_core::{DrivePath, Error, NodeId, Result};
@@ -12,11 +14,12 @@ use larder_rest_proto::{TransferChange, WantedFile};
 use std::collections::HashMap;
 use std::time::Duration;
 
-/// The time between reports while bytes are arriving. It doubles after each report without progress.
+/// The time between reports while bytes are arriving. It doubles after each report without
+/// progress.
 const MIN_INTERVAL: Duration = Duration::from_millis(250);
 const MAX_INTERVAL: Duration = Duration::from_secs(8);
-/// A transfer fails if its fetch cannot be started for this long. A new file takes a moment to reach the
-/// mirror.
+/// A transfer fails if its fetch cannot be started for this long. A new file takes a moment to
+/// reach the mirror.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest error message that always fits the 1,000 bytes which the server accepts.
 const MAX_MESSAGE_CHARS: usize = 250;
@@ -49,7 +52,8 @@ impl WantedFiles {
             .then_some(self.interval)
     }
 
-    /// Starts, pauses and cancels fetches to match `wanted`, and reports their progress to the server.
+    /// Starts, pauses and cancels fetches to match `wanted`, and reports their progress to the
+    /// server.
     pub(crate) fn update(
         &mut self,
         drive: &Drive,
@@ -140,7 +144,8 @@ impl Fetch {
         Ok(Some(change))
     }
 
-    /// Returns the report that fails the transfer, once errors have persisted for [`START_TIMEOUT`].
+    /// Returns the report that fails the transfer, once errors have persisted for
+    /// [`START_TIMEOUT`].
     fn failure(&mut self, error: &Error, now: Duration) -> Option<TransferChange> {
         if now.saturating_sub(*self.failing_since.get_or_insert(now)) < START_TIMEOUT {
             return None;

@@ -1,9 +1,10 @@
 //! Response bodies: empty, a single buffer, or a stream that is produced while it is being sent.
 //!
-//! Bytes that are available without blocking are produced when the socket polls for them. Everything else is
-//! produced in batches. Each batch is a job on a blocking thread that runs while the previous batch is being
-//! sent, so a request holds at most two batches and a slow client never ties up a thread. If the bytes must
-//! first be fetched from a host device, the body waits without holding a thread.
+//! Bytes that are available without blocking are produced when the socket polls for them.
+//! Everything else is produced in batches. Each batch is a job on a blocking thread that runs while
+//! the previous batch is being sent, so a request holds at most two batches and a slow client never
+//! ties up a thread. If the bytes must first be fetched from a host device, the body waits without
+//! holding a thread.
 
 use crate::request_line::RequestLine;
 use bytes::Bytes;
@@ -44,18 +45,18 @@ pub(crate) trait BatchSource: Send + 'static {
         NextBytes::NeedsJob
     }
 
-    /// Starts fetching the parts of the next batch that only a host device has. Returns `None` if nothing is
-    /// missing. Runs on a blocking thread.
+    /// Starts fetching the parts of the next batch that only a host device has. Returns `None` if
+    /// nothing is missing. Runs on a blocking thread.
     fn fetch(&mut self) -> Option<PendingFetch> {
         None
     }
 
-    /// Appends the next batch to `into`, in order. Runs on a blocking thread. Returns true if there may be
-    /// more.
+    /// Appends the next batch to `into`, in order. Runs on a blocking thread. Returns true if there
+    /// may be more.
     ///
     /// # Errors
-    /// Any error closes the connection, so that the client does not mistake a truncated body for a complete
-    /// one.
+    /// Any error closes the connection, so that the client does not mistake a truncated body for a
+    /// complete one.
     fn next(&mut self, into: &mut VecDeque<Bytes>) -> Result<bool>;
 }
 
@@ -65,8 +66,8 @@ pub(crate) struct StartedBody<B> {
     pub ready: VecDeque<Bytes>,
     /// True if the source may produce more bytes.
     pub has_more: bool,
-    /// True if batches have to be produced by jobs on a blocking thread. In that case, the next batch is
-    /// prefetched.
+    /// True if batches have to be produced by jobs on a blocking thread. In that case, the next
+    /// batch is prefetched.
     pub needs_worker: bool,
 }
 
@@ -365,8 +366,8 @@ fn shutting_down() -> Error {
 fn log_truncated(request_line: &RequestLine, error: &Error) {
     let path = request_line.path();
     if error.is_hosted_elsewhere() {
-        // This is expected when a host device is turned off or paused mid-transfer, and clients retry
-        // immediately.
+        // This is expected when a host device is turned off or paused mid-transfer, and clients
+        // retry immediately.
         tracing::debug!(method = %request_line.method, path, %error, "response cut short");
     } else {
         tracing::warn!(method = %request_line.method, path, %error, "response cut short");

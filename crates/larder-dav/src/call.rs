@@ -1,5 +1,5 @@
-//! One request without its body: the user, the parsed URL, the headers, and the values that every method
-//! needs.
+//! One request without its body: the user, the parsed URL, the headers, and the values that every
+//! method needs.
 
 use crate::conditions::Conditions;
 use crate::failure::Failure;
@@ -16,8 +16,8 @@ use larder_http::UserQueue;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The maximum evaluation cost of a device's selective sync rules at which a lookup still runs on the
-/// connection's own thread. This cost corresponds to 2 µs per name.
+/// The maximum evaluation cost of a device's selective sync rules at which a lookup still runs on
+/// the connection's own thread. This cost corresponds to 2 µs per name.
 const MAX_INLINE_COST: usize = 100;
 
 /// A request without its body.
@@ -53,7 +53,8 @@ impl DavCall {
     ) -> Result<Self, Failure> {
         let settings = &service.settings;
         let url = match service.history() {
-            // History URLs do not identify a file by path, and the caller has already parsed this one.
+            // History URLs do not identify a file by path, and the caller has already parsed this
+            // one.
             Some(_) => ParsedUrl::ProjectList,
             None => path::parse(&head.uri, &settings.prefix, &settings.projects)?,
         };
@@ -119,7 +120,8 @@ impl DavCall {
                 .is_some_and(|agent| agent.contains("mirall"))
     }
 
-    /// Fails with 403 if the user has read-only access, or if the request would modify the list of projects.
+    /// Fails with 403 if the user has read-only access, or if the request would modify the list of
+    /// projects.
     pub(crate) fn check_writable(&self) -> Result<(), Failure> {
         match (self.role(), &self.url) {
             (Role::Viewer, _) => Err(read_only_error(&self.service.drive)),
@@ -163,8 +165,8 @@ impl DavCall {
             .resolve(&self.service, &self.lookup_budget, final_symlink)
     }
 
-    /// Runs the read-only lookup `lookup`. A lookup of a few steps runs inline on this thread. A longer one
-    /// is restarted in the user's queue, and is canceled if the client disconnects.
+    /// Runs the read-only lookup `lookup`. A lookup of a few steps runs inline on this thread. A
+    /// longer one is restarted in the user's queue, and is canceled if the client disconnects.
     pub(crate) async fn run_lookup<T: Send + 'static>(
         self: &Arc<Self>,
         lookup: impl Fn(&DavCall) -> Result<T, Failure> + Send + 'static,
@@ -251,8 +253,8 @@ pub(crate) fn read_only_error(drive: &larder_drive::Drive) -> Failure {
     Failure::new(StatusCode::FORBIDDEN, message)
 }
 
-/// Returns true if both authorities refer to the same server. The scheme is ignored, because a proxy may have
-/// terminated TLS.
+/// Returns true if both authorities refer to the same server. The scheme is ignored, because a
+/// proxy may have terminated TLS.
 fn same_host(a: &Authority, b: &Authority) -> bool {
     let is_default = |port: u16| matches!(port, 80 | 443);
     let is_same_port = match (a.port_u16(), b.port_u16()) {

@@ -1,5 +1,5 @@
-//! Parses the preconditions of a request; [`crate::evaluate`] checks them. A write also passes them to its
-//! commit, as `Conditions::expectations`, because the resource may change after the check.
+//! Parses the preconditions of a request; [`crate::evaluate`] checks them. A write also passes them
+//! to its commit, as `Conditions::expectations`, because the resource may change after the check.
 
 use crate::date;
 use crate::failure::Failure;
@@ -51,15 +51,17 @@ impl Conditions {
     /// # Errors
     /// 400 if If, If-Match or If-None-Match violate their grammar. Invalid dates count as absent.
     pub(crate) fn parse(method: &Method, headers: &HeaderMap) -> Result<Self, Failure> {
-        // Most requests have no preconditions, and one scan is faster than looking up each header by name.
+        // Most requests have no preconditions, and one scan is faster than looking up each header
+        // by name.
         if !headers.keys().any(|name| name.as_str().starts_with("if")) {
             return Ok(Self::default());
         }
         let mut if_values = headers.get_all(IF).iter();
         let if_lists = match (if_values.next(), if_values.next()) {
             (None, _) => Vec::new(),
-            // Ignore the If header of read-only requests, which locks do not restrict anyway. While they hold
-            // a lock, some clients send its token with every request, even for other resources.
+            // Ignore the If header of read-only requests, which locks do not restrict anyway. While
+            // they hold a lock, some clients send its token with every request, even for other
+            // resources.
             _ if method.is_safe() || method.as_str() == "PROPFIND" => Vec::new(),
             (Some(value), None) => if_header::parse(value.as_bytes())?,
             (Some(_), Some(_)) => return Err(Failure::bad_request("more than one If header")),
@@ -73,8 +75,8 @@ impl Conditions {
         })
     }
 
-    /// Returns the state tokens (usually lock tokens) that the request submits in its If header. Source: RFC
-    /// 4918 § 10.4.1.
+    /// Returns the state tokens (usually lock tokens) that the request submits in its If header.
+    /// Source: RFC 4918 § 10.4.1.
     pub(crate) fn tokens(&self) -> impl Iterator<Item = &str> {
         self.if_lists
             .iter()
@@ -82,8 +84,8 @@ impl Conditions {
             .filter_map(|condition| condition.test.token())
     }
 
-    /// Returns true if a precondition depends on the resource's version. A write must then pass that version
-    /// on to its commit.
+    /// Returns true if a precondition depends on the resource's version. A write must then pass
+    /// that version on to its commit.
     fn depends_on_version(&self) -> bool {
         self.if_match.is_some()
             || self.if_unmodified_since.is_some()
@@ -94,7 +96,8 @@ impl Conditions {
                 .any(|c| matches!(c.test, Test::EntityTag(_)))
     }
 
-    /// Returns the expectations to attach to the commit, so that the preconditions still hold at commit time.
+    /// Returns the expectations to attach to the commit, so that the preconditions still hold at
+    /// commit time.
     pub(crate) fn expectations(&self, resolved: &Resolved) -> Vec<Expect> {
         match resolved {
             Resolved::Found(found) if self.depends_on_version() => match &found.entry {
@@ -136,7 +139,8 @@ fn parse_tags(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tags>, Fai
                 .strip_prefix('"')
                 .and_then(|unquoted| unquoted.split_once('"'))
             else {
-                // Old clients omit the quotes. An unquoted tag never matches one issued by this server.
+                // Old clients omit the quotes. An unquoted tag never matches one issued by this
+                // server.
                 let (bare, after) = rest.split_once(',').unwrap_or((rest, ""));
                 if bare.contains('"') {
                     return Err(invalid());
@@ -161,8 +165,9 @@ fn http_date(headers: &HeaderMap, name: HeaderName) -> Option<Timestamp> {
     date::parse_http(headers.get(name)?.to_str().ok()?)
 }
 
-/// Returns true if If-Range permits a partial response. `content_tag` computes the file's entity tag, which
-/// requires hashing, so it is called only if the header contains a tag. See RFC 9110 § 13.1.5.
+/// Returns true if If-Range permits a partial response. `content_tag` computes the file's entity
+/// tag, which requires hashing, so it is called only if the header contains a tag. See RFC 9110
+/// § 13.1.5.
 pub(crate) fn if_range_matches(
     headers: &HeaderMap,
     node: &Node,

@@ -1,5 +1,5 @@
-//! Dates in the formats of HTTP and WebDAV, formatted fast enough for listings of 100 000 entries. All times
-//! are in UTC.
+//! Dates in the formats of HTTP and WebDAV, formatted fast enough for listings of 100 000 entries.
+//! All times are in UTC.
 
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
@@ -61,8 +61,8 @@ pub(crate) fn write_rfc3339(out: &mut Vec<u8>, time: Timestamp) {
     out.push(b'Z');
 }
 
-/// Parses any of the three HTTP date formats, for years from 1601 onward. Returns `None` for anything else.
-/// Times outside the range of [`Timestamp`] are clamped.
+/// Parses any of the three HTTP date formats, for years from 1601 onward. Returns `None` for
+/// anything else. Times outside the range of [`Timestamp`] are clamped.
 pub(crate) fn parse_http(text: &str) -> Option<Timestamp> {
     parse_secs(text).map(|secs| Timestamp::new(secs, 0))
 }

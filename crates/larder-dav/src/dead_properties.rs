@@ -1,10 +1,10 @@
-//! Dead properties, which clients set and the server stores without interpreting them. They are stored as
-//! extended attributes that are hidden from mounts.
+//! Dead properties, which clients set and the server stores without interpreting them. They are
+//! stored as extended attributes that are hidden from mounts.
 //!
-//! The attribute is named `dav.{NAMESPACE}LOCAL`. Its value is the whole element including namespace
-//! declarations, as written by [`crate::xml_writer`]. Older values are stored as the client sent them, and
-//! another frontend may have stored anything at all. A value that is not a well-formed element of that name
-//! is not served, but is kept until it is replaced or removed.
+//! The attribute is named `dav.{NAMESPACE}LOCAL`. Its value is the whole element including
+//! namespace declarations, as written by [`crate::xml_writer`]. Older values are stored as the
+//! client sent them, and another frontend may have stored anything at all. A value that is not a
+//! well-formed element of that name is not served, but is kept until it is replaced or removed.
 
 use crate::xml::parse_stored;
 use crate::xml_names::PropName;
@@ -17,8 +17,8 @@ use larder_store::catalog::MAX_XATTR_NAME_BYTES;
 const PREFIX: &str = "dav.{";
 /// The maximum length of a property name including its namespace, in bytes.
 pub(crate) const MAX_NAME_BYTES: usize = 1024;
-/// The maximum total size of a node's properties in bytes, including their names. Properties stored before
-/// this limit existed can still be read and removed.
+/// The maximum total size of a node's properties in bytes, including their names. Properties stored
+/// before this limit existed can still be read and removed.
 pub(crate) const MAX_NODE_BYTES: usize = 1 << 20;
 const _: () = assert!(PREFIX.len() + MAX_NAME_BYTES + "}".len() <= MAX_XATTR_NAME_BYTES);
 
@@ -38,8 +38,8 @@ pub(crate) fn get(drive: &Drive, node: NodeId, property: &PropName) -> Result<Op
     Ok(get_raw(drive, node, property)?.and_then(|bytes| parse_stored(&bytes, property)))
 }
 
-/// Returns the stored value without validating it. A corrupt value is returned as empty, so that listings
-/// continue without the property and clients can replace it.
+/// Returns the stored value without validating it. A corrupt value is returned as empty, so that
+/// listings continue without the property and clients can replace it.
 pub(crate) fn get_raw(drive: &Drive, node: NodeId, property: &PropName) -> Result<Option<Vec<u8>>> {
     match drive.catalog().xattr(node, &key(property)) {
         Ok(value) => Ok(Some(value)),
@@ -49,8 +49,8 @@ pub(crate) fn get_raw(drive: &Drive, node: NodeId, property: &PropName) -> Resul
     }
 }
 
-/// Returns the names of all dead properties of a node. Note that a dead property may have the same name as a
-/// live (server-computed) property.
+/// Returns the names of all dead properties of a node. Note that a dead property may have the same
+/// name as a live (server-computed) property.
 pub(crate) fn names(drive: &Drive, node: NodeId) -> Result<Vec<PropName>> {
     let keys = drive.catalog().xattrs(node)?;
     Ok(keys.iter().filter_map(|key| name(key)).collect())

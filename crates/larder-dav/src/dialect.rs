@@ -1,9 +1,9 @@
-//! File IDs and entity tags for Nextcloud and ownCloud clients. The IDs are unique across projects, and the
-//! tags change whenever anything changes that these clients sync.
+//! File IDs and entity tags for Nextcloud and ownCloud clients. The IDs are unique across projects,
+//! and the tags change whenever anything changes that these clients sync.
 //!
-//! A file's tag covers its ID, content and modification time. It does not cover the node's version, which
-//! also changes on a rename and would make clients download the file again. A folder's tag changes when
-//! anything below it changes. Source: nextcloud/desktop, `discovery.cpp`.
+//! A file's tag covers its ID, content and modification time. It does not cover the node's version,
+//! which also changes on a rename and would make clients download the file again. A folder's tag
+//! changes when anything below it changes. Source: nextcloud/desktop, `discovery.cpp`.
 
 use crate::conditions;
 use crate::{DavService, DavSettings, Service};
@@ -28,16 +28,16 @@ pub enum Dialect {
     Plain,
     /// The extensions that Nextcloud and ownCloud clients use to sync folders.
     Nextcloud {
-        /// A string that changes when the server is restored from a backup. Clients then keep the files that
-        /// the server no longer has, instead of deleting them.
+        /// A string that changes when the server is restored from a backup. Clients then keep the
+        /// files that the server no longer has, instead of deleting them.
         fingerprint: String,
         /// Set if the request targets the history rather than current files.
         history: Option<HistoryTarget>,
     },
 }
 
-/// An item in the history of any project, as addressed by a Nextcloud client. These clients identify files by
-/// ID; see [`DavProject::id_offset`](crate::DavProject::id_offset).
+/// An item in the history of any project, as addressed by a Nextcloud client. These clients
+/// identify files by ID; see [`DavProject::id_offset`](crate::DavProject::id_offset).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HistoryTarget {
     /// All deleted files and folders.
@@ -46,8 +46,8 @@ pub enum HistoryTarget {
     Deleted(u64),
     /// The earlier versions of the file with this id.
     Versions(u64),
-    /// A version of a file, identified by the file ID and the Unix time in seconds at which the content
-    /// changed.
+    /// A version of a file, identified by the file ID and the Unix time in seconds at which the
+    /// content changed.
     Version(u64, i64),
     /// The current content of the file with this ID.
     Current(u64),
@@ -65,8 +65,8 @@ impl HistoryTarget {
     }
 }
 
-/// Converts a Nextcloud file ID to a node ID, assuming that the file is in the project whose IDs start at
-/// `id_offset`.
+/// Converts a Nextcloud file ID to a node ID, assuming that the file is in the project whose IDs
+/// start at `id_offset`.
 pub fn node_from_file_id(file_id: u64, id_offset: u64) -> NodeId {
     NodeId(file_id.wrapping_sub(id_offset) & MAX_FILE_ID)
 }
@@ -90,9 +90,9 @@ impl DavService {
         })
     }
 
-    /// Returns a copy of this service that handles a Nextcloud client's requests for the history item
-    /// `target`. Requests cover all of the service's projects, or only the first project if `target` names a
-    /// file.
+    /// Returns a copy of this service that handles a Nextcloud client's requests for the history
+    /// item `target`. Requests cover all of the service's projects, or only the first project if
+    /// `target` names a file.
     pub fn for_history(&self, target: HistoryTarget) -> Self {
         let dialect = Dialect::Nextcloud {
             fingerprint: String::new(),
@@ -104,7 +104,8 @@ impl DavService {
         })
     }
 
-    /// Returns a copy of this service for a client that reaches the server under the path prefix `base`.
+    /// Returns a copy of this service for a client that reaches the server under the path prefix
+    /// `base`.
     pub fn with_base_path(self, base: &str) -> Self {
         if base.is_empty() {
             return self;
@@ -136,8 +137,8 @@ impl DavService {
 }
 
 impl Service {
-    /// Returns the fingerprint of `Dialect::Nextcloud`, or `None` if the service is not for Nextcloud
-    /// clients.
+    /// Returns the fingerprint of `Dialect::Nextcloud`, or `None` if the service is not for
+    /// Nextcloud clients.
     pub(crate) fn fingerprint(&self) -> Option<&str> {
         match &self.settings.dialect {
             Dialect::Plain => None,
@@ -172,8 +173,8 @@ impl Service {
         ))
     }
 
-    /// Returns a folder's entity tag, which depends on whether the user may write. Clients notice changed
-    /// permissions and changed visibility rules only if the tag changes.
+    /// Returns a folder's entity tag, which depends on whether the user may write. Clients notice
+    /// changed permissions and changed visibility rules only if the tag changes.
     pub(crate) fn folder_tag(&self, folder: NodeId, may_write: bool) -> Result<String> {
         let change_tokens = self.drive.change_tokens(&[folder])?;
         let permission = if may_write { "w" } else { "r" };
@@ -232,8 +233,8 @@ impl Service {
         }
     }
 
-    /// Adds the headers that identify a version of a file: an ETag header with `tag`, and the additional
-    /// headers that Nextcloud clients expect.
+    /// Adds the headers that identify a version of a file: an ETag header with `tag`, and the
+    /// additional headers that Nextcloud clients expect.
     pub(crate) fn add_version_headers(&self, headers: &mut HeaderMap, file: NodeId, tag: &str) {
         self.add_id_headers(headers, file);
         if self.is_nextcloud() {
@@ -252,8 +253,8 @@ impl Service {
                 .filter(|node| node.manifest_root() == Some(&stored.root))?;
             self.etag(&node)
         };
-        // If another client has replaced the content in the meantime, fall back to the plain content tag. It
-        // matches no file's Nextcloud tag, so the client downloads the new content.
+        // If another client has replaced the content in the meantime, fall back to the plain
+        // content tag. It matches no file's Nextcloud tag, so the client downloads the new content.
         let tag = if self.is_nextcloud() {
             current_tag()
         } else {
@@ -271,8 +272,8 @@ fn rules_version(drive: &Drive) -> u64 {
         .map_or(0, |placements| placements.current().record.version)
 }
 
-/// Returns the textual ID used by Nextcloud clients: the number padded to eight digits, followed by the
-/// instance name.
+/// Returns the textual ID used by Nextcloud clients: the number padded to eight digits, followed by
+/// the instance name.
 pub(crate) fn textual_file_id(file_id: u64) -> String {
     format!("{file_id:08}{INSTANCE_NAME}")
 }

@@ -1,4 +1,5 @@
-//! Adds helpful details to error responses: the allowed methods for a 405, and the URL of the lock for a 423.
+//! Adds helpful details to error responses: the allowed methods for a 405, and the URL of the lock
+//! for a 423.
 
 use crate::Service;
 use crate::call::DavCall;
@@ -60,8 +61,8 @@ struct ChangedNode {
     href: Option<Vec<u8>>,
 }
 
-/// Returns the URL path of the lock that blocked a change to `urls`, or else of the file that a mount is
-/// using. Returns `None` if neither applies any longer.
+/// Returns the URL path of the lock that blocked a change to `urls`, or else of the file that a
+/// mount is using. Returns `None` if neither applies any longer.
 fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Failure> {
     call.lookup_budget.reset(false);
     let mut changed = Vec::new();
@@ -92,8 +93,8 @@ fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Fail
             Resolved::ProjectList | Resolved::MissingParent => {}
         }
     }
-    // Look for a lock that blocks the request despite its submitted tokens first, because a lock whose token
-    // was submitted is unlikely to be the cause. Only then consider all locks.
+    // Look for a lock that blocks the request despite its submitted tokens first, because a lock
+    // whose token was submitted is unlikely to be the cause. Only then consider all locks.
     for actor in [
         call.actor(),
         Actor {

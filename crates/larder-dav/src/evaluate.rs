@@ -1,5 +1,5 @@
-//! Evaluates a request's preconditions: first the If header from RFC 4918, then the conditional headers in
-//! the order given by RFC 9110 § 13.2.2.
+//! Evaluates a request's preconditions: first the If header from RFC 4918, then the conditional
+//! headers in the order given by RFC 9110 § 13.2.2.
 
 use crate::Service;
 use crate::call::DavCall;
@@ -75,8 +75,8 @@ impl Conditions {
         Ok(())
     }
 
-    /// Returns true if all conditions hold in at least one list of the If header. Looks up each resource only
-    /// once, even if several lists name it.
+    /// Returns true if all conditions hold in at least one list of the If header. Looks up each
+    /// resource only once, even if several lists name it.
     fn any_list_holds(&self, call: &DavCall, request_target: &Resolved) -> Result<bool, Failure> {
         let mut tokens: HashMap<Option<&str>, Vec<&str>> = HashMap::new();
         for list in &self.if_lists {
@@ -122,8 +122,8 @@ impl Conditions {
     }
 }
 
-/// Resolves the URL that a list in the If header is tagged with, and returns the resource together with the
-/// service for its project. Returns `None` for a resource that is not on this server.
+/// Resolves the URL that a list in the If header is tagged with, and returns the resource together
+/// with the service for its project. Returns `None` for a resource that is not on this server.
 fn resolve_resource(
     call: &DavCall,
     url: &str,

@@ -1,5 +1,5 @@
-//! Translates errors into HTTP responses. It maps error kinds to status codes, and writes the XML error
-//! bodies of RFC 4918 § 16.
+//! Translates errors into HTTP responses. It maps error kinds to status codes, and writes the XML
+//! error bodies of RFC 4918 § 16.
 
 use crate::body::Body;
 use crate::request_line::RequestLine;
@@ -15,21 +15,22 @@ const MIN_RETRY_AFTER_S: u64 = 5;
 #[derive(Debug)]
 pub(crate) struct Failure {
     status: StatusCode,
-    /// The code of the underlying error. It becomes a response extension, for use in problem documents.
+    /// The code of the underlying error. It becomes a response extension, for use in problem
+    /// documents.
     code: Option<ErrorCode>,
     /// The precondition or postcondition code. Source: RFC 4918 § 16.
     condition: Option<&'static str>,
     /// The URL path of the resource that `condition` is about.
     href: Option<Vec<u8>>,
     message: String,
-    /// The full error chain of a server-side failure. It can contain server paths, so it is logged but never
-    /// sent to the client.
+    /// The full error chain of a server-side failure. It can contain server paths, so it is logged
+    /// but never sent to the client.
     cause: Option<String>,
     headers: Vec<(HeaderName, HeaderValue)>,
     /// True if a concurrent change caused the failure, so that another attempt may succeed.
     concurrent_change: bool,
-    /// True if the server is working as intended, for example when the content is only on another machine or
-    /// a quota is exhausted.
+    /// True if the server is working as intended, for example when the content is only on another
+    /// machine or a quota is exhausted.
     is_expected: bool,
 }
 
@@ -109,7 +110,8 @@ impl Failure {
         self.concurrent_change
     }
 
-    /// Converts the failure into a response to the request `request_line`, and logs server-side failures.
+    /// Converts the failure into a response to the request `request_line`, and logs server-side
+    /// failures.
     pub(crate) fn into_response(self, request_line: &RequestLine) -> Response<Body> {
         if self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED {
             let path = request_line.path();

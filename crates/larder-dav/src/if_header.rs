@@ -53,8 +53,8 @@ pub(crate) fn parse(value: &[u8]) -> Result<Vec<List>, Failure> {
     let mut condition_count = 0;
     while !rest.is_empty() {
         if rest.starts_with('<') {
-            // The grammar does not allow mixing lists with a resource URL (tagged lists) and lists without
-            // one.
+            // The grammar does not allow mixing lists with a resource URL (tagged lists) and lists
+            // without one.
             let untagged = resource_url.is_none() && !lists.is_empty();
             if untagged || (needs_list && resource_url.is_some()) {
                 return Err(invalid());
@@ -125,8 +125,8 @@ fn take_delimited(rest: &mut &str, open: char, close: char) -> Result<String, Fa
     Ok(inside.to_owned())
 }
 
-/// Parses `["x"]` or `[W/"x"]`. Spaces within the quotes are allowed, because the RFC's examples contain
-/// them.
+/// Parses `["x"]` or `[W/"x"]`. Spaces within the quotes are allowed, because the RFC's examples
+/// contain them.
 fn entity_tag(rest: &mut &str) -> Result<String, Failure> {
     let inner = rest.strip_prefix('[').ok_or_else(invalid)?.trim_start();
     let quoted = inner.strip_prefix("W/").unwrap_or(inner);
@@ -138,9 +138,9 @@ fn entity_tag(rest: &mut &str) -> Result<String, Failure> {
     Ok(original_tag(opaque))
 }
 
-/// Returns the quoted entity tag as this server originally sent it. A proxy that compresses a response
-/// weakens its tag or appends the coding, and clients send back the modified tag. This server never issues
-/// such tags itself, so they cannot refer to different content.
+/// Returns the quoted entity tag as this server originally sent it. A proxy that compresses a
+/// response weakens its tag or appends the coding, and clients send back the modified tag. This
+/// server never issues such tags itself, so they cannot refer to different content.
 pub(crate) fn original_tag(opaque: &str) -> String {
     let stripped = CODING_SUFFIXES
         .iter()

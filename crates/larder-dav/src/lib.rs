@@ -1,11 +1,13 @@
-//! Serves projects over WebDAV: RFC 4918 classes 1, 2 and 3, plus the extensions that common clients expect.
+//! Serves projects over WebDAV: RFC 4918 classes 1, 2 and 3, plus the extensions that common
+//! clients expect.
 //!
-//! This crate is an adapter. It translates requests into calls to [`larder_drive::Drive`] and errors into
-//! status codes. It keeps no state between requests, apart from a cache of checksums. Authentication, TLS,
-//! rate limits and timeouts are handled by `larder-server`, which calls this crate.
+//! This crate is an adapter. It translates requests into calls to [`larder_drive::Drive`] and
+//! errors into status codes. It keeps no state between requests, apart from a cache of checksums.
+//! Authentication, TLS, rate limits and timeouts are handled by `larder-server`, which calls this
+//! crate.
 //!
-//! Start with [`DavService`], which is configured by [`DavSettings`], handles a request on behalf of an
-//! authenticated [`User`], and returns a streaming [`Body`]. Each method has its own module:
+//! Start with [`DavService`], which is configured by [`DavSettings`], handles a request on behalf
+//! of an authenticated [`User`], and returns a streaming [`Body`]. Each method has its own module:
 //!
 //! | method | module | notes |
 //! |---|---|---|
@@ -16,13 +18,13 @@
 //! | MKCOL | [`mkcol`] | |
 //! | LOCK, UNLOCK | [`locking`] | mounts honor the same locks |
 //! | PROPFIND, PROPPATCH | [`propfind`], [`proppatch`] | streamed responses, exact property values, atomic
-//! updates | | REPORT | [`report`] | favorites, for Nextcloud clients | | OPTIONS | [`options`] | Allow lists
-//! the methods this user may use on the resource |
+//! updates | | REPORT | [`report`] | favorites, for Nextcloud clients | | OPTIONS | [`options`] |
+//! Allow lists the methods this user may use on the resource |
 //!
 //! [`shared`] serves share links, and [`archive`] serves whole folders as zip archives.
 //!
-//! Symlinks are followed within a project (see [`path`]). Dangling links, device nodes, FIFOs and sockets are
-//! hidden. MOVE and DELETE act on the link itself.
+//! Symlinks are followed within a project (see [`path`]). Dangling links, device nodes, FIFOs and
+//! sockets are hidden. MOVE and DELETE act on the link itself.
 //!
 //! See `docs/design/webdav.md` and `docs/decisions/0123-implement-webdav-ourselves.md`.
 //!
@@ -104,8 +106,8 @@ const DEFAULT_MAX_THREADS: usize = 128;
 const MAX_XML_BYTES: usize = 1 << 20;
 /// The maximum lock timeout in seconds (one week).
 const MAX_LOCK_TIMEOUT_S: u64 = 7 * 24 * 3600;
-/// The memory reserved for a response that is sent in several batches. It covers two batches plus the bytes
-/// that the socket has not accepted yet.
+/// The memory reserved for a response that is sent in several batches. It covers two batches plus
+/// the bytes that the socket has not accepted yet.
 const RESPONSE_BYTES: usize = 1 << 20;
 /// The memory needed per byte of an XML body, for both the text and the parsed elements.
 const MEMORY_PER_XML_BYTE: usize = 4;
@@ -117,8 +119,8 @@ const MAX_RANGES: usize = 64;
 pub struct DavSettings {
     /// The URL path of the project list, without a trailing slash.
     pub prefix: String,
-    /// The path prefix under which clients reach this server, such as `/drive`. It has already been stripped
-    /// from incoming requests.
+    /// The path prefix under which clients reach this server, such as `/drive`. It has already been
+    /// stripped from incoming requests.
     pub base_path: String,
     /// The projects that are served.
     pub projects: Vec<DavProject>,
@@ -172,7 +174,8 @@ pub struct User {
     pub name: String,
     /// The user's role. The effective role is further limited by the role in each project.
     pub role: Role,
-    /// True if the user may set favorites, which even viewers can do unless their credentials are read-only.
+    /// True if the user may set favorites, which even viewers can do unless their credentials are
+    /// read-only.
     pub may_star: bool,
     /// The name of the device or app password in use, which is recorded in the history.
     pub device: Option<String>,
@@ -258,9 +261,9 @@ impl DavService {
     /// Handles a request on behalf of `user`. Must run on a tokio runtime.
     ///
     /// # Cancel safety
-    /// Dropping the future aborts reads, and uploads whose body is incomplete. A change that is still waiting
-    /// for a thread never starts, and a copy stops unless it has reached its commit. Any other change that
-    /// has started runs to completion.
+    /// Dropping the future aborts reads, and uploads whose body is incomplete. A change that is
+    /// still waiting for a thread never starts, and a copy stops unless it has reached its commit.
+    /// Any other change that has started runs to completion.
     pub async fn handle<B>(&self, request: Request<B>, user: User) -> Response<Body>
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
@@ -270,8 +273,9 @@ impl DavService {
             .await
     }
 
-    /// Like [`DavService::handle`], but only for as long as `account_check` passes, that is, while the user
-    /// and the device exist. Once the check fails, an upload is not published and a response is cut off.
+    /// Like [`DavService::handle`], but only for as long as `account_check` passes, that is, while
+    /// the user and the device exist. Once the check fails, an upload is not published and a
+    /// response is cut off.
     ///
     /// # Cancel safety
     /// Same as [`DavService::handle`].
@@ -294,8 +298,8 @@ impl DavService {
         )
     }
 
-    /// Handles a request. The future is boxed so that its code is generated once in this crate rather than in
-    /// every binary that awaits it, which used to take minutes.
+    /// Handles a request. The future is boxed so that its code is generated once in this crate
+    /// rather than in every binary that awaits it, which used to take minutes.
     fn response(
         &self,
         head: request::Parts,
@@ -318,8 +322,9 @@ impl DavService {
     }
 }
 
-/// Reserves the memory that the request body needs, then handles the request. The reservation is held until
-/// the response starts. A long response then makes its own reservation, which is held until it has been sent.
+/// Reserves the memory that the request body needs, then handles the request. The reservation is
+/// held until the response starts. A long response then makes its own reservation, which is held
+/// until it has been sent.
 async fn dispatch_with_reservation(
     call: Arc<DavCall>,
     body: Incoming,
@@ -342,8 +347,8 @@ async fn dispatch_with_reservation(
         None
     };
     let result = dispatch(call.clone(), body).await;
-    // Release the reservation before making another, because holding one while waiting for the next can
-    // deadlock.
+    // Release the reservation before making another, because holding one while waiting for the next
+    // can deadlock.
     drop(reservation);
     let mut response = match result {
         Ok(response) => response,
@@ -356,9 +361,9 @@ async fn dispatch_with_reservation(
     Ok(response)
 }
 
-/// Calls the handler for the request's method. Every future except GET's is boxed. Otherwise this function's
-/// future would be as large as the largest handler's future, and every request would have to move it several
-/// times.
+/// Calls the handler for the request's method. Every future except GET's is boxed. Otherwise this
+/// function's future would be as large as the largest handler's future, and every request would
+/// have to move it several times.
 async fn dispatch(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     if let Some(target) = call.service.history() {
         return Box::pin(history::response(call, target, body)).await;

@@ -1,14 +1,14 @@
 //! Limits the lookups that one request can cause.
 //!
-//! The request URL, the Destination header and each resource URL in an If header may lead through thousands
-//! of folders and symlinks, and an If header can hold a thousand URLs. All lookups of a request therefore
-//! share one budget.
+//! The request URL, the Destination header and each resource URL in an If header may lead through
+//! thousands of folders and symlinks, and an If header can hold a thousand URLs. All lookups of a
+//! request therefore share one budget.
 
 use larder_core::{Error, Result};
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
-/// The maximum number of names that one request may look up, including those in symlink targets. Enough for
-/// eight paths of maximum depth.
+/// The maximum number of names that one request may look up, including those in symlink targets.
+/// Enough for eight paths of maximum depth.
 const MAX_STEPS: i64 = 16_384;
 /// The maximum number of names looked up on the connection's own thread, at about 1 µs each.
 const MAX_INLINE_STEPS: i64 = 64;
@@ -30,7 +30,8 @@ impl Default for LookupBudget {
 }
 
 impl LookupBudget {
-    /// Resets the budget. `is_small` selects the small one, for lookups on the connection's own thread.
+    /// Resets the budget. `is_small` selects the small one, for lookups on the connection's own
+    /// thread.
     pub(crate) fn reset(&self, is_small: bool) {
         self.remaining.store(
             if is_small {

@@ -10,9 +10,9 @@ use std::sync::Arc;
 
 /// The buffer capacity for one batch of a listing, in bytes.
 pub(crate) const BATCH_CAPACITY_BYTES: usize = 128 << 10;
-/// The size at which a batch is complete, in bytes. A batch can overshoot by one write, such as a property or
-/// the href of a very deep node. Nearly all writes fit in the remaining capacity, so the buffer rarely has to
-/// grow.
+/// The size at which a batch is complete, in bytes. A batch can overshoot by one write, such as a
+/// property or the href of a very deep node. Nearly all writes fit in the remaining capacity, so
+/// the buffer rarely has to grow.
 pub(crate) const BATCH_BYTES: usize = BATCH_CAPACITY_BYTES - (4 << 10);
 /// The maximum number of entries read for one batch, including entries hidden from clients.
 pub(crate) const MAX_ENTRIES_PER_BATCH: usize = 1000;
@@ -31,8 +31,8 @@ pub(crate) struct Walk {
     recursive: bool,
     shows_linked_folders: bool,
     order: Option<SortOrder>,
-    /// The encoded href of the current folder, with a slash at the end. The hrefs of the folders above are
-    /// its prefixes.
+    /// The encoded href of the current folder, with a slash at the end. The hrefs of the folders
+    /// above are its prefixes.
     href: Vec<u8>,
     /// The folders being listed, innermost last.
     open: Vec<OpenFolder>,
@@ -90,8 +90,8 @@ impl OpenFolder {
 }
 
 impl Walk {
-    /// Creates a walk of `folder`. `href` is its encoded href with a slash at the end. If `recursive` is
-    /// true, the walk also descends into all subfolders.
+    /// Creates a walk of `folder`. `href` is its encoded href with a slash at the end. If
+    /// `recursive` is true, the walk also descends into all subfolders.
     pub fn new(drive: Arc<Drive>, folder: NodeId, href: Vec<u8>, recursive: bool) -> Self {
         let open = vec![OpenFolder::new(folder, href.len())];
         Self {
@@ -106,8 +106,8 @@ impl Walk {
         }
     }
 
-    /// Omits symlinks to folders. A client that lists one folder at a time would loop forever if such a link
-    /// pointed to an ancestor.
+    /// Omits symlinks to folders. A client that lists one folder at a time would loop forever if
+    /// such a link pointed to an ancestor.
     pub fn without_linked_folders(self) -> Self {
         Self {
             shows_linked_folders: false,
@@ -115,8 +115,8 @@ impl Walk {
         }
     }
 
-    /// Lists the folder as the web app does: in `order`, with folders first, and without Finder's metadata
-    /// files. Does not descend into subfolders, and works only on a server.
+    /// Lists the folder as the web app does: in `order`, with folders first, and without Finder's
+    /// metadata files. Does not descend into subfolders, and works only on a server.
     pub fn sorted(self, order: SortOrder) -> Self {
         Self {
             order: Some(order),
@@ -130,7 +130,8 @@ impl Walk {
         Self { root, ..self }
     }
 
-    /// Returns the encoded href of the folder that contains the last entry, with a slash at the end.
+    /// Returns the encoded href of the folder that contains the last entry, with a slash at the
+    /// end.
     pub fn href(&self) -> &[u8] {
         &self.href
     }
@@ -149,7 +150,8 @@ impl Walk {
                 return Ok(WalkStep::End);
             };
             if let Some(DirEntry { name, node }) = open.page.pop_front() {
-                // Symlinks are listed but not entered, because a link to an ancestor would loop forever.
+                // Symlinks are listed but not entered, because a link to an ancestor would loop
+                // forever.
                 if node.is_folder() && self.recursive {
                     self.next_folder = Some((node.id, name.clone()));
                 }

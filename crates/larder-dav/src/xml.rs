@@ -1,12 +1,12 @@
 //! Parses request bodies and stored properties with roxmltree, within the limits of `xml_limits`.
 //!
-//! The parser accepts well-formed documents with namespaces. Document type declarations and entities other
-//! than the five predefined ones are rejected.
+//! The parser accepts well-formed documents with namespaces. Document type declarations and
+//! entities other than the five predefined ones are rejected.
 //!
-//! All XML from clients and from the store passes through this module, and only [`crate::xml_writer`] writes
-//! it back out. This matters because a single malformed property could break its folder's listing for every
-//! client, or inject entries into it. Prefixes, attributes, `xml:lang` and character data are preserved. See
-//! RFC 4918 § 4.3.
+//! All XML from clients and from the store passes through this module, and only
+//! [`crate::xml_writer`] writes it back out. This matters because a single malformed property could
+//! break its folder's listing for every client, or inject entries into it. Prefixes, attributes,
+//! `xml:lang` and character data are preserved. See RFC 4918 § 4.3.
 
 use crate::failure::Failure;
 pub(crate) use crate::xml_element::Element;
@@ -19,16 +19,18 @@ use std::sync::Arc;
 
 /// The maximum number of elements, text nodes and comments in one body.
 const MAX_NODES: u32 = 4 * MAX_ELEMENTS as u32;
-/// The memory that an attribute uses in addition to its text: two strings and their allocator overhead.
+/// The memory that an attribute uses in addition to its text: two strings and their allocator
+/// overhead.
 const ATTRIBUTE_BYTES: usize = 80;
 /// Name prefixes of the encodings that are not ASCII-compatible.
 const WIDE_ENCODINGS: [&str; 4] = ["utf-16", "utf-32", "ucs", "iso-10646"];
-/// The maximum memory for namespace data, in bytes. A namespace that is declared once in the source can be
-/// copied into many elements. A body with the maximum number of elements, each with one namespace of its own
-/// and two inherited ones, takes 6 MiB.
+/// The maximum memory for namespace data, in bytes. A namespace that is declared once in the source
+/// can be copied into many elements. A body with the maximum number of elements, each with one
+/// namespace of its own and two inherited ones, takes 6 MiB.
 const MAX_NAMESPACE_BYTES: usize = 8 << 20;
 
-/// Returns a stored element in canonical form, or `None` if it is not well-formed or not called `name`.
+/// Returns a stored element in canonical form, or `None` if it is not well-formed or not called
+/// `name`.
 pub(crate) fn parse_stored(bytes: &[u8], name: &PropName) -> Option<Canonical> {
     let element = parse(std::str::from_utf8(bytes).ok()?).ok()?;
     (element.name == *name).then(|| element.standalone())
@@ -62,8 +64,9 @@ fn invalid(reason: impl Into<String>) -> Failure {
     Failure::bad_request(format!("invalid XML: {}", reason.into()))
 }
 
-/// Converts a roxmltree element into an `Element`. `parent_scope` holds the declarations that are in scope at
-/// its parent, and `copied_bytes` accumulates the memory used for copies of namespace data.
+/// Converts a roxmltree element into an `Element`. `parent_scope` holds the declarations that are
+/// in scope at its parent, and `copied_bytes` accumulates the memory used for copies of namespace
+/// data.
 fn element(
     node: Node<'_, '_>,
     parent_scope: &Arc<[Attribute]>,
@@ -117,8 +120,8 @@ fn element(
     })
 }
 
-/// Returns the attributes that declare an element's namespaces and language, or `None` if they are the same
-/// as its parent's.
+/// Returns the attributes that declare an element's namespaces and language, or `None` if they are
+/// the same as its parent's.
 fn new_scope(node: Node<'_, '_>) -> Option<Arc<[Attribute]>> {
     let lang = (XML_NS, "lang");
     let is_inherited = node

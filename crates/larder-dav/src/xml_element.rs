@@ -1,5 +1,5 @@
-//! Parsed XML elements and their serialization. Parsing is done by the `xml` module. To store an element, use
-//! `Element::standalone`, which declares the namespaces that it inherits.
+//! Parsed XML elements and their serialization. Parsing is done by the `xml` module. To store an
+//! element, use `Element::standalone`, which declares the namespaces that it inherits.
 
 use crate::xml_names::PropName;
 use crate::xml_writer::{Canonical, XmlWriter};
@@ -16,8 +16,8 @@ pub(crate) struct Element {
     pub qname: String,
     /// The attributes other than the namespace and language declarations, which are in `scope`.
     pub attributes: Vec<Attribute>,
-    /// The namespace and language declarations in scope, including inherited ones. An element that declares
-    /// nothing shares its parent's list.
+    /// The namespace and language declarations in scope, including inherited ones. An element that
+    /// declares nothing shares its parent's list.
     pub scope: Arc<[Attribute]>,
     pub content: Vec<Content>,
 }
@@ -55,8 +55,8 @@ impl Element {
         texts.collect()
     }
 
-    /// Serializes the element with its inherited namespaces and language declared on it, so that it keeps its
-    /// meaning in any other document.
+    /// Serializes the element with its inherited namespaces and language declared on it, so that it
+    /// keeps its meaning in any other document.
     pub(crate) fn standalone(&self) -> Canonical {
         let mut writer = XmlWriter::default();
         self.write(&mut writer, &[]);

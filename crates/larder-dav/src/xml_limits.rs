@@ -1,9 +1,10 @@
-//! Scans the tags of an XML document before it is parsed, and rejects documents that would be too expensive
-//! to parse.
+//! Scans the tags of an XML document before it is parsed, and rejects documents that would be too
+//! expensive to parse.
 //!
 //! roxmltree's running time is quadratic in the number of attributes per element, its memory use is
-//! proportional to namespaces times elements, and it limits neither. This module only locates tags. Checking
-//! well-formedness is left to roxmltree, except for a few names that it accepts and other parsers do not.
+//! proportional to namespaces times elements, and it limits neither. This module only locates tags.
+//! Checking well-formedness is left to roxmltree, except for a few names that it accepts and other
+//! parsers do not.
 
 use crate::xml_names::is_qname;
 
@@ -15,8 +16,8 @@ pub(crate) const MAX_ELEMENTS: usize = 20_000;
 pub(crate) const MAX_ATTRIBUTES: usize = 100;
 /// The maximum number of namespaces declared by an element and its ancestors.
 pub(crate) const MAX_BINDINGS: usize = 64;
-/// The maximum total size of the namespace and language declarations in scope, in bytes. Every element can
-/// carry its own copy of them.
+/// The maximum total size of the namespace and language declarations in scope, in bytes. Every
+/// element can carry its own copy of them.
 pub(crate) const MAX_SCOPE_BYTES: usize = 4096;
 /// The delimiters of markup inside which `<` does not start a tag.
 const OPAQUE_MARKUP: [(&str, &str); 3] = [("!--", "-->"), ("![CDATA[", "]]>"), ("?", "?>")];

@@ -1,16 +1,16 @@
 //! The characters and names that XML allows.
 //!
-//! Sources: XML 1.0 § 2; Namespaces in XML 1.0 § 3 and § 4. Names beyond the Basic Multilingual Plane, which
-//! the fifth edition of XML 1.0 added, are rejected: RFC 4918 builds on the fourth edition, and so do many
-//! clients.
+//! Sources: XML 1.0 § 2; Namespaces in XML 1.0 § 3 and § 4. Names beyond the Basic Multilingual
+//! Plane, which the fifth edition of XML 1.0 added, are rejected: RFC 4918 builds on the fourth
+//! edition, and so do many clients.
 
 /// The namespace of the prefix `xml`. No other prefix may be bound to it.
 pub(crate) const XML_NS: &str = "http://www.w3.org/XML/1998/namespace";
 /// The namespace of `xmlns` declarations. No prefix may be bound to it.
 const XMLNS_NS: &str = "http://www.w3.org/2000/xmlns/";
 
-/// The name of a property. It is always a valid element name: the local part is an NCName, and the namespace
-/// can be declared.
+/// The name of a property. It is always a valid element name: the local part is an NCName, and the
+/// namespace can be declared.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct PropName {
     ns: String,
@@ -49,8 +49,9 @@ impl PropName {
         self.ns.len() + self.local.len()
     }
 
-    /// Returns the element name with `prefix`. The prefix must be an NCName (a name without a colon) that is
-    /// bound to this name's namespace wherever the element is written. An empty prefix means no namespace.
+    /// Returns the element name with `prefix`. The prefix must be an NCName (a name without a
+    /// colon) that is bound to this name's namespace wherever the element is written. An empty
+    /// prefix means no namespace.
     pub(crate) fn tagged(&self, prefix: &str) -> Tag {
         Tag(if prefix.is_empty() {
             self.local.clone()
@@ -65,7 +66,8 @@ pub(crate) fn is_char(c: char) -> bool {
     matches!(c, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..)
 }
 
-/// Returns true if `text` is a name without a colon. Source: Namespaces in XML 1.0 § 3, XML 1.0 § 2.3.
+/// Returns true if `text` is a name without a colon. Source: Namespaces in XML 1.0 § 3, XML 1.0
+/// § 2.3.
 pub(crate) fn is_ncname(text: &str) -> bool {
     let is_start = |c: char| {
         matches!(c, 'A'..='Z' | '_' | 'a'..='z')

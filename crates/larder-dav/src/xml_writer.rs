@@ -1,7 +1,7 @@
 //! Writes XML that is well-formed for any input.
 //!
-//! Elements are closed in reverse order of opening, text and attribute values are escaped, and characters
-//! that XML does not allow become U+FFFD. Names are either constants or validated.
+//! Elements are closed in reverse order of opening, text and attribute values are escaped, and
+//! characters that XML does not allow become U+FFFD. Names are either constants or validated.
 
 use crate::xml_names::{PropName, Tag, XML_NS, is_char, is_qname};
 use bytes::Bytes;
@@ -37,8 +37,8 @@ impl XmlWriter {
         )
     }
 
-    /// Starts a document whose XML declaration omits the encoding, which defaults to UTF-8. See XML 1.0
-    /// § 4.3.3.
+    /// Starts a document whose XML declaration omits the encoding, which defaults to UTF-8. See XML
+    /// 1.0 § 4.3.3.
     pub fn document_without_encoding(capacity_bytes: usize) -> Self {
         Self::with_declaration("<?xml version=\"1.0\"?>\n", capacity_bytes)
     }
@@ -52,8 +52,8 @@ impl XmlWriter {
         }
     }
 
-    /// Uses Nextcloud's namespace prefixes if `is_for_nextcloud` is set. Nextcloud's iOS clients look up
-    /// elements by prefix rather than by namespace.
+    /// Uses Nextcloud's namespace prefixes if `is_for_nextcloud` is set. Nextcloud's iOS clients
+    /// look up elements by prefix rather than by namespace.
     pub(crate) fn for_nextcloud(self, is_for_nextcloud: bool) -> Self {
         Self {
             is_for_nextcloud,
@@ -93,8 +93,8 @@ impl XmlWriter {
         self.open.push(tag.into());
     }
 
-    /// Opens an element whose name came from a client, with its attributes and declarations. An invalid
-    /// element name is replaced, and attributes with invalid names are dropped.
+    /// Opens an element whose name came from a client, with its attributes and declarations. An
+    /// invalid element name is replaced, and attributes with invalid names are dropped.
     pub fn open_foreign<'a>(
         &mut self,
         qname: &str,
@@ -252,8 +252,8 @@ fn nextcloud_prefix(prefix: &str) -> Option<&'static str> {
     }
 }
 
-/// Escapes text for XML. Characters that XML does not allow, such as the C0 controls that a file name may
-/// contain, become U+FFFD.
+/// Escapes text for XML. Characters that XML does not allow, such as the C0 controls that a file
+/// name may contain, become U+FFFD.
 pub(crate) fn escape(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
     escape_into(&mut out, text, true);
@@ -286,7 +286,8 @@ fn escape_into(out: &mut Vec<u8>, text: &str, is_attribute_value: bool) {
             '<' => b"&lt;",
             '>' => b"&gt;",
             '"' if is_attribute_value => b"&quot;",
-            // Parsers normalize these as white space unless they are escaped. See XML 1.0 § 2.11 and § 3.3.3.
+            // Parsers normalize these as white space unless they are escaped. See XML 1.0 § 2.11
+            // and § 3.3.3.
             '\r' => b"&#13;",
             '\n' if is_attribute_value => b"&#10;",
             '\t' if is_attribute_value => b"&#9;",

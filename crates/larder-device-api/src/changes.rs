@@ -1,5 +1,5 @@
-//! Serves the change feed. A response contains the current state of each changed name and node, so it is safe
-//! to apply twice or late.
+//! Serves the change feed. A response contains the current state of each changed name and node, so
+//! it is safe to apply twice or late.
 
 use crate::Service;
 use crate::describe::{RESPONSE_BUDGET_BYTES, describe, json_bytes, linked_node};
@@ -33,7 +33,8 @@ pub(crate) async fn changes(
     service.queue.call(read).await
 }
 
-/// Returns the changes for up to `limit` feed entries, or for fewer if the response would be too large.
+/// Returns the changes for up to `limit` feed entries, or for fewer if the response would be too
+/// large.
 fn changes_after(
     service: &Service,
     after: &Cursor,
@@ -66,8 +67,8 @@ fn changes_after(
     }
 }
 
-/// Returns the project's space usage if it has a quota. These are the same numbers that the device's user
-/// sees over WebDAV.
+/// Returns the project's space usage if it has a quota. These are the same numbers that the
+/// device's user sees over WebDAV.
 fn space(service: &Service) -> Result<Option<WireSpace>> {
     let drive = &service.drive;
     if drive.quota().space(service.usage_scope)?.is_none() {
@@ -87,8 +88,9 @@ fn space(service: &Service) -> Result<Option<WireSpace>> {
     ))
 }
 
-/// Converts a feed error to a response. Corruption, and a forged cursor that points into the middle of a
-/// record, are both reported as a gap in the feed, because the device has to start over in either case.
+/// Converts a feed error to a response. Corruption, and a forged cursor that points into the middle
+/// of a record, are both reported as a gap in the feed, because the device has to start over in
+/// either case.
 fn feed_failure(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::Conflict if error.code() == ErrorCode::ServerRestored => {
@@ -113,8 +115,8 @@ pub(crate) enum Subject {
     Node(NodeId),
 }
 
-/// Deduplicates the subjects of `changes`, ordering them by their last change. Each subject comes with a
-/// flag, which is true for a name that was removed at some point in `changes`.
+/// Deduplicates the subjects of `changes`, ordering them by their last change. Each subject comes
+/// with a flag, which is true for a name that was removed at some point in `changes`.
 fn merge_changes(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
     let mut removed = HashSet::new();
     let mut subjects = Vec::with_capacity(3 * changes.len());
@@ -160,8 +162,8 @@ fn merge_changes(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
         .collect()
 }
 
-/// Returns the current state of all subjects, or `None` if that would exceed `budget` bytes. A node that is
-/// already included in a name's change is not repeated.
+/// Returns the current state of all subjects, or `None` if that would exceed `budget` bytes. A node
+/// that is already included in a name's change is not repeated.
 fn current_states(
     drive: &Drive,
     subjects: Vec<(Subject, bool)>,
@@ -213,8 +215,9 @@ fn current_states(
     Ok(Some(changes))
 }
 
-/// Returns the current state of a name. If the name refers to a draft, returns `None`, unless `was_removed`
-/// indicates that another node had the name before, in which case the name is reported as free.
+/// Returns the current state of a name. If the name refers to a draft, returns `None`, unless
+/// `was_removed` indicates that another node had the name before, in which case the name is
+/// reported as free.
 pub(crate) fn name_state(
     drive: &Drive,
     parent: NodeId,

@@ -1,8 +1,10 @@
-//! Determines which chunks a node references, and therefore which chunks a device may request by hash.
+//! Determines which chunks a node references, and therefore which chunks a device may request by
+//! hash.
 //!
-//! Knowing a hash is not enough: a user may only read the chunks of files that they can read. The node's
-//! current content is checked first, because nearly all requests refer to it. The chunk IDs of a large file
-//! are cached as a sorted list, so that a request for 256 chunks does not have to read 40,000 extents.
+//! Knowing a hash is not enough: a user may only read the chunks of files that they can read. The
+//! node's current content is checked first, because nearly all requests refer to it. The chunk IDs
+//! of a large file are cached as a sorted list, so that a request for 256 chunks does not have to
+//! read 40,000 extents.
 
 use crate::describe::{existing_node, no_such_node};
 use larder_core::{
@@ -14,17 +16,17 @@ use parking_lot::Mutex;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
-/// Maximum number of IDs across all cached lists. At 16 bytes each, that is 32 MiB and covers about 500 GB of
-/// files.
+/// Maximum number of IDs across all cached lists. At 16 bytes each, that is 32 MiB and covers about
+/// 500 GB of files.
 const MAX_CACHED_IDS: usize = 2 << 20;
 /// Maximum number of cached lists.
 const MAX_CACHED_LISTS: usize = 64;
-/// Maximum number of earlier versions to search, newest first. This bounds the cost of a request for an
-/// unknown chunk.
+/// Maximum number of earlier versions to search, newest first. This bounds the cost of a request
+/// for an unknown chunk.
 const MAX_SEARCHED_VERSIONS: usize = 256;
 
-/// Returns the first 16 bytes of an id. Finding another chunk with the same prefix is as hard as breaking a
-/// 128-bit key.
+/// Returns the first 16 bytes of an id. Finding another chunk with the same prefix is as hard as
+/// breaking a 128-bit key.
 fn id_prefix(id: &ChunkId) -> u128 {
     u128::from_be_bytes(id.0[..16].try_into().expect("the range has 16 bytes"))
 }
@@ -33,14 +35,15 @@ fn id_prefix(id: &ChunkId) -> u128 {
 #[derive(Default)]
 pub(crate) struct ChunkListCache {
     lists: Mutex<VecDeque<(ManifestRoot, Arc<[u128]>)>>,
-    /// Held while a list is being built, which can take twice as much memory as all cached lists together.
-    /// Requests that arrive meanwhile search the manifest pages directly, without building a list.
+    /// Held while a list is being built, which can take twice as much memory as all cached lists
+    /// together. Requests that arrive meanwhile search the manifest pages directly, without
+    /// building a list.
     build_lock: Mutex<()>,
 }
 
 impl ChunkListCache {
-    /// Returns the IDs in `wanted` that `node` references, in its current content or its history. The caller
-    /// must hold a snapshot pin, so that the chunks found are not purged.
+    /// Returns the IDs in `wanted` that `node` references, in its current content or its history.
+    /// The caller must hold a snapshot pin, so that the chunks found are not purged.
     ///
     /// # Errors
     /// - `NotFound` if the node does not exist, is a draft, or was permanently deleted.
@@ -194,8 +197,8 @@ struct Walk<'a> {
     drive: &'a Drive,
     /// Pages that have been read, and are skipped from then on.
     visited: HashSet<ChunkId>,
-    /// The error for the first damaged or missing page. The chunks under that page are unknown, but all
-    /// others can still be read.
+    /// The error for the first damaged or missing page. The chunks under that page are unknown, but
+    /// all others can still be read.
     page_error: Option<Error>,
     /// Called for each chunk and page until it returns false.
     visit: &'a mut dyn FnMut(&ChunkId) -> bool,

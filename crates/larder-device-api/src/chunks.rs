@@ -11,8 +11,8 @@ use larder_drive::{Drive, SnapshotPin};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// A chunk never changes, because its ID is its hash. `private` stops shared caches from serving it to users
-/// without access.
+/// A chunk never changes, because its ID is its hash. `private` stops shared caches from serving it
+/// to users without access.
 const IMMUTABLE: HeaderValue = HeaderValue::from_static("private, immutable, max-age=31536000");
 
 /// Sends one chunk.
@@ -95,8 +95,8 @@ pub(crate) async fn read_wanted(
     })
 }
 
-/// Sends a batch of one node's chunks, in the requested order. The root has all chunks that the project
-/// possesses.
+/// Sends a batch of one node's chunks, in the requested order. The root has all chunks that the
+/// project possesses.
 pub(crate) async fn send_batch(
     service: Arc<Service>,
     wanted: WantedChunks,
@@ -114,7 +114,8 @@ pub(crate) async fn send_batch(
         } else {
             shared.chunk_lists.referenced(&shared.drive, node, &ids)?
         };
-        // Only check chunks that the file references. The others do not need a host device to be online.
+        // Only check chunks that the file references. The others do not need a host device to be
+        // online.
         let listed: Vec<ChunkId> = ids
             .iter()
             .filter(|id| referenced.contains(*id))
@@ -132,8 +133,9 @@ pub(crate) async fn send_batch(
     Ok(frames_response(&service, frames, length))
 }
 
-/// Sends chunks from many files, in the requested order. Chunks that are only on a host device are reported
-/// as absent. To wait for those, a client has to request the chunks of that file on their own.
+/// Sends chunks from many files, in the requested order. Chunks that are only on a host device are
+/// reported as absent. To wait for those, a client has to request the chunks of that file on their
+/// own.
 pub(crate) async fn send_file_chunks(
     service: Arc<Service>,
     head: &request::Parts,

@@ -1,8 +1,8 @@
 //! Applies a device's outbox entries in order, until one is rejected.
 //!
-//! `shared_commit` decides which entries can share a commit. `ranges` validates the IDs of new nodes, and
-//! `content_check` validates their chunks. A commit survives a process crash but not a power failure, so
-//! `wait_durable` must be called before responding.
+//! `shared_commit` decides which entries can share a commit. `ranges` validates the IDs of new
+//! nodes, and `content_check` validates their chunks. A commit survives a process crash but not a
+//! power failure, so `wait_durable` must be called before responding.
 
 use crate::Service;
 use crate::changes::{Subject, name_state, node_state};
@@ -26,9 +26,10 @@ use larder_store::catalog::{
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-/// Hard limit on the size of the changes described in a response, in bytes. The changes of all entries but
-/// the last take at most [`RESPONSE_BUDGET_BYTES`], and the last entry's changes rarely take more than a few
-/// KiB. However, an entry can have 256 steps, and each node can have 1 MiB of attributes.
+/// Hard limit on the size of the changes described in a response, in bytes. The changes of all
+/// entries but the last take at most [`RESPONSE_BUDGET_BYTES`], and the last entry's changes rarely
+/// take more than a few KiB. However, an entry can have 256 steps, and each node can have 1 MiB of
+/// attributes.
 const MAX_CHANGES_BYTES: usize = 4 * RESPONSE_BUDGET_BYTES;
 
 /// Applies entries, and returns the current state of the names and nodes that they touch.
@@ -78,8 +79,8 @@ struct PushRequest {
 struct AllowedReferences<'a> {
     /// The ID ranges that have been granted to devices.
     ranges: GrantedRanges,
-    /// Set if the server may lack chunks that devices host. Lists the files that contain those chunks, in
-    /// addition to the files being changed.
+    /// Set if the server may lack chunks that devices host. Lists the files that contain those
+    /// chunks, in addition to the files being changed.
     sources: Option<Vec<HostedSource>>,
     chunk_lists: &'a ChunkListCache,
 }
@@ -138,8 +139,8 @@ fn invalid_entry(index: usize, entry: &WireOutboxEntry, error: &Error) -> Failur
 
 fn actor(role: Role, caller: &Caller) -> Actor {
     let is_owner = role == Role::Owner;
-    // A device whose user is both an owner and an admin may store setuid and setgid executables, as it could
-    // on the server's own disk.
+    // A device whose user is both an owner and an admin may store setuid and setgid executables, as
+    // it could on the server's own disk.
     let keeps_privileges = is_owner && caller.server_role == ServerRole::Admin;
     let device = caller.device();
     Actor {
@@ -152,8 +153,8 @@ fn actor(role: Role, caller: &Caller) -> Actor {
 
 /// Applies entries in order until one is rejected, and describes everything that they touched.
 ///
-/// The entries are first tried as one batch. If the batch is rejected, or the response would be too large,
-/// the batch size is halved.
+/// The entries are first tried as one batch. If the batch is rejected, or the response would be too
+/// large, the batch size is halved.
 fn apply_entries(
     service: &Service,
     actor: &Actor,
@@ -181,8 +182,9 @@ fn apply_entries(
                 .estimated_bytes_with(drive, entries)
                 .is_ok_and(|bytes| bytes <= RESPONSE_BUDGET_BYTES)
         {
-            // The response would be too large or its size is unknown, so try fewer entries. Splitting the
-            // batch also ensures that an unreadable folder only fails its own entries.
+            // The response would be too large or its size is unknown, so try fewer entries.
+            // Splitting the batch also ensures that an unreadable folder only fails its own
+            // entries.
             max_count = count / 2;
             continue;
         }
@@ -210,8 +212,8 @@ fn apply_entries(
         applied += count;
         rest = remaining;
     }
-    // Read the cursor before calling `wait_durable`. A cursor read afterward could include commits that others
-    // made in the meantime, which may not be durable yet.
+    // Read the cursor before calling `wait_durable`. A cursor read afterward could include commits
+    // that others made in the meantime, which may not be durable yet.
     let cursor = Some(service.encode_cursor(&drive.catalog().latest_cursor()?)?);
     if applied > 0 {
         drive.commits().wait_durable()?;
@@ -308,9 +310,9 @@ fn commit(
     let committed = drive
         .commits()
         .commit_once(actor, entries[0].op_id, Vec::new(), ops)?;
-    // A device that gets no response retries while its original request may still be running. If the other
-    // request has applied the first entry in the meantime, this commit was a no-op, and the remaining entries
-    // may not have been applied.
+    // A device that gets no response retries while its original request may still be running. If
+    // the other request has applied the first entry in the meantime, this commit was a no-op, and
+    // the remaining entries may not have been applied.
     if entries.len() > 1 && committed.changes.is_empty() {
         Err(partly_applied_error())
     } else {
@@ -318,8 +320,8 @@ fn commit(
     }
 }
 
-/// Returns the nodes in `files` that have, or once had, device-hosted content. This may search each file's
-/// entire history.
+/// Returns the nodes in `files` that have, or once had, device-hosted content. This may search each
+/// file's entire history.
 fn hosted_sources(drive: &Drive, files: Vec<NodeId>) -> Result<Vec<HostedSource>> {
     let mut sources = Vec::new();
     for file in files {
@@ -330,8 +332,8 @@ fn hosted_sources(drive: &Drive, files: Vec<NodeId>) -> Result<Vec<HostedSource>
 }
 
 impl AllowedReferences<'_> {
-    /// Validates a step's new content, if it has any. If some of its chunks are hosted by devices and missing
-    /// on the server, those devices are recorded as hosts of the new content.
+    /// Validates a step's new content, if it has any. If some of its chunks are hosted by devices
+    /// and missing on the server, those devices are recorded as hosts of the new content.
     fn check_content(
         &self,
         drive: &Drive,
@@ -415,8 +417,8 @@ impl TouchedSet {
         Ok(())
     }
 
-    /// Estimates the size of the response in bytes if it also described the current state of the nodes that
-    /// `entries` touch.
+    /// Estimates the size of the response in bytes if it also described the current state of the
+    /// nodes that `entries` touch.
     fn estimated_bytes_with(&self, drive: &Drive, entries: &[OutboxEntry]) -> Result<usize> {
         let steps = entries.iter().flat_map(|entry| &entry.steps);
         let mut nodes: Vec<NodeId> = steps.flat_map(|step| step.touched().nodes).collect();
@@ -426,8 +428,8 @@ impl TouchedSet {
         Ok(self.bytes + estimate_bytes(drive, &nodes)?)
     }
 
-    /// Returns the current state of everything touched. A node that is already included in a name's change is
-    /// not repeated. A node in a deleted folder is reported as gone.
+    /// Returns the current state of everything touched. A node that is already included in a name's
+    /// change is not repeated. A node in a deleted folder is reported as gone.
     fn changes(self, drive: &Drive) -> Result<Vec<WireChange>> {
         let mut changes = Vec::with_capacity(self.subjects.len());
         let mut included = HashSet::new();
@@ -437,8 +439,8 @@ impl TouchedSet {
                 break;
             }
             let change = match subject {
-                // If only a draft has the name, report it as free, so that the device drops its own node
-                // there.
+                // If only a draft has the name, report it as free, so that the device drops its own
+                // node there.
                 Subject::Name(parent, name) => name_state(drive, parent, &name, true)?,
                 Subject::Node(node) => match node_state(drive, node)? {
                     Some(WireChange::Node(_)) if !is_in_tree(drive.catalog(), node)? => {
@@ -464,7 +466,8 @@ impl TouchedSet {
     }
 }
 
-/// Estimates the total size in bytes of the descriptions of `nodes`, skipping any that do not exist.
+/// Estimates the total size in bytes of the descriptions of `nodes`, skipping any that do not
+/// exist.
 fn estimate_bytes(drive: &Drive, nodes: &[NodeId]) -> Result<usize> {
     let mut bytes = 0;
     for node in nodes {

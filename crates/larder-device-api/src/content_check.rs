@@ -1,5 +1,5 @@
-//! Validates a file's manifest and checks that the store has all its chunks. A `ContentCheck` holds the lease
-//! on those chunks, so it must outlive the commit.
+//! Validates a file's manifest and checks that the store has all its chunks. A `ContentCheck` holds
+//! the lease on those chunks, so it must outlive the commit.
 
 use larder_core::chunker::MAX_BYTES;
 use larder_core::{
@@ -8,26 +8,28 @@ use larder_core::{
 use larder_store::{ChunkStore, Lease};
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-/// Maximum number of missing chunks listed in one rejection. The rest are listed once these have arrived.
+/// Maximum number of missing chunks listed in one rejection. The rest are listed once these have
+/// arrived.
 pub(crate) const MAX_MISSING_CHUNKS: usize = 4096;
 
-/// Content with up to this many extents is accepted however small they are. That many extents take 12 MiB of
-/// a reader's memory.
+/// Content with up to this many extents is accepted however small they are. That many extents take
+/// 12 MiB of a reader's memory.
 const MAX_UNCHECKED_EXTENTS: u64 = 262_144;
-/// Minimum average extent length in bytes, for content with more than `MAX_UNCHECKED_EXTENTS` extents.
-/// FastCDC produces chunks of at least 64 KiB. Chunks between large holes can be smaller, but even an
-/// application that writes single memory pages produces 4 KiB for each pair of a chunk and a hole.
+/// Minimum average extent length in bytes, for content with more than `MAX_UNCHECKED_EXTENTS`
+/// extents. FastCDC produces chunks of at least 64 KiB. Chunks between large holes can be smaller,
+/// but even an application that writes single memory pages produces 4 KiB for each pair of a chunk
+/// and a hole.
 const MIN_AVG_EXTENT_BYTES: u64 = 2048;
 
-/// Number of manifest pages that are accepted however short they are. Content with more pages must average at
-/// least [`MIN_AVG_PAGE_EXTENTS`] extents per page. Larder itself fills every page except the last of each
-/// level. Millions of short pages would need millions of entries in memory.
+/// Number of manifest pages that are accepted however short they are. Content with more pages must
+/// average at least [`MIN_AVG_PAGE_EXTENTS`] extents per page. Larder itself fills every page
+/// except the last of each level. Millions of short pages would need millions of entries in memory.
 const MAX_SHORT_PAGES: usize = 1024;
 /// Minimum average number of extents per page, for content with many pages.
 const MIN_AVG_PAGE_EXTENTS: usize = manifest::PAGE_EXTENTS / 4;
 
-/// Maximum number of chunks, at 32 bytes each, to look up in device-hosted files in one batch. Each lookup
-/// may read all of a file's pages.
+/// Maximum number of chunks, at 32 bytes each, to look up in device-hosted files in one batch. Each
+/// lookup may read all of a file's pages.
 const MAX_UNRESOLVED_CHUNKS: usize = 32_768;
 
 /// Which chunks are allowed to be missing from the store, because devices host them.
@@ -41,16 +43,16 @@ pub(crate) enum HostedChunks<'a> {
     Lookup(&'a dyn Fn(&[ChunkId]) -> Result<HashSet<ChunkId>>),
 }
 
-/// Validates file content. While this value is alive, a lease protects the referenced chunks from garbage
-/// collection.
+/// Validates file content. While this value is alive, a lease protects the referenced chunks from
+/// garbage collection.
 pub(crate) struct ContentCheck<'a> {
     chunks: &'a dyn ChunkStore,
     lease: Lease,
     missing_chunks: BTreeSet<ChunkId>,
     /// Chunks that are missing from the store but may be hosted by devices.
     unresolved: Vec<ChunkId>,
-    /// Memoized totals of the pages checked so far, by ID and level. Without this, a few pages that reference
-    /// each other repeatedly could take practically forever to check.
+    /// Memoized totals of the pages checked so far, by ID and level. Without this, a few pages that
+    /// reference each other repeatedly could take practically forever to check.
     page_totals: HashMap<(ChunkId, u8), Totals>,
     /// Number of pages read for the current content. `page_extents` counts the extents in them.
     page_count: usize,
@@ -62,7 +64,8 @@ pub(crate) struct ContentCheck<'a> {
 struct Totals {
     size_bytes: u64,
     allocated_bytes: u64,
-    /// Bytes in chunks. This is the allocated size minus unwritten ranges, which can be arbitrarily long.
+    /// Bytes in chunks. This is the allocated size minus unwritten ranges, which can be arbitrarily
+    /// long.
     stored_bytes: u64,
     /// The number of chunks and holes.
     extents: u64,
@@ -89,20 +92,20 @@ impl<'a> ContentCheck<'a> {
 
     /// Validates every level of a manifest, as far as the store has its pages.
     ///
-    /// The check continues if the client disconnects, so that the work can benefit the client's next request.
-    /// A device times out after 20 s, and then sends the same content again.
+    /// The check continues if the client disconnects, so that the work can benefit the client's
+    /// next request. A device times out after 20 s, and then sends the same content again.
     ///
     /// # Errors
-    /// - `Invalid` if the sizes are inconsistent, if there are too many extents or short pages, or if the
-    ///   content is larger than [`MAX_FILE_BYTES`].
+    /// - `Invalid` if the sizes are inconsistent, if there are too many extents or short pages, or
+    ///   if the content is larger than [`MAX_FILE_BYTES`].
     /// - `Unavailable` if the request was canceled.
     /// - Chunk store errors.
     pub(crate) fn check_content(&mut self, root: &ManifestRoot) -> Result<()> {
         self.check_hosted(root, HostedChunks::Nothing)
     }
 
-    /// Like [`ContentCheck::check_content`], but for device-hosted content. The store must have the manifest
-    /// pages, but may lack the chunks that are `hosted`.
+    /// Like [`ContentCheck::check_content`], but for device-hosted content. The store must have the
+    /// manifest pages, but may lack the chunks that are `hosted`.
     ///
     /// # Errors
     /// `Invalid` as for [`ContentCheck::check_content`], and errors from `hosted`.
@@ -116,17 +119,17 @@ impl<'a> ContentCheck<'a> {
         }
         (self.page_count, self.page_extents) = (0, 0);
         if self.page_totals.len() > MAX_SHORT_PAGES {
-            // Limit the size of `page_totals`: an entry can contain many file contents, and they rarely share
-            // pages. If they do, the same pages are read again for each one, and that work stops when the
-            // client disconnects.
+            // Limit the size of `page_totals`: an entry can contain many file contents, and they
+            // rarely share pages. If they do, the same pages are read again for each one, and that
+            // work stops when the client disconnects.
             stop::check()?;
             self.page_totals.clear();
         }
         let totals = stop::finish(|| self.check_level(&root.extents, root.depth, hosted))?;
         stop::finish(|| self.resolve_pending(hosted))?;
         if !matches!(hosted, HostedChunks::Nothing) {
-            // Do not reuse these results, because other contents may need these pages' chunks to be in the
-            // store.
+            // Do not reuse these results, because other contents may need these pages' chunks to be
+            // in the store.
             self.page_totals.clear();
         }
         if !self.missing_chunks.is_empty() {
@@ -156,7 +159,8 @@ impl<'a> ContentCheck<'a> {
             .map(|extent| extent.id)
             .filter(|id| !id.is_hole())
             .collect();
-        // Take the lease before the lookup, so that chunks that are found cannot be collected afterwards.
+        // Take the lease before the lookup, so that chunks that are found cannot be collected
+        // afterwards.
         ids.iter().for_each(|id| self.lease.protect(id));
         let missing = if depth > 0 {
             self.chunks.missing(&ids)?
@@ -226,12 +230,12 @@ impl<'a> ContentCheck<'a> {
         Ok(())
     }
 
-    /// Returns the chunks in `ids` that are missing from the store, unless all chunks are allowed to be
-    /// elsewhere.
+    /// Returns the chunks in `ids` that are missing from the store, unless all chunks are allowed
+    /// to be elsewhere.
     ///
     /// # Errors
-    /// `Invalid` if a chunk's length differs from its extent's length, which would make the file unreadable.
-    /// Also chunk store errors.
+    /// `Invalid` if a chunk's length differs from its extent's length, which would make the file
+    /// unreadable. Also chunk store errors.
     fn find_missing(
         &self,
         extents: &[Extent],

@@ -1,15 +1,15 @@
-//! Converts nodes to their wire format, including extended attributes. Drafts and unlinked nodes are hidden
-//! from devices.
+//! Converts nodes to their wire format, including extended attributes. Drafts and unlinked nodes
+//! are hidden from devices.
 
 use larder_core::{Error, ErrorKind, Node, NodeId, Result};
 use larder_device_proto::{MAX_XATTRS, WireNode, escape_bytes};
 use larder_drive::{Drive, is_purged};
 
-/// A response that lists many nodes is cut short once it reaches this many bytes. A limit on the number of
-/// nodes is not enough, because a single attribute can be 64 KiB.
+/// A response that lists many nodes is cut short once it reaches this many bytes. A limit on the
+/// number of nodes is not enough, because a single attribute can be 64 KiB.
 pub(crate) const RESPONSE_BUDGET_BYTES: usize = 4 << 20;
-/// Maximum total size of the attribute names and values in one node's description, so that any node fits in a
-/// response.
+/// Maximum total size of the attribute names and values in one node's description, so that any node
+/// fits in a response.
 const MAX_XATTRS_BYTES: usize = 1 << 20;
 
 /// Returns a node, even if it has been unlinked.
@@ -26,7 +26,8 @@ pub(crate) fn existing_node(drive: &Drive, id: NodeId) -> Result<Node> {
 /// Returns a node that has at least one name.
 ///
 /// # Errors
-/// `NotFound` if the node does not exist, is a draft, or only exists in the history. Also catalog errors.
+/// `NotFound` if the node does not exist, is a draft, or only exists in the history. Also catalog
+/// errors.
 pub(crate) fn linked_node(drive: &Drive, id: NodeId) -> Result<Node> {
     let node = existing_node(drive, id)?;
     if node.nlink == 0 {
@@ -36,8 +37,8 @@ pub(crate) fn linked_node(drive: &Drive, id: NodeId) -> Result<Node> {
     }
 }
 
-/// Like [`linked_node`], but for an ID from a request, which could refer to a node inside a permanently
-/// deleted folder.
+/// Like [`linked_node`], but for an ID from a request, which could refer to a node inside a
+/// permanently deleted folder.
 ///
 /// # Errors
 /// `NotFound` as for [`linked_node`] and for such nodes, and catalog errors.
@@ -57,8 +58,8 @@ pub(crate) fn no_such_node(id: NodeId) -> Error {
 
 /// Describes `node`, with as many extended attributes as fit, sorted bytewise by name.
 ///
-/// For a damaged attribute, only the name is sent. Returning an error would stop all devices from following
-/// the project, and omitting the name would make them delete their own copy of the value.
+/// For a damaged attribute, only the name is sent. Returning an error would stop all devices from
+/// following the project, and omitting the name would make them delete their own copy of the value.
 ///
 /// # Errors
 /// `Corrupt` for other damaged data, and catalog errors.

@@ -1,12 +1,14 @@
 //! Streams a batch of chunks in the requested order, each as one [frame](FrameHeader).
 //!
-//! A chunk that is stored compressed is sent that way, and a chunk that the store found incompressible is not
-//! tried again. Only small chunks, and chunks from a host device, are compressed here.
+//! A chunk that is stored compressed is sent that way, and a chunk that the store found
+//! incompressible is not tried again. Only small chunks, and chunks from a host device, are
+//! compressed here.
 //!
-//! Plain chunks in the kernel's page cache are read inline when the socket is ready for them. All others
-//! are read in batches on a blocking thread, one batch ahead of the socket. A request therefore holds at most
-//! two batches, and a slow receiver never ties up a thread. Neither does a slow host device: the response
-//! first waits asynchronously for its chunks, and then reads them from memory.
+//! Plain chunks in the kernel's page cache are read inline when the socket is ready for them. All
+//! others are read in batches on a blocking thread, one batch ahead of the socket. A request
+//! therefore holds at most two batches, and a slow receiver never ties up a thread. Neither does a
+//! slow host device: the response first waits asynchronously for its chunks, and then reads them
+//! from memory.
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -24,7 +26,8 @@ use tokio::sync::oneshot;
 
 /// The frame of an unavailable chunk.
 const ABSENT_FRAME: Bytes = Bytes::from_static(&FrameHeader::Absent.encode());
-/// Target size of a batch in bytes, before compression. The last chunk may take a batch over this size.
+/// Target size of a batch in bytes, before compression. The last chunk may take a batch over this
+/// size.
 const BATCH_BYTES: usize = 1 << 20;
 /// Number of bytes sent between checks that the device is still authorized.
 const AUTH_CHECK_INTERVAL_BYTES: usize = 4 << 20;
@@ -137,8 +140,8 @@ impl Frames {
         })
     }
 
-    /// Reads the chunks from a shown folder without fetching them first. The chunks of a file that has changed
-    /// since its scan are reported as absent, so that the other files still arrive.
+    /// Reads the chunks from a shown folder without fetching them first. The chunks of a file that
+    /// has changed since its scan are reported as absent, so that the other files still arrive.
     pub(crate) fn read_in_place(self) -> Self {
         Self {
             is_in_place: true,
@@ -146,8 +149,8 @@ impl Frames {
         }
     }
 
-    /// Returns the length of the response, which saves both ends from using chunked transfer encoding.
-    /// Returns `None` if a chunk may be compressed.
+    /// Returns the length of the response, which saves both ends from using chunked transfer
+    /// encoding. Returns `None` if a chunk may be compressed.
     pub(crate) fn total_bytes(&self) -> Option<u64> {
         let mut bytes = 0;
         for encoding in &self.encodings {
@@ -193,8 +196,8 @@ impl Frames {
 
     /// Returns the response body.
     ///
-    /// If a chunk cannot be read, the body is aborted, so that the client does not mistake a partial response
-    /// for a complete one.
+    /// If a chunk cannot be read, the body is aborted, so that the client does not mistake a
+    /// partial response for a complete one.
     pub(crate) fn body(self, queue: UserQueue) -> Body {
         let node = self.chunks.first().map_or(NodeId::ROOT, |chunk| chunk.node);
         let progress = Progress {
@@ -211,8 +214,8 @@ impl Frames {
         let frames = stream::unfold(state, move |mut state| async move {
             let next = state.next().await.transpose()?;
             match &next {
-                // This is expected if a host device is turned off or paused while sending, and readers retry
-                // immediately.
+                // This is expected if a host device is turned off or paused while sending, and
+                // readers retry immediately.
                 Err(error) if error.is_hosted_elsewhere() => {
                     tracing::debug!(%node, %error, "response cut short");
                 }
@@ -302,8 +305,8 @@ impl Progress {
         true
     }
 
-    /// Starts fetching any chunks of the next batch that are only on a host device or in the backup. Returns
-    /// `None` if nothing is missing.
+    /// Starts fetching any chunks of the next batch that are only on a host device or in the
+    /// backup. Returns `None` if nothing is missing.
     fn start_fetch(&self) -> Option<PendingFetch> {
         let Frames { drive, chunks, .. } = &self.frames;
         if self.frames.is_in_place || !drive.hosted().may_fetch() {
@@ -350,8 +353,8 @@ impl Progress {
         Ok(())
     }
 
-    /// Prefetches the next chunks. To batch the work, this does nothing until half of the prefetched chunks
-    /// have been sent.
+    /// Prefetches the next chunks. To batch the work, this does nothing until half of the
+    /// prefetched chunks have been sent.
     fn prefetch_next(&mut self) {
         let chunks = &self.frames.chunks;
         if self.prefetched_to > self.position + PREFETCH_CHUNKS / 2

@@ -1,16 +1,16 @@
 //! Serves the device protocol, the HTTP API through which devices mirror a project.
 //!
-//! The protocol is specified in `PROTOCOL.md` in `larder-device-proto`, and a test in `larder-server`
-//! replays the examples from that document.
+//! The protocol is specified in `PROTOCOL.md` in `larder-device-proto`, and a test in
+//! `larder-server` replays the examples from that document.
 //!
-//! This crate is an adapter that translates requests into calls on a [`larder_drive::Drive`]. Its entry point
-//! is [`DeviceApi`], which wraps the [`larder_api_common::Api`] that it shares with the REST API.
-//! `larder-server` authenticates each request and then passes it to [`DeviceApi::handle`]. The only state
-//! kept between requests is a count of recently granted ID ranges, and a cache of chunk lists that can be
-//! rebuilt.
+//! This crate is an adapter that translates requests into calls on a [`larder_drive::Drive`]. Its
+//! entry point is [`DeviceApi`], which wraps the [`larder_api_common::Api`] that it shares with the
+//! REST API. `larder-server` authenticates each request and then passes it to
+//! [`DeviceApi::handle`]. The only state kept between requests is a count of recently granted ID
+//! ranges, and a cache of chunk lists that can be rebuilt.
 //!
-//! Start reading at the `route` module, which lists the endpoints. Devices pull through `tree`, `changes`,
-//! `chunks` and `notifications`, and push through `upload` and `commits`.
+//! Start reading at the `route` module, which lists the endpoints. Devices pull through `tree`,
+//! `changes`, `chunks` and `notifications`, and push through `upload` and `commits`.
 //!
 //! # Example
 //!
@@ -72,7 +72,8 @@ pub struct DeviceApi {
     limits: Option<Arc<dyn DeviceLimits>>,
 }
 
-/// The bandwidth limits of devices, which the server passes on so that they also apply between peers.
+/// The bandwidth limits of devices, which the server passes on so that they also apply between
+/// peers.
 pub trait DeviceLimits: Send + Sync {
     /// Returns the limits that currently apply to a device of `user`. Must not block.
     fn current(&self, user: &str, device: &str) -> WireLimits;
@@ -120,14 +121,15 @@ impl DeviceApi {
         }
     }
 
-    /// Handles a request. `caller` is the result of authenticating it. Must be polled on a tokio runtime.
+    /// Handles a request. `caller` is the result of authenticating it. Must be polled on a tokio
+    /// runtime.
     ///
-    /// The future is boxed so that the compiler generates its code once, rather than in every crate that
-    /// awaits it.
+    /// The future is boxed so that the compiler generates its code once, rather than in every crate
+    /// that awaits it.
     ///
     /// # Cancel safety
-    /// Dropping the future aborts reads. A write that is still waiting for a thread never starts, and one
-    /// that has started runs to completion.
+    /// Dropping the future aborts reads. A write that is still waiting for a thread never starts,
+    /// and one that has started runs to completion.
     pub fn handle(
         &self,
         request: Request<Incoming>,

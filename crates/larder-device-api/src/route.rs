@@ -1,7 +1,7 @@
 //! Parses request paths into protocol endpoints, which `lib.rs` then dispatches.
 //!
-//! A new endpoint that modifies anything must be listed in `action`, because unlisted endpoints only require
-//! read permission.
+//! A new endpoint that modifies anything must be listed in `action`, because unlisted endpoints
+//! only require read permission.
 
 use crate::describe::RESPONSE_BUDGET_BYTES;
 use http::{HeaderValue, Method, StatusCode, header};
@@ -15,12 +15,12 @@ use larder_services::ProjectAction;
 use larder_store::catalog::MAX_RECORD_BYTES;
 use std::borrow::Cow;
 
-/// Maximum path length in bytes. The longest valid path contains a 255-byte project name with every byte
-/// encoded as `%XX`, a 20-digit node ID and a 64-digit hash.
+/// Maximum path length in bytes. The longest valid path contains a 255-byte project name with every
+/// byte encoded as `%XX`, a 20-digit node ID and a 64-digit hash.
 const MAX_PATH_BYTES: usize = 1024;
 
-/// Memory needed for a chunk upload: one batch being received and one being stored, each of which can exceed
-/// its target size by one chunk.
+/// Memory needed for a chunk upload: one batch being received and one being stored, each of which
+/// can exceed its target size by one chunk.
 const UPLOAD_MEMORY_BYTES: usize = 4 << 20;
 /// Memory needed for the IDs of uploaded chunks.
 const IDS_MEMORY_BYTES: usize = MAX_UPLOAD_CHUNKS * CHUNK_ID_BYTES;
@@ -103,7 +103,8 @@ impl Route {
         }))
     }
 
-    /// Returns the project permission that the endpoint requires, or `None` for the device rules endpoint.
+    /// Returns the project permission that the endpoint requires, or `None` for the device rules
+    /// endpoint.
     pub(crate) fn action(&self) -> Option<ProjectAction> {
         match self {
             Route::Rules(_) => None,
@@ -118,8 +119,8 @@ impl Route {
         }
     }
 
-    /// Returns the memory needed for a request body of `length` bytes and its response, or 0 if that is only
-    /// a few KiB. The response's share stays reserved until the client has read it.
+    /// Returns the memory needed for a request body of `length` bytes and its response, or 0 if
+    /// that is only a few KiB. The response's share stays reserved until the client has read it.
     pub(crate) fn memory_bytes(&self, length: usize) -> usize {
         match self {
             Route::Commits => {
@@ -127,8 +128,8 @@ impl Route {
             }
             Route::RegisterHosted => JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES),
             Route::Rules(_) => JSON_MEMORY_FACTOR * length.min(2 * MAX_RECORD_BYTES),
-            // A chunk can take as little as 5 bytes in the request, but its ID takes 32 in the response. Even
-            // a short request can decompress to a whole chunk.
+            // A chunk can take as little as 5 bytes in the request, but its ID takes 32 in the
+            // response. Even a short request can decompress to a whole chunk.
             Route::UploadChunks => {
                 CHUNK_MAX_BYTES
                     + length

@@ -1,14 +1,15 @@
 //! Decides which of a request's entries are applied in a single commit.
 //!
-//! A device sends files that an application wrote together in one request. Committing them together lets
-//! other devices see them atomically, for example a database with its journal, or an index with the files
-//! that it refers to. It also saves space, because every commit rewrites the folder's record.
+//! A device sends files that an application wrote together in one request. Committing them together
+//! lets other devices see them atomically, for example a database with its journal, or an index
+//! with the files that it refers to. It also saves space, because every commit rewrites the
+//! folder's record.
 
 use larder_core::ManifestRoot;
 use larder_store::catalog::{OutboxEntry, OutboxStep};
 
-/// Maximum total size of the files in one shared commit, in bytes. Checking that the server has all their
-/// chunks takes about a second, and a retried request checks them again.
+/// Maximum total size of the files in one shared commit, in bytes. Checking that the server has all
+/// their chunks takes about a second, and a retried request checks them again.
 const MAX_SHARED_COMMIT_BYTES: u64 = 64 << 30;
 
 /// Returns how many leading `entries` can share a commit: at least one, and at most `max_count`.

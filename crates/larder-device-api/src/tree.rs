@@ -35,7 +35,8 @@ pub(crate) async fn project(service: Arc<Service>) -> Result<Response<Body>, Fai
     let drive = service.drive.clone();
     let shared = service.clone();
     let read = move || -> Result<WireProject> {
-        // Read the cursor first, so that the feed replays any change made while the root is being read.
+        // Read the cursor first, so that the feed replays any change made while the root is being
+        // read.
         let cursor = shared.encode_cursor(&drive.catalog().latest_cursor()?)?;
         let root = describe(&drive, &linked_node(&drive, NodeId::ROOT)?)?;
         let keeps_history = drive.retention().history_ns() > 0;
@@ -111,8 +112,8 @@ pub(crate) async fn subtrees(
     Ok(service.queue.call(list).await?)
 }
 
-/// Lists up to `limit` entries breadth first, so that a large subtree which the device excludes cannot crowd
-/// out the folders that it has requested.
+/// Lists up to `limit` entries breadth first, so that a large subtree which the device excludes
+/// cannot crowd out the folders that it has requested.
 fn list_subtrees(drive: &Drive, roots: &[NodeId], mut limit: usize) -> Result<WireTreePage> {
     let mut tree = WireTreePage {
         done: 0,
@@ -120,7 +121,8 @@ fn list_subtrees(drive: &Drive, roots: &[NodeId], mut limit: usize) -> Result<Wi
         damaged: Vec::new(),
     };
     let mut listed = Listed::default();
-    // A folder comes up twice if it is below another requested folder, or is moved during the request.
+    // A folder comes up twice if it is below another requested folder, or is moved during the
+    // request.
     let mut seen = HashSet::new();
     while limit > 0 && listed.bytes <= RESPONSE_BUDGET_BYTES {
         stop::check()?;
@@ -147,7 +149,8 @@ fn list_subtrees(drive: &Drive, roots: &[NodeId], mut limit: usize) -> Result<Wi
                 });
             }
             Err(error) => match error.kind() {
-                // One folder must not fail the others. The device gets the error when it lists that folder.
+                // One folder must not fail the others. The device gets the error when it lists that
+                // folder.
                 ErrorKind::NotFound | ErrorKind::NotADirectory => {}
                 ErrorKind::Corrupt => tree.damaged.push(id.to_string()),
                 _ => return Err(error),
@@ -200,7 +203,8 @@ fn list_page(
                 node,
             });
         }
-        // Skip a page that only contains drafts, because the client would have no name to continue from.
+        // Skip a page that only contains drafts, because the client would have no name to continue
+        // from.
         if !more || !entries.is_empty() {
             return Ok(WirePage { entries, more });
         }
@@ -229,8 +233,8 @@ fn resolve_path(drive: &Drive, mut parent: NodeId, names: &[Name]) -> Result<Wir
     let mut entries = Vec::with_capacity(names.len());
     let mut bytes = 0;
     for name in names {
-        // Fail rather than truncate, because a shorter response would mean that the remaining names do not
-        // exist.
+        // Fail rather than truncate, because a shorter response would mean that the remaining names
+        // do not exist.
         if bytes > RESPONSE_BUDGET_BYTES {
             return Err(Error::invalid(
                 "path: the response would be too long: look up fewer names at once",

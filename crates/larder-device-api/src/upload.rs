@@ -1,8 +1,9 @@
 //! Receives the chunks that a device uploads ahead of the commit that references them.
 //!
-//! The body is a sequence of [frames](FrameHeader). A blocking job stores each batch while the next one
-//! arrives, and decompresses one chunk at a time. A request therefore holds at most two batches, one
-//! incomplete frame and one decompressed chunk, plus the memory that its [`RunWriter`] borrows.
+//! The body is a sequence of [frames](FrameHeader). A blocking job stores each batch while the next
+//! one arrives, and decompresses one chunk at a time. A request therefore holds at most two
+//! batches, one incomplete frame and one decompressed chunk, plus the memory that its [`RunWriter`]
+//! borrows.
 
 use crate::Service;
 use bytes::{Buf, Bytes};
@@ -55,8 +56,9 @@ pub(crate) async fn missing(
     Ok(ids_response(&missing))
 }
 
-/// Stores the uploaded chunks and returns their IDs. `growth_bytes` is the amount by which the device says
-/// that its files will grow. If that would exceed a quota, the request is rejected before any chunk is read.
+/// Stores the uploaded chunks and returns their IDs. `growth_bytes` is the amount by which the
+/// device says that its files will grow. If that would exceed a quota, the request is rejected
+/// before any chunk is read.
 pub(crate) async fn store(
     service: Arc<Service>,
     head: &request::Parts,
@@ -103,8 +105,8 @@ impl<'a> ChunkUpload<'a> {
     fn new(service: &'a Service) -> Self {
         Self {
             service,
-            // The file may have more chunks than fit in one request, so this lease covers only one part of
-            // the upload.
+            // The file may have more chunks than fit in one request, so this lease covers only one
+            // part of the upload.
             lease: Arc::new(service.drive.chunks().lease().for_upload_part()),
             writer: Arc::new(Mutex::new(service.drive.run_writer())),
             frame: Frame::default(),
@@ -195,8 +197,8 @@ fn put_batch(
         is_compressed,
     } in batch
     {
-        // The sender's compressed bytes are never stored. The hash does not cover them, and they would be
-        // served to every project that has the same chunk.
+        // The sender's compressed bytes are never stored. The hash does not cover them, and they
+        // would be served to every project that has the same chunk.
         if is_compressed {
             let invalid =
                 |error| Error::invalid("body: a chunk cannot be decompressed").with_source(error);
@@ -229,8 +231,8 @@ impl Frame {
         self.header.is_empty()
     }
 
-    /// Moves bytes from `data` into the frame. Returns a chunk once it is complete, or `None` if `data` ran
-    /// out first.
+    /// Moves bytes from `data` into the frame. Returns a chunk once it is complete, or `None` if
+    /// `data` ran out first.
     fn feed(&mut self, data: &mut Bytes) -> Result<Option<ReceivedChunk>, Failure> {
         let needed = FrameHeader::BYTES - self.header.len();
         self.header

@@ -1,13 +1,13 @@
-//! A handle for canceling or prioritizing calls from another thread. Neither action can be undone, so calls
-//! that must be canceled independently need separate handles.
+//! A handle for canceling or prioritizing calls from another thread. Neither action can be undone,
+//! so calls that must be canceled independently need separate handles.
 
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
-/// A cancellation handle. Canceling affects both current and future calls that use the handle. Clones share
-/// the same state.
+/// A cancellation handle. Canceling affects both current and future calls that use the handle.
+/// Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct Cancel(Arc<Signals>);
 

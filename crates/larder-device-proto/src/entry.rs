@@ -1,5 +1,5 @@
-//! The JSON encoding of the outbox entries that a device pushes. New fields must be optional, to stay
-//! compatible with other releases. The steps of an entry are encoded in `step`.
+//! The JSON encoding of the outbox entries that a device pushes. New fields must be optional, to
+//! stay compatible with other releases. The steps of an entry are encoded in `step`.
 
 use crate::WireStep;
 use crate::step::parse_time;
@@ -7,8 +7,8 @@ use crate::text::{invalid_input, parse_node_id, parse_number};
 use larder_core::{MAX_STEPS, NodeTimes, OpId, OutboxEntry, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of nodes with timestamps in one entry. A step touches at most four nodes: two folders, and
-/// one node in each.
+/// Maximum number of nodes with timestamps in one entry. A step touches at most four nodes: two
+/// folders, and one node in each.
 const MAX_NODE_TIMES: usize = 4 * MAX_STEPS;
 
 /// The JSON form of an [`OutboxEntry`].
@@ -23,8 +23,8 @@ pub struct WireOutboxEntry {
     pub times: Vec<WireTimes>,
 }
 
-/// The JSON form of [`NodeTimes`]. The node id and the times (in nanoseconds) are decimal strings. `seen` is
-/// the `base_ctime` field of that type.
+/// The JSON form of [`NodeTimes`]. The node id and the times (in nanoseconds) are decimal strings.
+/// `seen` is the `base_ctime` field of that type.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields mirror NodeTimes")]
 pub struct WireTimes {

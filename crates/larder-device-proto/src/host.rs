@@ -1,6 +1,6 @@
-//! Messages between a server and a host device, which is a device that stores file content for a project. The
-//! server side of the connection is in `larder-services/src/hosts/link.rs`, and the device side is in
-//! `larder-client`.
+//! Messages between a server and a host device, which is a device that stores file content for a
+//! project. The server side of the connection is in `larder-services/src/hosts/link.rs`, and the
+//! device side is in `larder-client`.
 
 use crate::frame::COMPRESSED_BIT;
 use crate::limits::{CHUNK_ID_BYTES, MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS};
@@ -12,7 +12,8 @@ use bytes::{Buf, Bytes};
 use larder_core::{ChunkId, KeepHosted, ManifestRoot, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of files in one call to [`Origin::register_hosted`](crate::Origin::register_hosted).
+/// Maximum number of files in one call to
+/// [`Origin::register_hosted`](crate::Origin::register_hosted).
 pub const MAX_HOSTED_FILES: usize = 256;
 /// Maximum size in bytes of a message from a host device: a [`ChunkReply`] header plus one chunk.
 pub const MAX_HOST_MESSAGE_BYTES: usize = ChunkReply::HEADER_BYTES + MAX_CHUNK_BYTES;
@@ -24,8 +25,8 @@ pub struct HostedFile {
     pub node: NodeId,
     /// The manifest root of the content.
     pub root: ManifestRoot,
-    /// The BLAKE3 hash of the whole content, if the device knows the hash and the manifest root does not
-    /// already contain it.
+    /// The BLAKE3 hash of the whole content, if the device knows the hash and the manifest root
+    /// does not already contain it.
     pub hash: Option<ChunkId>,
 }
 
@@ -95,13 +96,14 @@ pub struct SendingPause {
 /// The state of a host device, which the device sends as a text message whenever the state changes.
 #[derive(Default, Serialize, Deserialize)]
 pub struct WireHostState {
-    /// Whether uploads are paused, either by the user or because the current time is outside their schedule.
+    /// Whether uploads are paused, either by the user or because the current time is outside their
+    /// schedule.
     pub paused: bool,
     /// When the pause expires, in Unix seconds, if known.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub until: Option<i64>,
-    /// The information that the server passes on to the device's peers so that they can connect to it, or
-    /// `None` if unchanged.
+    /// The information that the server passes on to the device's peers so that they can connect to
+    /// it, or `None` if unchanged.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(rename = "neighbourhood")]
     pub neighborhood: Option<WirePeerAnnouncement>,
@@ -146,7 +148,8 @@ pub struct ChunkCall {
     pub number: u32,
     /// The file id (8 bytes).
     pub node: NodeId,
-    /// The chunk ids (32 bytes each), at most [`MAX_FETCH_CHUNKS`]. An empty list cancels the request.
+    /// The chunk ids (32 bytes each), at most [`MAX_FETCH_CHUNKS`]. An empty list cancels the
+    /// request.
     pub ids: Vec<ChunkId>,
 }
 
@@ -193,8 +196,8 @@ pub struct ChunkReply {
     pub number: u32,
     /// The index of the chunk in the request (4 bytes).
     pub index: u32,
-    /// Whether `body` is compressed like the payload of a [frame](crate::FrameHeader::Compressed). This is
-    /// encoded as the highest bit of the index.
+    /// Whether `body` is compressed like the payload of a [frame](crate::FrameHeader::Compressed).
+    /// This is encoded as the highest bit of the index.
     pub is_compressed: bool,
     /// The chunk data, or empty if the device no longer has the chunk.
     pub body: Bytes,

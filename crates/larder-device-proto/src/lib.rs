@@ -1,15 +1,17 @@
 //! The wire protocol between a device and its server, as specified in this crate's `PROTOCOL.md`.
 //!
-//! Client and server share the message types (`node`, `entry`, `step`, `messages`) and size limits (`limits`)
-//! defined here, so they cannot disagree. The crate only encodes, decodes and validates; it does no I/O.
+//! Client and server share the message types (`node`, `entry`, `step`, `messages`) and size limits
+//! (`limits`) defined here, so they cannot disagree. The crate only encodes, decodes and validates;
+//! it does no I/O.
 //!
-//! Start with [`Origin`], the trait through which a device talks to a server. The `Wire…` types, such as
-//! [`WireNode`] and [`WireOutboxEntry`], are the JSON forms of the values that these calls exchange.
+//! Start with [`Origin`], the trait through which a device talks to a server. The `Wire…` types,
+//! such as [`WireNode`] and [`WireOutboxEntry`], are the JSON forms of the values that these calls
+//! exchange.
 //!
-//! Integers that may exceed 2^53 are encoded as strings, because some JSON parsers use floating point (RFC
-//! 8259 § 6). File names are strings in which `%` and any byte that is not valid UTF-8 are escaped as `%XX`.
-//! Binary data is base64 (RFC 4648 § 4). All input is validated before it becomes a node, so the other side
-//! cannot use a name to escape its folder.
+//! Integers that may exceed 2^53 are encoded as strings, because some JSON parsers use floating
+//! point (RFC 8259 § 6). File names are strings in which `%` and any byte that is not valid UTF-8
+//! are escaped as `%XX`. Binary data is base64 (RFC 4648 § 4). All input is validated before it
+//! becomes a node, so the other side cannot use a name to escape its folder.
 //!
 //! # Example
 //! ```

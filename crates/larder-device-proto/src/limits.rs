@@ -23,14 +23,16 @@ pub const MAX_MISSING_QUERY_IDS: usize = 4096;
 /// Maximum number of chunk ids in one call to [`Origin::chunks`](crate::Origin::chunks) or
 /// [`Origin::file_chunks`](crate::Origin::file_chunks).
 pub const MAX_FETCH_CHUNKS: usize = 256;
-/// Maximum total size in bytes of the chunks in one call to [`Origin::upload`](crate::Origin::upload).
+/// Maximum total size in bytes of the chunks in one call to
+/// [`Origin::upload`](crate::Origin::upload).
 pub const MAX_UPLOAD_BYTES: usize = 8 << 20;
 /// Maximum number of chunks in one call to [`Origin::upload`](crate::Origin::upload).
 pub const MAX_UPLOAD_CHUNKS: usize = 65_536;
 /// Maximum number of entries in one call to [`Origin::push`](crate::Origin::push).
 pub const MAX_PUSH_ENTRIES: usize = 256;
-/// Maximum number of source files in one call to [`Origin::push_hosted`](crate::Origin::push_hosted).
+/// Maximum number of source files in one call to
+/// [`Origin::push_hosted`](crate::Origin::push_hosted).
 pub const MAX_SOURCES: usize = 16;
-/// Maximum size in bytes of the JSON-encoded entries in one push request. A single entry above this size is
-/// rejected.
+/// Maximum size in bytes of the JSON-encoded entries in one push request. A single entry above this
+/// size is rejected.
 pub const MAX_PUSH_BYTES: usize = 4 << 20;

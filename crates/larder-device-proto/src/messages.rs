@@ -1,5 +1,5 @@
-//! Request and response bodies. `PROTOCOL.md` has an example of each call, and a test replays those examples.
-//! New fields must be optional, to stay compatible with other releases.
+//! Request and response bodies. `PROTOCOL.md` has an example of each call, and a test replays those
+//! examples. New fields must be optional, to stay compatible with other releases.
 
 use crate::text::parse_number;
 use crate::{QuotaSpace, WireEntry, WireNode, WireOutboxEntry};
@@ -57,7 +57,8 @@ pub struct WireTreeFolder {
     pub page: WirePage,
 }
 
-/// An entry in the change feed. It carries the resulting state, so applying it twice or late is harmless.
+/// An entry in the change feed. It carries the resulting state, so applying it twice or late is
+/// harmless.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum WireChange {
@@ -137,12 +138,12 @@ pub struct WireResolvedPath {
 /// A request to apply a device's outbox entries, in order.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WirePushRequest {
-    /// If true, the entries may refer to device-hosted content whose chunks the server does not have. If
-    /// false, the device relies on the server to store everything it pushes.
+    /// If true, the entries may refer to device-hosted content whose chunks the server does not
+    /// have. If false, the device relies on the server to store everything it pushes.
     #[serde(default)]
     pub held: bool,
-    /// Up to [`MAX_SOURCES`](crate::MAX_SOURCES) file ids, as decimal strings. Chunks that the new content
-    /// shares with these files may be device-hosted.
+    /// Up to [`MAX_SOURCES`](crate::MAX_SOURCES) file ids, as decimal strings. Chunks that the new
+    /// content shares with these files may be device-hosted.
     #[serde(default)]
     pub sources: Vec<String>,
     /// The entries, at most [`MAX_PUSH_ENTRIES`](crate::MAX_PUSH_ENTRIES).
@@ -158,11 +159,11 @@ pub struct WirePushResponse {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "refused")]
     pub rejected: Option<WireRejection>,
-    /// The current state of everything that the applied entries, and the rejected entry if there is one,
-    /// touch.
+    /// The current state of everything that the applied entries, and the rejected entry if there is
+    /// one, touch.
     pub changes: Vec<WireChange>,
-    /// A change feed position after the applied entries. If none were applied, it only identifies the run of
-    /// the server.
+    /// A change feed position after the applied entries. If none were applied, it only identifies
+    /// the run of the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
 }
@@ -196,8 +197,8 @@ pub struct WireRulesUpdate {
     pub version: u64,
 }
 
-/// A notification from the server. An unknown notification from a newer release decodes with no fields set,
-/// and is treated as a change.
+/// A notification from the server. An unknown notification from a newer release decodes with no
+/// fields set, and is treated as a change.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireNotification {
     /// The new position of the change feed.
@@ -238,7 +239,8 @@ pub struct WireProblem {
     pub about: String,
     /// A human-readable message.
     pub detail: String,
-    /// True if the error concerns content stored on another machine, so the server itself is still available.
+    /// True if the error concerns content stored on another machine, so the server itself is still
+    /// available.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub elsewhere: bool,
 }

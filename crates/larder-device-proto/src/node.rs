@@ -1,5 +1,5 @@
-//! The JSON encoding of nodes. `WireNode::decode` validates untrusted input, and downstream code relies on
-//! that validation.
+//! The JSON encoding of nodes. `WireNode::decode` validates untrusted input, and downstream code
+//! relies on that validation.
 
 use crate::MAX_XATTRS;
 use crate::text::{
@@ -211,7 +211,8 @@ impl WireManifestRoot {
         }
     }
 
-    /// Decodes and validates the manifest root. The pages below it are validated when they are read.
+    /// Decodes and validates the manifest root. The pages below it are validated when they are
+    /// read.
     ///
     /// # Errors
     /// `Corrupt` if the manifest root is invalid.

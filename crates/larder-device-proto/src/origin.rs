@@ -1,6 +1,7 @@
 //! The interface through which a device talks to a server, and the types that its calls return.
 //!
-//! All calls are blocking and have a timeout. Everything received from the server is validated before use.
+//! All calls are blocking and have a timeout. Everything received from the server is validated
+//! before use.
 
 use crate::{Cancel, FileChunk, HostedFile, RulesRecord, SendingPause, WantedSlices};
 use bytes::Bytes;
@@ -10,8 +11,8 @@ use larder_core::{
 };
 use std::time::Duration;
 
-/// A callback that receives the index and data of each requested chunk. The data is `None` if the source does
-/// not have the chunk.
+/// A callback that receives the index and data of each requested chunk. The data is `None` if the
+/// source does not have the chunk.
 pub type ChunkCallback<'a> = &'a mut dyn FnMut(usize, Option<Bytes>) -> Result<()>;
 
 /// A project as the server describes it.
@@ -45,7 +46,8 @@ pub struct TreePage {
     pub damaged: Vec<NodeId>,
 }
 
-/// A change on the server. It carries the resulting state, so applying it twice or late is harmless.
+/// A change on the server. It carries the resulting state, so applying it twice or late is
+/// harmless.
 #[derive(Clone, Debug)]
 pub enum RemoteChange {
     /// The node that a name in a folder now refers to.
@@ -99,20 +101,21 @@ pub struct FeedPage {
 pub struct PushOutcome {
     /// The number of entries that were applied durably, counting from the first.
     pub applied: usize,
-    /// Why the next entry was rejected. `None` if all entries were applied, or if the rest need another
-    /// request.
+    /// Why the next entry was rejected. `None` if all entries were applied, or if the rest need
+    /// another request.
     pub rejected: Option<PushRejection>,
     /// The current state of everything touched by the applied entries and the rejected entry.
     pub changes: Vec<RemoteChange>,
-    /// A change feed position after the applied entries. If none were applied, it only identifies the run of
-    /// the server.
+    /// A change feed position after the applied entries. If none were applied, it only identifies
+    /// the run of the server.
     pub cursor: Option<Cursor>,
 }
 
 /// The reason the server rejected an entry.
 #[derive(Debug)]
 pub enum PushRejection {
-    /// The entry refers to chunks that the server does not have. These chunks must be uploaded first.
+    /// The entry refers to chunks that the server does not have. These chunks must be uploaded
+    /// first.
     MissingChunks(Vec<ChunkId>),
     /// A precondition failed, or the operation is not possible.
     Failed(Error),
@@ -120,8 +123,8 @@ pub enum PushRejection {
 
 /// A project on a server, as seen from a device.
 ///
-/// Any call may fail with `Unavailable` if the server is unreachable or times out, with `Denied` if the
-/// server no longer accepts the device, and with `Corrupt` if the response is invalid.
+/// Any call may fail with `Unavailable` if the server is unreachable or times out, with `Denied` if
+/// the server no longer accepts the device, and with `Corrupt` if the response is invalid.
 pub trait Origin: Send + Sync {
     /// Returns the project's root folder and current feed position.
     ///
@@ -135,9 +138,9 @@ pub trait Origin: Send + Sync {
     /// `NotFound` or `NotADirectory` if `folder` is missing or is not a folder.
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage>;
 
-    /// Lists 1 to [`MAX_TREE_FOLDERS`](crate::MAX_TREE_FOLDERS) folders and then their descendants, as far as
-    /// they fit in one response. A folder that is missing or damaged is left out, and [`Origin::entries`]
-    /// returns the reason.
+    /// Lists 1 to [`MAX_TREE_FOLDERS`](crate::MAX_TREE_FOLDERS) folders and then their descendants,
+    /// as far as they fit in one response. A folder that is missing or damaged is left out, and
+    /// [`Origin::entries`] returns the reason.
     ///
     /// # Errors
     /// `NotFound` if the project does not exist.
@@ -151,10 +154,10 @@ pub trait Origin: Send + Sync {
 
     /// Fetches chunks of the file `file` in a single request.
     ///
-    /// Calls `on_chunk` for each chunk as it arrives, passing its index in `ids` and its data, which has not
-    /// been verified yet. The data is `None` if the server does not have that chunk for this file. Chunks may
-    /// arrive out of order if peers supply some of them. Another thread can use `cancel` to make the call
-    /// fail with `Unavailable`.
+    /// Calls `on_chunk` for each chunk as it arrives, passing its index in `ids` and its data,
+    /// which has not been verified yet. The data is `None` if the server does not have that chunk
+    /// for this file. Chunks may arrive out of order if peers supply some of them. Another thread
+    /// can use `cancel` to make the call fail with `Unavailable`.
     ///
     /// # Errors
     /// An error from `on_chunk` aborts the call and is returned.
@@ -166,24 +169,25 @@ pub trait Origin: Send + Sync {
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()>;
 
-    /// Returns true if any peers are known on this network, in which case [`Origin::slices`] may be able to
-    /// fetch from them. Never blocks.
+    /// Returns true if any peers are known on this network, in which case [`Origin::slices`] may be
+    /// able to fetch from them. Never blocks.
     fn has_peers(&self) -> bool {
         false
     }
 
-    /// Fetches as many of a file's missing slices (chunks) as peers can supply. Calls the callback once per
-    /// slice, in any order, passing its index in the list of missing slices and its data.
+    /// Fetches as many of a file's missing slices (chunks) as peers can supply. Calls the callback
+    /// once per slice, in any order, passing its index in the list of missing slices and its data.
     ///
     /// # Errors
-    /// An error from the callback aborts the call and is returned. `Unavailable` if the call was canceled.
+    /// An error from the callback aborts the call and is returned. `Unavailable` if the call was
+    /// canceled.
     fn slices(&self, _wanted: &WantedSlices<'_>, _on_chunk: ChunkCallback<'_>) -> Result<()> {
         Ok(())
     }
 
-    /// Like [`Origin::chunks`], but fetches chunks of several files in a single request. The callback also
-    /// receives `None` for any chunk that the server would have to fetch from a host device, or that a peer
-    /// may have. Use [`Origin::chunks`] for those.
+    /// Like [`Origin::chunks`], but fetches chunks of several files in a single request. The
+    /// callback also receives `None` for any chunk that the server would have to fetch from a host
+    /// device, or that a peer may have. Use [`Origin::chunks`] for those.
     ///
     /// # Errors
     /// An error from the callback aborts the call and is returned.
@@ -198,8 +202,8 @@ pub trait Origin: Send + Sync {
         ))
     }
 
-    /// Returns the names of the devices that have published the file at `path`. The list is empty if the
-    /// server does not respond within a few seconds.
+    /// Returns the names of the devices that have published the file at `path`. The list is empty
+    /// if the server does not respond within a few seconds.
     fn host_names(&self, _path: &DrivePath) -> Vec<String> {
         Vec::new()
     }
@@ -207,8 +211,8 @@ pub trait Origin: Send + Sync {
     /// Warms up for the next call to [`Origin::chunks`], to reduce its latency.
     fn warm_up(&self) {}
 
-    /// Returns a counter that increases whenever data arrives from the server. Callers use it to check that
-    /// the server is responsive.
+    /// Returns a counter that increases whenever data arrives from the server. Callers use it to
+    /// check that the server is responsive.
     fn received_counter(&self) -> u64;
 
     /// Returns up to `limit` changes that follow the cursor `after`.
@@ -217,8 +221,8 @@ pub trait Origin: Send + Sync {
     /// `Conflict` if the feed no longer reaches back that far.
     fn changes(&self, after: &Cursor, limit: usize) -> Result<FeedPage>;
 
-    /// Returns the chunks among `ids` that the server does not have, in the same order. Takes at most
-    /// [`MAX_MISSING_QUERY_IDS`](crate::MAX_MISSING_QUERY_IDS) ids.
+    /// Returns the chunks among `ids` that the server does not have, in the same order. Takes at
+    /// most [`MAX_MISSING_QUERY_IDS`](crate::MAX_MISSING_QUERY_IDS) ids.
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>>;
 
     /// Checks that the quota allows another `growth_bytes`, before any chunks are uploaded.
@@ -237,8 +241,8 @@ pub trait Origin: Send + Sync {
     fn upload(&self, bodies: &[Bytes]) -> Result<()>;
 
     /// Tells the server that this device hosts the chunks of up to
-    /// [`MAX_HOSTED_FILES`](crate::MAX_HOSTED_FILES) files. The server then accepts those files without their
-    /// chunks, although it still requires their manifest pages.
+    /// [`MAX_HOSTED_FILES`](crate::MAX_HOSTED_FILES) files. The server then accepts those files
+    /// without their chunks, although it still requires their manifest pages.
     ///
     /// # Errors
     /// `Denied` if the device does not have write access.
@@ -250,8 +254,9 @@ pub trait Origin: Send + Sync {
 
     /// Serves the server's requests for device-hosted chunks until the connection closes.
     ///
-    /// The first callback appends the requested chunk to the message buffer, or appends nothing if the chunk
-    /// is no longer on this device. No chunks are sent while the second callback returns a pause.
+    /// The first callback appends the requested chunk to the message buffer, or appends nothing if
+    /// the chunk is no longer on this device. No chunks are sent while the second callback returns
+    /// a pause.
     ///
     /// # Errors
     /// `Denied` if the device does not have write access.
@@ -265,18 +270,18 @@ pub trait Origin: Send + Sync {
         ))
     }
 
-    /// Requests that the server apply up to [`MAX_PUSH_ENTRIES`](crate::MAX_PUSH_ENTRIES) entries in order.
-    /// The server stops at the first entry that it rejects.
+    /// Requests that the server apply up to [`MAX_PUSH_ENTRIES`](crate::MAX_PUSH_ENTRIES) entries
+    /// in order. The server stops at the first entry that it rejects.
     ///
     /// # Errors
-    /// `Denied` if the device does not have write access. After one of the errors that any call can return,
-    /// the number of applied entries is unknown.
+    /// `Denied` if the device does not have write access. After one of the errors that any call can
+    /// return, the number of applied entries is unknown.
     fn push(&self, entries: &[OutboxEntry]) -> Result<PushOutcome>;
 
-    /// Like [`Origin::push`], but the entries may refer to device-hosted content whose chunks the server does
-    /// not have. (With a plain push, the device relies on the server to store everything.) New content may
-    /// also share device-hosted chunks with the file that it replaces, and with up to
-    /// [`MAX_SOURCES`](crate::MAX_SOURCES) other files.
+    /// Like [`Origin::push`], but the entries may refer to device-hosted content whose chunks the
+    /// server does not have. (With a plain push, the device relies on the server to store
+    /// everything.) New content may also share device-hosted chunks with the file that it replaces,
+    /// and with up to [`MAX_SOURCES`](crate::MAX_SOURCES) other files.
     ///
     /// # Errors
     /// Same as [`Origin::push`].
@@ -285,8 +290,8 @@ pub trait Origin: Send + Sync {
         self.push(entries)
     }
 
-    /// Reserves 2^40 node ids for nodes created on this device, and returns the number of their range. The
-    /// ids start at that number shifted left by 40 bits.
+    /// Reserves 2^40 node ids for nodes created on this device, and returns the number of their
+    /// range. The ids start at that number shifted left by 40 bits.
     ///
     /// # Errors
     /// `Denied` if the device does not have write access.
@@ -295,8 +300,8 @@ pub trait Origin: Send + Sync {
     /// Aborts all calls in progress and makes all later calls fail.
     fn shut_down(&self);
 
-    /// Waits up to `timeout` for changes after the cursor `after`, or for the version of the device's rules
-    /// to differ from `rules_version`. The result says which of these happened.
+    /// Waits up to `timeout` for changes after the cursor `after`, or for the version of the
+    /// device's rules to differ from `rules_version`. The result says which of these happened.
     fn wait(&self, after: &Cursor, rules_version: u64, timeout: Duration) -> Result<WaitOutcome>;
 
     /// Fetches the rules of `device`, or of this device if `device` is `None`.
@@ -305,12 +310,12 @@ pub trait Origin: Send + Sync {
     /// `NotFound` if the device does not exist or belongs to another user.
     fn rules(&self, device: Option<&str>) -> Result<RulesRecord>;
 
-    /// Replaces the rules, provided that their current version is `expected_version`, and returns the new
-    /// record.
+    /// Replaces the rules, provided that their current version is `expected_version`, and returns
+    /// the new record.
     ///
     /// # Errors
-    /// `NotFound` as for [`Origin::rules`], `Conflict` if the version has changed, and `Invalid` if `text` is
-    /// not a valid list of rules.
+    /// `NotFound` as for [`Origin::rules`], `Conflict` if the version has changed, and `Invalid` if
+    /// `text` is not a valid list of rules.
     fn set_rules(
         &self,
         device: Option<&str>,

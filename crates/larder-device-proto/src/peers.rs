@@ -1,6 +1,6 @@
-//! Peer discovery. The server tells a project's devices on the same network about each other, which is called
-//! introducing them, so that they can exchange chunks directly. See `crates/larder-device-proto/PROTOCOL.md`
-//! § Peers.
+//! Peer discovery. The server tells a project's devices on the same network about each other, which
+//! is called introducing them, so that they can exchange chunks directly. See
+//! `crates/larder-device-proto/PROTOCOL.md` § Peers.
 
 use larder_core::{ChunkId, NodeId, hex};
 use serde::{Deserialize, Serialize};
@@ -22,8 +22,8 @@ pub struct WireListener {
     pub addresses: Vec<SocketAddr>,
     /// The SHA-256 hash of the listener's certificate, in hex.
     pub fingerprint: String,
-    /// Whether the device publishes a folder. If so, its Bloom filter also contains file markers (see
-    /// [`file_marker`]).
+    /// Whether the device publishes a folder. If so, its Bloom filter also contains file markers
+    /// (see [`file_marker`]).
     #[serde(default)]
     pub publishes: bool,
 }
@@ -50,14 +50,17 @@ pub struct WirePeer {
 /// The complete list of a device's peers. Each list replaces the previous one.
 #[derive(Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WirePeers {
-    /// Up to [`MAX_PEERS`] peers. A device that listens in several processes appears once per process.
+    /// Up to [`MAX_PEERS`] peers. A device that listens in several processes appears once per
+    /// process.
     pub peers: Vec<WirePeer>,
-    /// The limits that the device must apply itself, because the server does not see traffic between peers.
+    /// The limits that the device must apply itself, because the server does not see traffic
+    /// between peers.
     #[serde(default)]
     pub limits: WireLimits,
 }
 
-/// The current bandwidth limits that are set on the server for a device or its user, whichever are lower.
+/// The current bandwidth limits that are set on the server for a device or its user, whichever are
+/// lower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireLimits {
     /// The limit for sending in bytes per second, if there is one.
@@ -72,15 +75,15 @@ pub struct WirePeerAnnouncement {
     /// Where the device serves chunks, or `None` if it only downloads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listener: Option<WireListener>,
-    /// The last peer list that the device received. The server does not store these lists, and only confirms
-    /// which of the peers still have access.
+    /// The last peer list that the device received. The server does not store these lists, and only
+    /// confirms which of the peers still have access.
     #[serde(default)]
     pub known: Vec<WirePeer>,
 }
 
 impl WireListener {
-    /// Drops the addresses that `is_allowed` rejects. Returns `None` if no address remains or the fingerprint
-    /// is invalid.
+    /// Drops the addresses that `is_allowed` rejects. Returns `None` if no address remains or the
+    /// fingerprint is invalid.
     pub fn validated(mut self, is_allowed: &dyn Fn(IpAddr) -> bool) -> Option<Self> {
         self.addresses.retain(|address| is_allowed(address.ip()));
         self.addresses = self.addresses.iter().copied().take(MAX_ADDRESSES).collect();
@@ -91,8 +94,8 @@ impl WireListener {
     }
 }
 
-/// Returns the TLS server name (SNI) of the listener with this certificate fingerprint. A listener responds
-/// only to this name, which strangers cannot know, because only peers get the fingerprint.
+/// Returns the TLS server name (SNI) of the listener with this certificate fingerprint. A listener
+/// responds only to this name, which strangers cannot know, because only peers get the fingerprint.
 pub fn listener_name(fingerprint: &[u8]) -> String {
     format!(
         "{}.invalid",
@@ -100,8 +103,8 @@ pub fn listener_name(fingerprint: &[u8]) -> String {
     )
 }
 
-/// Returns the marker that represents all chunks of a published file in a Bloom filter. Markers are needed
-/// because a folder can have far more chunks than fit in a filter.
+/// Returns the marker that represents all chunks of a published file in a Bloom filter. Markers are
+/// needed because a folder can have far more chunks than fit in a filter.
 pub fn file_marker(file: NodeId) -> ChunkId {
     ChunkId(blake3::derive_key(
         "larder 2026 mark of a published file",
@@ -109,8 +112,8 @@ pub fn file_marker(file: NodeId) -> ChunkId {
     ))
 }
 
-/// Returns true for private and loopback addresses. See RFC 1918, RFC 4193, and RFC 6598 for the range that
-/// VPNs use.
+/// Returns true for private and loopback addresses. See RFC 1918, RFC 4193, and RFC 6598 for the
+/// range that VPNs use.
 pub fn is_local(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => {
@@ -122,9 +125,9 @@ pub fn is_local(address: IpAddr) -> bool {
     }
 }
 
-/// Returns true if two clients appear to be on the same network: either both addresses are private, or the
-/// clients share a public address. IPv6 addresses are compared by their 64-bit network prefix (RFC 4291
-/// § 2.5.4).
+/// Returns true if two clients appear to be on the same network: either both addresses are private,
+/// or the clients share a public address. IPv6 addresses are compared by their 64-bit network
+/// prefix (RFC 4291 § 2.5.4).
 pub fn is_same_network(one: IpAddr, other: IpAddr) -> bool {
     match (one.to_canonical(), other.to_canonical()) {
         (one, other) if is_local(one) && is_local(other) => true,

@@ -1,5 +1,5 @@
-//! A device's selective sync rules, as the server stores and sends them. This crate treats the rules as
-//! opaque text.
+//! A device's selective sync rules, as the server stores and sends them. This crate treats the
+//! rules as opaque text.
 
 use larder_core::{Error, Result};
 use serde::{Deserialize, Serialize};

@@ -1,8 +1,8 @@
-//! Focused sync: a device tells a peer which slices (chunks) of a file it already has, and the peer responds
-//! with the rest. See `PROTOCOL.md` § Focused sync.
+//! Focused sync: a device tells a peer which slices (chunks) of a file it already has, and the peer
+//! responds with the rest. See `PROTOCOL.md` § Focused sync.
 //!
-//! The encryption key is derived from the root hash of the content, so the root hash must never be sent in
-//! plaintext.
+//! The encryption key is derived from the root hash of the content, so the root hash must never be
+//! sent in plaintext.
 //!
 //! See `docs/decisions/0580-focused-sync-in-the-planner.md`.
 
@@ -27,8 +27,8 @@ pub struct WantedSlices<'a> {
     pub cancel: &'a Cancel,
 }
 
-/// The request for one round of focused sync. The response consists of `count` frames, each either an
-/// encrypted slice or empty, followed by a frame containing [`SliceCipher::final_frame`].
+/// The request for one round of focused sync. The response consists of `count` frames, each either
+/// an encrypted slice or empty, followed by a frame containing [`SliceCipher::final_frame`].
 pub struct SliceRequest<'a> {
     /// The file.
     pub node: NodeId,
@@ -56,7 +56,8 @@ impl<'a> SliceRequest<'a> {
         .concat()
     }
 
-    /// Decodes a request body, leaving the Bloom filters unparsed. Returns `None` if the body is invalid.
+    /// Decodes a request body, leaving the Bloom filters unparsed. Returns `None` if the body is
+    /// invalid.
     pub fn decode(body: &'a [u8]) -> Option<Self> {
         let (node, rest) = body.split_first_chunk()?;
         let (file_id, rest) = rest.split_first_chunk()?;
@@ -74,9 +75,9 @@ impl<'a> SliceRequest<'a> {
 
 /// Encrypts and decrypts the slices of one file's content with XChaCha20-Poly1305.
 ///
-/// The id, the key and every nonce are derived from the content, and each authentication tag also covers the
-/// id. A given id therefore corresponds to the same ciphertext on every device, and no device has to read the
-/// file to compute the id.
+/// The id, the key and every nonce are derived from the content, and each authentication tag also
+/// covers the id. A given id therefore corresponds to the same ciphertext on every device, and no
+/// device has to read the file to compute the id.
 pub struct SliceCipher {
     root_hash: [u8; 32],
     id: [u8; 32],
@@ -111,8 +112,8 @@ impl SliceCipher {
         self.id
     }
 
-    /// Encrypts a slice for sending. The result is [`DeterministicCipher::OVERHEAD_BYTES`] longer than the
-    /// input.
+    /// Encrypts a slice for sending. The result is [`DeterministicCipher::OVERHEAD_BYTES`] longer
+    /// than the input.
     pub fn encrypt(&self, slice: &[u8]) -> Vec<u8> {
         self.cipher.encrypt_bytes(&self.context("slice"), slice)
     }
@@ -158,8 +159,8 @@ impl<'a> SliceResponse<'a> {
         }
     }
 
-    /// Decrypts a slice and returns it with its index. Returns `None` if the slice was not missing, or if it
-    /// is the last missing slice, which `finish` returns instead.
+    /// Decrypts a slice and returns it with its index. Returns `None` if the slice was not missing,
+    /// or if it is the last missing slice, which `finish` returns instead.
     ///
     /// # Errors
     /// `Corrupt` if the data is not a slice of this file.
@@ -179,8 +180,8 @@ impl<'a> SliceResponse<'a> {
         Ok(None)
     }
 
-    /// Verifies the final frame of the response. Returns the slice that completes the file, if that slice has
-    /// arrived.
+    /// Verifies the final frame of the response. Returns the slice that completes the file, if that
+    /// slice has arrived.
     ///
     /// # Errors
     /// `Corrupt` if the frame is not the encrypted root hash of this file.
@@ -217,8 +218,8 @@ mod tests {
         })
     }
 
-    /// Covers the requirements "XChaCha20-Poly1305 encryption for file slices" and "File ID computation from
-    /// ciphertext".
+    /// Covers the requirements "XChaCha20-Poly1305 encryption for file slices" and "File ID
+    /// computation from ciphertext".
     #[test]
     fn file_id_is_bound_to_the_ciphertext() {
         let slice = [7; 450];
@@ -250,7 +251,8 @@ mod tests {
         }
     }
 
-    /// Covers the requirements "Reprojection and convergence tests" and "Root hash integrity checking".
+    /// Covers the requirements "Reprojection and convergence tests" and "Root hash integrity
+    /// checking".
     #[test]
     fn slices_may_be_reordered_and_duplicated() {
         let random = &mut Random::seeded();

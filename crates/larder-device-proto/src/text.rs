@@ -1,5 +1,5 @@
-//! Encodes names, numbers, cursors and bytes as JSON strings. The error messages blame the remote side, so
-//! callers that parse user input should replace them.
+//! Encodes names, numbers, cursors and bytes as JSON strings. The error messages blame the remote
+//! side, so callers that parse user input should replace them.
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};

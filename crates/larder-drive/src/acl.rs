@@ -1,10 +1,11 @@
-//! POSIX access control lists (ACLs), which grant permissions to named users and groups. See acl(5).
+//! POSIX access control lists (ACLs), which grant permissions to named users and groups. See
+//! acl(5).
 //!
-//! In a mount, the kernel enforces ACLs. They are stored as extended attributes in the kernel's wire format.
-//! Three ACL entries overlap with the file mode: the `owner` entry, the `other` entry and the mask, which
-//! limits all remaining entries. The mode is authoritative for these three, and every reader overlays it on
-//! the stored ACL ([`Acl::with_mode`]). A mode change therefore takes effect immediately, even if it comes
-//! from a frontend without ACL support.
+//! In a mount, the kernel enforces ACLs. They are stored as extended attributes in the kernel's
+//! wire format. Three ACL entries overlap with the file mode: the `owner` entry, the `other` entry
+//! and the mask, which limits all remaining entries. The mode is authoritative for these three, and
+//! every reader overlays it on the stored ACL ([`Acl::with_mode`]). A mode change therefore takes
+//! effect immediately, even if it comes from a frontend without ACL support.
 
 use larder_core::{Error, Location, NodeId, NodeKind, Result, existing};
 use larder_store::catalog::{NewNode, XattrMode};
@@ -81,7 +82,8 @@ impl Acl {
         value
     }
 
-    /// Returns true if the entries are well-formed and in order. Follows the kernel's `posix_acl_valid`.
+    /// Returns true if the entries are well-formed and in order. Follows the kernel's
+    /// `posix_acl_valid`.
     fn is_valid(&self) -> bool {
         let count = |tag| self.0.iter().filter(|entry| entry.tag == tag).count();
         let has_named = count(USER) + count(GROUP) > 0;
@@ -117,8 +119,8 @@ impl Acl {
         self.0.len() == 3
     }
 
-    /// Returns the mode for a copy that does not keep the ACL. The group bits are limited to the permissions
-    /// of the owning group's entry.
+    /// Returns the mode for a copy that does not keep the ACL. The group bits are limited to the
+    /// permissions of the owning group's entry.
     pub fn mode_for_copy(&self, mode: u16) -> u16 {
         let group = self
             .0
@@ -147,8 +149,8 @@ impl Acl {
     }
 }
 
-/// Sets the permissions of `node`, and returns the operations that create it. The requested mode is masked by
-/// the parent folder's default ACL, or by `umask` if the folder has no default ACL.
+/// Sets the permissions of `node`, and returns the operations that create it. The requested mode is
+/// masked by the parent folder's default ACL, or by `umask` if the folder has no default ACL.
 pub(crate) fn create_ops(
     catalog: &dyn Catalog,
     to: Location,
@@ -160,8 +162,8 @@ pub(crate) fn create_ops(
     Ok(create_ops_with_acls(to, node.clone(), acls))
 }
 
-/// Like `create_ops`, for frontends whose clients do not specify modes. The mode of `node` is used if the
-/// folder has no default ACL.
+/// Like `create_ops`, for frontends whose clients do not specify modes. The mode of `node` is used
+/// if the folder has no default ACL.
 pub(crate) fn create_ops_without_mode(
     catalog: &dyn Catalog,
     to: Location,
@@ -178,8 +180,9 @@ pub(crate) fn create_ops_without_mode(
     Ok(create_ops_with_acls(to, node, acls))
 }
 
-/// Returns the operations that create a copy in a folder whose default ACL is `default`. `node` and `xattrs`
-/// carry the mode and attributes of the source. Removes the ACLs from `xattrs`, like cp(1) without `-p`.
+/// Returns the operations that create a copy in a folder whose default ACL is `default`. `node` and
+/// `xattrs` carry the mode and attributes of the source. Removes the ACLs from `xattrs`, like cp(1)
+/// without `-p`.
 ///
 /// # Errors
 /// `Invalid` for an invalid ACL.
@@ -237,8 +240,8 @@ fn set_xattr_op(node: NodeId, name: &[u8], value: Vec<u8>) -> Op {
     }
 }
 
-/// Applies the parent's default ACL to the permissions of `node`, and returns the inherited ACLs. Follows the
-/// kernel's `posix_acl_create`.
+/// Applies the parent's default ACL to the permissions of `node`, and returns the inherited ACLs.
+/// Follows the kernel's `posix_acl_create`.
 fn inherit(
     default: Option<&[u8]>,
     node: &mut NewNode,

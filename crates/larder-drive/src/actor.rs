@@ -19,13 +19,14 @@ pub enum Frontend {
 /// The device name ([`Actor::device`]) used for changes made on the server's own machine.
 pub const SERVER_MACHINE: &str = "server";
 
-/// The originator of a request. Determines who owns new nodes, which locks apply, and which mount can skip
-/// kernel cache invalidation because it made the change itself.
+/// The originator of a request. Determines who owns new nodes, which locks apply, and which mount
+/// can skip kernel cache invalidation because it made the change itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Actor {
     /// The frontend that received the request.
     pub frontend: Frontend,
-    /// The mount's number (see [`crate::Mount::number`]). 0 for other frontends and for unnumbered mounts.
+    /// The mount's number (see [`crate::Mount::number`]). 0 for other frontends and for unnumbered
+    /// mounts.
     pub mount: u64,
     /// Owner of new nodes.
     pub uid: u32,
@@ -39,21 +40,21 @@ pub struct Actor {
     pub lock_tokens: Vec<String>,
     /// True if the user owns the project, and so may remove the locks of other users.
     pub is_owner: bool,
-    /// True if nodes that this actor creates or changes keep set-id bits, capabilities and similar privileges
-    /// (see [`crate::privileges`]). Set when the kernel has already checked them, or when they come from the
-    /// device of an admin who owns the project.
+    /// True if nodes that this actor creates or changes keep set-id bits, capabilities and similar
+    /// privileges (see [`crate::privileges`]). Set when the kernel has already checked them, or
+    /// when they come from the device of an admin who owns the project.
     pub keeps_privileges: bool,
-    /// The idempotency key of a request that needs a single commit, which [`crate::Drive::commit`] then
-    /// applies at most once. Requests that may need several commits have no key, except for a restore, which
-    /// records the key with its last commit.
+    /// The idempotency key of a request that needs a single commit, which [`crate::Drive::commit`]
+    /// then applies at most once. Requests that may need several commits have no key, except for a
+    /// restore, which records the key with its last commit.
     pub op_id: Option<OpId>,
     /// True during a restore or an undo, whose changes are not reported as [`crate::Losses`].
     pub is_restoring: bool,
 }
 
 impl Actor {
-    /// Creates an actor that has no lock tokens and does not own the project. Privileges are kept only if
-    /// `frontend` is [`Frontend::Mount`].
+    /// Creates an actor that has no lock tokens and does not own the project. Privileges are kept
+    /// only if `frontend` is [`Frontend::Mount`].
     pub fn new(frontend: Frontend, uid: u32, gid: u32, user: impl Into<String>) -> Self {
         let keeps_privileges = frontend == Frontend::Mount;
         Self {
@@ -71,8 +72,8 @@ impl Actor {
         }
     }
 
-    /// Creates an actor for the given mount. On a server, history attributes its changes to the local user
-    /// name of `uid`.
+    /// Creates an actor for the given mount. On a server, history attributes its changes to the
+    /// local user name of `uid`.
     pub fn for_mount(mount: u64, uid: u32, gid: u32) -> Self {
         let device = Some(SERVER_MACHINE.to_owned());
         Self {
@@ -87,8 +88,8 @@ impl Actor {
 pub(crate) struct Authors {
     /// Resolves a local uid to a user name.
     local_name: fn(u32) -> String,
-    /// The most recently resolved uid and name. Lookups are slow, and consecutive changes in a mount usually
-    /// come from the same user.
+    /// The most recently resolved uid and name. Lookups are slow, and consecutive changes in a
+    /// mount usually come from the same user.
     last_resolved: Mutex<Option<(u32, String)>>,
     /// False on a device, because its server records the authors.
     is_enabled: bool,

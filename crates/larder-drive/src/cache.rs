@@ -66,7 +66,8 @@ impl Caches {
         }
     }
 
-    /// Shrinks the cache by `bytes`, which the caller may allocate. Returns `None` if too little is left.
+    /// Shrinks the cache by `bytes`, which the caller may allocate. Returns `None` if too little is
+    /// left.
     pub(crate) fn lend(self: &Arc<Self>, bytes: usize) -> Option<CacheLoan> {
         let mut capacity_bytes = self.capacity_bytes.lock();
         if *capacity_bytes < self.min_capacity_bytes + bytes {
@@ -85,8 +86,9 @@ impl Caches {
         CacheCounts { hits, misses }
     }
 
-    /// Counts a cache miss. [`Caches::peek`] does not count misses itself, because they would be counted
-    /// twice: a non-blocking caller gives up after a miss, and a blocking caller then repeats the lookup.
+    /// Counts a cache miss. [`Caches::peek`] does not count misses itself, because they would be
+    /// counted twice: a non-blocking caller gives up after a miss, and a blocking caller then
+    /// repeats the lookup.
     pub(crate) fn count_miss(&self) {
         self.misses.fetch_add(1, Ordering::Relaxed);
     }

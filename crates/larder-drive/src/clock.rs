@@ -1,6 +1,7 @@
 //! The only source of time for this crate and the crates that depend on it.
 //!
-//! The wall clock provides user-visible timestamps and may jump. The monotonic clock measures durations.
+//! The wall clock provides user-visible timestamps and may jump. The monotonic clock measures
+//! durations.
 
 use larder_core::Timestamp;
 use std::sync::Arc;
@@ -33,8 +34,8 @@ impl Clock {
         Clock(TimeSource::System)
     }
 
-    /// Returns a clock that is frozen at `start` until [`Clock::advance`] is called. Its uptime starts at
-    /// zero.
+    /// Returns a clock that is frozen at `start` until [`Clock::advance`] is called. Its uptime
+    /// starts at zero.
     pub fn manual(start: Timestamp) -> Self {
         Clock(TimeSource::Manual(Arc::new(Manual {
             boot_id: MANUAL_CLOCKS.fetch_add(1, Ordering::Relaxed),
@@ -59,8 +60,8 @@ impl Clock {
         }
     }
 
-    /// Returns the time since boot, including time spent suspended. Never decreases, even if the wall clock
-    /// is changed. See `CLOCK_BOOTTIME` in clock_gettime(2).
+    /// Returns the time since boot, including time spent suspended. Never decreases, even if the
+    /// wall clock is changed. See `CLOCK_BOOTTIME` in clock_gettime(2).
     pub fn monotonic(&self) -> Duration {
         match &self.0 {
             TimeSource::Manual(time) => {
@@ -78,8 +79,8 @@ impl Clock {
         i64::try_from(self.monotonic().as_nanos()).unwrap_or(i64::MAX)
     }
 
-    /// Returns the id of the current boot, from which [`Clock::monotonic`] counts, or `None` if the system
-    /// provides no id. See `boot_id` in random(4).
+    /// Returns the id of the current boot, from which [`Clock::monotonic`] counts, or `None` if the
+    /// system provides no id. See `boot_id` in random(4).
     pub fn boot_id(&self) -> Option<String> {
         match &self.0 {
             TimeSource::Manual(time) => Some(time.boot_id.to_string()),

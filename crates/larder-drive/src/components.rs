@@ -35,12 +35,13 @@ pub struct DriveSettings {
     pub chunk_cache_bytes: usize,
     /// Resolves a local uid to the user name that history shows for changes made in a mount.
     pub local_name: fn(u32) -> String,
-    /// Memory limit in bytes for the manifests of a mount's open files. A single file can need up to 384 MiB.
+    /// Memory limit in bytes for the manifests of a mount's open files. A single file can need up
+    /// to 384 MiB.
     pub manifest_memory_bytes: usize,
     /// The data directory, or `None` for an in-memory drive.
     pub data_dir: Option<PathBuf>,
-    /// Directory for the staging files of open files. Defaults to the staging folder in the data directory,
-    /// or to the system's temporary directory if there is no data directory.
+    /// Directory for the staging files of open files. Defaults to the staging folder in the data
+    /// directory, or to the system's temporary directory if there is no data directory.
     pub staging_dir: Option<PathBuf>,
 }
 

@@ -1,5 +1,5 @@
-//! Conflict records, which tell the user that a local change conflicted with another device's change, and
-//! that both results were kept.
+//! Conflict records, which tell the user that a local change conflicted with another device's
+//! change, and that both results were kept.
 
 use larder_core::{Error, NodeId, Result, Timestamp};
 use larder_store::Op;
@@ -15,8 +15,8 @@ pub enum ConflictSubject {
     Name,
 }
 
-/// Records a conflict in which both sides were kept, or a node that was moved to the recovery folder because
-/// it had no valid location on the server.
+/// Records a conflict in which both sides were kept, or a node that was moved to the recovery
+/// folder because it had no valid location on the server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conflict {
     /// The server's node.
@@ -28,8 +28,8 @@ pub struct Conflict {
     pub subject: ConflictSubject,
     /// When the conflict was found.
     pub at: Timestamp,
-    /// The previous path of `ours` if it was moved to the recovery folder. In that case `theirs` is the
-    /// top-level folder, and `subject` is meaningless.
+    /// The previous path of `ours` if it was moved to the recovery folder. In that case `theirs` is
+    /// the top-level folder, and `subject` is meaningless.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub old: Option<String>,
 }

@@ -1,6 +1,7 @@
-//! Recognizes the trash folders of desktops. Moving a file there deletes it, so that it appears in the
-//! drive's deleted files and is no longer shared. When in doubt, the file is really moved, which loses
-//! nothing. The history then lists it as deleted, and [`hide_in`] hides it from share links.
+//! Recognizes the trash folders of desktops. Moving a file there deletes it, so that it appears in
+//! the drive's deleted files and is no longer shared. When in doubt, the file is really moved,
+//! which loses nothing. The history then lists it as deleted, and [`hide_in`] hides it from share
+//! links.
 //!
 //! See the FreeDesktop.org Trash specification, and `docs/decisions/0706-desktop-trash-deletes.md`.
 
@@ -31,8 +32,9 @@ pub fn hide_in(drive: &Drive) -> Arc<Drive> {
     drive.filtered_for_request(RULES.clone())
 }
 
-/// Returns true if a move puts a node into a trash, and deleting the node instead is safe. `may_empty`
-/// returns whether the actor may remove the entries of a folder. On a device, this may wait for the server.
+/// Returns true if a move puts a node into a trash, and deleting the node instead is safe.
+/// `may_empty` returns whether the actor may remove the entries of a folder. On a device, this may
+/// wait for the server.
 pub fn should_delete(
     drive: &Drive,
     actor: &Actor,
@@ -44,8 +46,8 @@ pub fn should_delete(
         && is_safe_to_delete(drive, actor, from, may_empty).unwrap_or(false)
 }
 
-/// Returns true for a move from outside any trash to a new name in `.Trash-UID/files`, `.Trash/UID/files` or
-/// `.Trashes/UID`.
+/// Returns true for a move from outside any trash to a new name in `.Trash-UID/files`,
+/// `.Trash/UID/files` or `.Trashes/UID`.
 fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location) -> Result<bool> {
     let catalog = drive.catalog();
     // Rule out most renames without reading a path.
@@ -87,7 +89,8 @@ fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location
         || info_location(catalog, to)?.is_some_and(|info| catalog.lookup(info.0, &info.1).is_ok()))
 }
 
-/// Returns true if the actor may delete everything at and below `from`, and the server could restore it.
+/// Returns true if the actor may delete everything at and below `from`, and the server could
+/// restore it.
 fn is_safe_to_delete(
     drive: &Drive,
     actor: &Actor,
@@ -119,7 +122,8 @@ fn is_safe_to_delete(
             }
         }
     }
-    // Check as another frontend would, to find files that are still being written through this mount.
+    // Check as another frontend would, to find files that are still being written through this
+    // mount.
     let other = Actor {
         frontend: Frontend::Api,
         ..actor.clone()
@@ -132,7 +136,8 @@ fn is_safe_to_delete(
     Ok(drive.commits().check_locks(&other, &[unlink]).is_ok())
 }
 
-/// Returns where a Linux desktop keeps its record of the file `trashed`, if the trash has such records.
+/// Returns where a Linux desktop keeps its record of the file `trashed`, if the trash has such
+/// records.
 pub(crate) fn info_location(catalog: &dyn Catalog, trashed: &Location) -> Result<Option<Location>> {
     let folder = existing(catalog.lookup(catalog.node(trashed.0)?.parent, &Name::new("info")?))?;
     let name = Name::new([trashed.1.as_bytes(), INFO_SUFFIX].concat()).ok();

@@ -1,7 +1,7 @@
 //! Notifies subscribers of commits, so that mounts can invalidate their kernel caches.
 //!
-//! Callbacks run on the committing thread, so they should only record what changed. A subscriber's `settle`
-//! function waits until the recorded changes have been processed.
+//! Callbacks run on the committing thread, so they should only record what changed. A subscriber's
+//! `settle` function waits until the recorded changes have been processed.
 
 use crate::Frontend;
 use larder_core::{Cursor, ErrorKind, NodeId, Result};
@@ -18,8 +18,8 @@ pub struct CommitEvent<'a> {
     pub frontend: Frontend,
     /// The mount's number. 0 for other frontends and for unnumbered mounts.
     pub mount: u64,
-    /// The changes, in order. Empty if the only change was to server records that a device may be waiting
-    /// for, such as its rules.
+    /// The changes, in order. Empty if the only change was to server records that a device may be
+    /// waiting for, such as its rules.
     pub changes: &'a [CatalogChange],
 }
 
@@ -57,11 +57,11 @@ pub struct Subscription {
 }
 
 impl Subscribers {
-    /// Registers `callback` to run on the committing thread after each commit. It must not block or call into
-    /// the drive.
+    /// Registers `callback` to run on the committing thread after each commit. It must not block or
+    /// call into the drive.
     ///
-    /// `settle` must wait, for a bounded time, until earlier notifications have taken effect. Commits from
-    /// frontends other than mounts wait for it.
+    /// `settle` must wait, for a bounded time, until earlier notifications have taken effect.
+    /// Commits from frontends other than mounts wait for it.
     pub fn subscribe(&self, callback: Callback, settle: Option<SettleFn>) -> Subscription {
         self.add(callback, settle, None)
     }
@@ -87,8 +87,8 @@ impl Subscribers {
         }
     }
 
-    /// Tells all mounts except `mount` about the attributes that `ops` are about to set. Otherwise, a mount
-    /// that later commits writes it had buffered before would overwrite those attributes.
+    /// Tells all mounts except `mount` about the attributes that `ops` are about to set. Otherwise,
+    /// a mount that later commits writes it had buffered before would overwrite those attributes.
     pub(crate) fn expect_attrs(&self, mount: u64, ops: &[Op]) {
         let list = self.0.read();
         let others = list
@@ -110,7 +110,8 @@ impl Subscribers {
         PendingNotification(&self.1)
     }
 
-    /// Returns true while a commit from outside a mount may be visible but has not been announced yet.
+    /// Returns true while a commit from outside a mount may be visible but has not been announced
+    /// yet.
     pub fn has_pending_notification(&self) -> bool {
         self.1.load(Ordering::SeqCst) > 0
     }
@@ -122,8 +123,8 @@ impl Subscribers {
         }
     }
 
-    /// Notifies all subscribers of changes received from a server, without waiting for the notifications to
-    /// take effect.
+    /// Notifies all subscribers of changes received from a server, without waiting for the
+    /// notifications to take effect.
     pub fn notify(&self, changes: &[CatalogChange]) {
         self.notify_commit(CommitEvent {
             frontend: Frontend::Api,
@@ -162,8 +163,8 @@ impl Subscribers {
     }
 }
 
-/// Returns up to `limit` changes after `cursor`, and the new cursor. Returns `None` if the feed is damaged
-/// or no longer reaches back that far, in which case the caller must rescan.
+/// Returns up to `limit` changes after `cursor`, and the new cursor. Returns `None` if the feed is
+/// damaged or no longer reaches back that far, in which case the caller must rescan.
 pub(crate) fn changes_after(
     catalog: &dyn Catalog,
     cursor: &Cursor,

@@ -1,5 +1,5 @@
-//! Tracks files that a mount has open for writing or has locked with flock(2). Other frontends must not
-//! modify them.
+//! Tracks files that a mount has open for writing or has locked with flock(2). Other frontends must
+//! not modify them.
 
 use larder_core::{NodeId, RefCounts};
 use parking_lot::{Mutex, RwLock};
@@ -30,13 +30,14 @@ impl FilesInUse {
         }
     }
 
-    /// Registers a callback that reports whether a process holds a lock on a file. It runs before another
-    /// frontend modifies the file, and must not call into the drive.
+    /// Registers a callback that reports whether a process holds a lock on a file. It runs before
+    /// another frontend modifies the file, and must not call into the drive.
     pub fn add_probe(&self, probe: impl Fn(NodeId) -> bool + Send + Sync + 'static) {
         self.lock_probes.write().push(Box::new(probe));
     }
 
-    /// Returns true if no mount exists and no file is open for writing, in which case no file can be busy.
+    /// Returns true if no mount exists and no file is open for writing, in which case no file can
+    /// be busy.
     pub fn is_empty(&self) -> bool {
         self.writers.lock().is_empty() && self.lock_probes.read().is_empty()
     }

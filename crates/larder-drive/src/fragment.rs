@@ -50,7 +50,8 @@ impl BackingStore {
         }
     }
 
-    /// Returns true if `next` continues this backing after `len` bytes, so that the two ranges can merge.
+    /// Returns true if `next` continues this backing after `len` bytes, so that the two ranges can
+    /// merge.
     pub(crate) fn is_continued_by(self, len: u64, next: BackingStore) -> bool {
         match (self, next) {
             (BackingStore::Hole, BackingStore::Hole)
@@ -76,7 +77,8 @@ pub(crate) struct Fragment {
 impl Fragment {
     /// Creates the fragment for an extent that begins at `offset`.
     pub(crate) fn from_extent(offset: u64, extent: Extent) -> Self {
-        // No valid chunk exceeds `u32::MAX` bytes. Reading such an extent reports a length mismatch.
+        // No valid chunk exceeds `u32::MAX` bytes. Reading such an extent reports a length
+        // mismatch.
         let chunk_len = u32::try_from(extent.len_bytes).unwrap_or(u32::MAX);
         Self {
             offset,
@@ -106,8 +108,8 @@ impl Fragment {
         }
     }
 
-    /// Returns the placeholder id that a manifest uses for a hole or an unwritten range. Returns `None` for
-    /// ranges that have stored bytes.
+    /// Returns the placeholder id that a manifest uses for a hole or an unwritten range. Returns
+    /// `None` for ranges that have stored bytes.
     pub(crate) fn hole_id(&self) -> Option<ChunkId> {
         match self.backing {
             BackingStore::Hole => Some(ChunkId::HOLE),

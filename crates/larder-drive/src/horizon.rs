@@ -1,7 +1,7 @@
 //! The low watermark of active readers: how far back history may still be in use.
 //!
-//! A reader keeps the version that it started with. History that ended before the oldest reader began can be
-//! purged; later history may be in use and must stay.
+//! A reader keeps the version that it started with. History that ended before the oldest reader
+//! began can be purged; later history may be in use and must stay.
 
 use larder_core::Timestamp;
 use parking_lot::Mutex;
@@ -40,8 +40,8 @@ impl HorizonState {
         }
     }
 
-    /// Moves pins back so that they protect the versions replaced by a commit at `at`. A commit can be
-    /// earlier than a pin if the clock was set back.
+    /// Moves pins back so that they protect the versions replaced by a commit at `at`. A commit can
+    /// be earlier than a pin if the clock was set back.
     fn cover(&mut self, at: Timestamp) {
         while let Some((_, id)) = self
             .pins_by_time
@@ -55,15 +55,15 @@ impl HorizonState {
     }
 }
 
-/// Protects versions from being purged. While the pin exists, every version that has been current since the
-/// pin was taken is retained.
+/// Protects versions from being purged. While the pin exists, every version that has been current
+/// since the pin was taken is retained.
 pub struct SnapshotPin {
     horizon: Horizon,
     id: u64,
 }
 
-/// A commit in progress. The version that it replaces is recorded as ending at the commit's time, but readers
-/// can still open that version until the commit has been applied.
+/// A commit in progress. The version that it replaces is recorded as ending at the commit's time,
+/// but readers can still open that version until the commit has been applied.
 pub(crate) struct PendingCommit<'a> {
     horizon: &'a Horizon,
     key: (Timestamp, u64),
@@ -77,8 +77,8 @@ impl PendingCommit<'_> {
 }
 
 impl Horizon {
-    /// Pins all versions that are current now, and the versions that commits in progress are about to
-    /// replace.
+    /// Pins all versions that are current now, and the versions that commits in progress are about
+    /// to replace.
     pub(crate) fn pin(&self, now: impl FnOnce() -> Timestamp) -> SnapshotPin {
         let mut state = self.0.lock();
         let now = now();

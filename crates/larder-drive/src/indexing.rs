@@ -1,12 +1,13 @@
-//! Limits the time and memory spent on in-memory indexes, which requests build when they first need them.
+//! Limits the time and memory spent on in-memory indexes, which requests build when they first need
+//! them.
 
 use larder_core::{Error, Result, stop};
 use parking_lot::{Mutex, MutexGuard};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// Maximum time that a request spends building an index or waiting for another request to do so. A million
-/// entries take about half of this. After a timeout, the next request resumes the work.
+/// Maximum time that a request spends building an index or waiting for another request to do so. A
+/// million entries take about half of this. After a timeout, the next request resumes the work.
 pub(crate) const INDEXING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Interval at which a waiting request checks whether its client has disconnected.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -35,12 +36,13 @@ pub(crate) trait EvictableIndex {
     /// Returns the error for an index that alone exceeds the memory limit.
     fn too_large_error() -> Error;
 
-    /// Returns the error for an index that does not fit while the indexes of other projects are in use.
+    /// Returns the error for an index that does not fit while the indexes of other projects are in
+    /// use.
     fn busy_error() -> Error;
 }
 
-/// Limits the total memory used by one type of index in all projects of a server. An index that is in use is
-/// never evicted.
+/// Limits the total memory used by one type of index in all projects of a server. An index that is
+/// in use is never evicted.
 pub(crate) struct IndexMemory<I> {
     /// [`EvictableIndex::MAX_MEMORY_BYTES`], except in tests.
     max_bytes: usize,
@@ -62,7 +64,8 @@ impl<I: EvictableIndex> IndexMemory<I> {
         }
     }
 
-    /// Marks an index as most recently used, and evicts the least recently used indexes until the rest fit.
+    /// Marks an index as most recently used, and evicts the least recently used indexes until the
+    /// rest fit.
     ///
     /// # Errors
     /// [`EvictableIndex::too_large_error`] or [`EvictableIndex::busy_error`].

@@ -22,8 +22,8 @@ pub struct KeyedLock<'a> {
 }
 
 impl KeyedLocks {
-    /// Acquires the lock for `name`, blocking until it is free. Each name therefore keeps at most one thread
-    /// busy, regardless of the number of requests.
+    /// Acquires the lock for `name`, blocking until it is free. Each name therefore keeps at most
+    /// one thread busy, regardless of the number of requests.
     ///
     /// # Errors
     /// `Unavailable` if the request is canceled while waiting.

@@ -1,19 +1,20 @@
-//! The file system logic of Larder: reading and writing files, commits, history, locks and quotas. Every
-//! frontend (FUSE, WebDAV and the REST API) is built on this crate.
+//! The file system logic of Larder: reading and writing files, commits, history, locks and quotas.
+//! Every frontend (FUSE, WebDAV and the REST API) is built on this crate.
 //!
 //! A project's files can be accessed in two ways:
 //!
 //! - [`Drive`] sees only committed versions, and backs WebDAV and the API. Start reading here.
-//! - [`Mount`] adds the uncommitted changes of open files, and backs one kernel mount. See [`mount`].
+//! - [`Mount`] adds the uncommitted changes of open files, and backs one kernel mount. See
+//!   [`mount`].
 //!
 //! A drive is opened over a chunk store and a catalog ([`DriveDeps`]), and exposes services such as
 //! [`Tree`], [`Commits`], [`History`] and [`Quota`]. Each service owns its state and receives its
-//! dependencies on construction, so none refers back to the drive. Every change is made on behalf of an
-//! [`Actor`]. On a device, [`Fetcher`] downloads missing chunks on demand.
+//! dependencies on construction, so none refers back to the drive. Every change is made on behalf
+//! of an [`Actor`]. On a device, [`Fetcher`] downloads missing chunks on demand.
 //!
-//! The API is blocking, so async callers should use a blocking thread pool. This crate has no knowledge of
-//! HTTP or FUSE. It enforces locks, privileges and quotas, while `larder-services` decides who may open a
-//! project.
+//! The API is blocking, so async callers should use a blocking thread pool. This crate has no
+//! knowledge of HTTP or FUSE. It enforces locks, privileges and quotas, while `larder-services`
+//! decides who may open a project.
 //!
 //! # Example
 //! ```rust

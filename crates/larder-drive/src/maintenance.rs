@@ -1,8 +1,8 @@
-//! Maintenance jobs that cover a log and all its projects: garbage collection, scrub, index rebuild and
-//! statistics.
+//! Maintenance jobs that cover a log and all its projects: garbage collection, scrub, index rebuild
+//! and statistics.
 //!
-//! Jobs run one at a time while the drive stays online. The exception is a scrub, which can take hours and
-//! lets other jobs run in the meantime.
+//! Jobs run one at a time while the drive stays online. The exception is a scrub, which can take
+//! hours and lets other jobs run in the meantime.
 
 use crate::{Drive, Purged, Usage};
 use larder_core::{ChunkId, DrivePath, NodeId, ProjectNumber, Result, Timestamp, name, stop};
@@ -47,8 +47,8 @@ pub struct GcReport {
     pub freed_bytes: u64,
 }
 
-/// Usage counters before and after correction, summed over the affected projects. `None` if they were
-/// correct.
+/// Usage counters before and after correction, summed over the affected projects. `None` if they
+/// were correct.
 pub type Correction = Option<(Counts, Counts)>;
 
 /// A file that uses damaged chunks.
@@ -181,8 +181,8 @@ impl Maintenance {
         })
     }
 
-    /// Purges old history of the drive, and then collects the garbage of all projects. With `accept_clock`,
-    /// the clock is trusted even if it is far ahead of known time.
+    /// Purges old history of the drive, and then collects the garbage of all projects. With
+    /// `accept_clock`, the clock is trusted even if it is far ahead of known time.
     pub fn collect_garbage(
         &self,
         accept_clock: bool,
@@ -192,8 +192,8 @@ impl Maintenance {
         if accept_clock {
             self.drive.retention().accept_clock()?;
         }
-        // Check this before purging too, because an unreadable record may have restored something that now
-        // appears deleted.
+        // Check this before purging too, because an unreadable record may have restored something
+        // that now appears deleted.
         self.store.check_complete()?;
         let stats_before = self.store.stats()?;
         let purged = match self.drive.retention().purge_history() {
@@ -236,14 +236,14 @@ impl Maintenance {
         })
     }
 
-    /// Waits until a write that found the disk full requests a garbage collection. Returns `false` once the
-    /// process is shutting down.
+    /// Waits until a write that found the disk full requests a garbage collection. Returns `false`
+    /// once the process is shutting down.
     pub fn wait_for_disk_full(&self) -> bool {
         self.store.leases().shortage().wait_for_request()
     }
 
-    /// Verifies every stored byte against its hash, reading no faster than `rate`. For each damaged chunk,
-    /// calls `heal` with each project that uses the chunk until it is repaired.
+    /// Verifies every stored byte against its hash, reading no faster than `rate`. For each damaged
+    /// chunk, calls `heal` with each project that uses the chunk until it is repaired.
     ///
     /// # Errors
     /// Index errors. Damage is reported in the result, not as an error.
@@ -263,8 +263,8 @@ impl Maintenance {
         {
             for id in self.store.missing(&stats.damaged)? {
                 stop::check()?;
-                // Only ask the devices of a project that possesses the chunk, because devices must not learn
-                // the chunk hashes of other projects.
+                // Only ask the devices of a project that possesses the chunk, because devices must
+                // not learn the chunk hashes of other projects.
                 if self.projects.possesses(project, &id)? {
                     heal(project, &id);
                 }
@@ -275,8 +275,8 @@ impl Maintenance {
         stats.damaged = damaged;
         if healed_chunks > 0 {
             if stats.damaged.is_empty() && stats.missing_segments.is_some() {
-                // Scrub again, because the store only stops reporting missing segments after a scrub that
-                // finds no damage.
+                // Scrub again, because the store only stops reporting missing segments after a
+                // scrub that finds no damage.
                 stats = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
             }
             nodes = self.nodes_using(&stats.damaged)?;
@@ -341,8 +341,8 @@ impl Maintenance {
         }
     }
 
-    /// Rebuilds the index from the log. With `accept_loss`, proceeds even if the log contains less than the
-    /// index. Reports its progress with [`stop::start_phase`].
+    /// Rebuilds the index from the log. With `accept_loss`, proceeds even if the log contains less
+    /// than the index. Reports its progress with [`stop::start_phase`].
     pub fn rebuild(&self, accept_loss: bool) -> Result<RebuildReport> {
         let _guard = self.lock.acquire();
         let started = self.now();
@@ -372,8 +372,8 @@ impl Maintenance {
         Ok((!before.is_empty()).then(|| (before.into_iter().sum(), after.into_iter().sum())))
     }
 
-    /// Measures where the space of a server went. This reads about as much as a garbage collection, but writes
-    /// nothing and does not wait for other jobs.
+    /// Measures where the space of a server went. This reads about as much as a garbage collection,
+    /// but writes nothing and does not wait for other jobs.
     ///
     /// # Errors
     /// `Unavailable` if the work of this thread is canceled; errors of the store.

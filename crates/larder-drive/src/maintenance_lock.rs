@@ -1,5 +1,5 @@
-//! Coordinates maintenance jobs, such as garbage collection and scrub. Jobs run one at a time, and are rate
-//! limited (paced) so that the drive stays usable.
+//! Coordinates maintenance jobs, such as garbage collection and scrub. Jobs run one at a time, and
+//! are rate limited (paced) so that the drive stays usable.
 
 use larder_core::Stop;
 use parking_lot::{Mutex, MutexGuard};
@@ -23,7 +23,8 @@ impl MaintenanceLock {
         self.lock.lock()
     }
 
-    /// Like [`MaintenanceLock::acquire`], but returns `None` if the lock is still held after `timeout`.
+    /// Like [`MaintenanceLock::acquire`], but returns `None` if the lock is still held after
+    /// `timeout`.
     pub fn acquire_timeout(&self, timeout: Duration) -> Option<MutexGuard<'_, ()>> {
         self.lock.try_lock_for(timeout)
     }

@@ -1,5 +1,5 @@
-//! Conditional deletion for moves between projects. Such a move copies the source, and then deletes it only
-//! if it has not changed since.
+//! Conditional deletion for moves between projects. Such a move copies the source, and then deletes
+//! it only if it has not changed since.
 
 use crate::{Actor, Drive};
 use larder_core::{Error, Location, Node, Result};
@@ -49,8 +49,8 @@ impl<'a> NodeSnapshot<'a> {
     pub fn remove_with(&self, actor: &Actor, mut ops: Vec<Op>) -> Result<()> {
         let Node { id, version, .. } = self.node;
         let (parent, name) = self.location.clone();
-        // The commit checks again. Checking here first catches up with the change feed without blocking
-        // others.
+        // The commit checks again. Checking here first catches up with the change feed without
+        // blocking others.
         if self.drive.change_tokens(&[id])? != self.change_tokens {
             return Err(Error::conflict(format!(
                 "{name} changed while it was being copied"

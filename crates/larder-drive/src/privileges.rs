@@ -1,8 +1,9 @@
-//! Controls which frontends may introduce privileges into a drive. Privileges are rights that a file grants
-//! to users who run or open it: set-id bits, file capabilities and device numbers.
+//! Controls which frontends may introduce privileges into a drive. Privileges are rights that a
+//! file grants to users who run or open it: set-id bits, file capabilities and device numbers.
 //!
-//! All of this policy lives here. [`Drive::commit`](crate::Drive::commit) filters every operation through it,
-//! and the FUSE adapter uses the same rules for the decisions that the kernel delegates.
+//! All of this policy lives here. [`Drive::commit`](crate::Drive::commit) filters every operation
+//! through it, and the FUSE adapter uses the same rules for the decisions that the kernel
+//! delegates.
 //!
 //! | operation | kernel mount, or device of an admin who owns the project | all others |
 //! |---|---|---|
@@ -16,9 +17,9 @@
 //! | restoring a deleted file or folder, including out of a deleted folder | kept | both removed |
 //! | device node | kept | gets device number 0:0, which opens nothing |
 //!
-//! Ignoring or removing a privilege is not an error. A device receives the resulting state from the server
-//! and adopts it. See the kernel's `setattr_should_drop_suidgid` and `cap_inode_killpriv`, and
-//! capabilities(7).
+//! Ignoring or removing a privilege is not an error. A device receives the resulting state from the
+//! server and adopts it. See the kernel's `setattr_should_drop_suidgid` and `cap_inode_killpriv`,
+//! and capabilities(7).
 
 mod restored;
 
@@ -37,7 +38,8 @@ use std::collections::HashMap;
 pub const CAPABILITY: &[u8] = b"security.capability";
 /// Prefixes of attributes that only a privileged process may set. Source: xattr(7).
 const PRIVILEGED_PREFIXES: [&[u8]; 2] = [b"security.", b"trusted."];
-/// Prefixes of the attributes that a device may send, in addition to ACLs and WebDAV dead properties.
+/// Prefixes of the attributes that a device may send, in addition to ACLs and WebDAV dead
+/// properties.
 const ALLOWED_PREFIXES: [&[u8]; 3] = [b"user.", b"security.", b"trusted."];
 /// The prefix of virtual attributes that the mount computes. They cannot be set.
 const VIRTUAL_PREFIX: &[u8] = b"user.larder.";
@@ -51,8 +53,8 @@ const SET_GID: u16 = 0o2000;
 const GROUP_EXECUTE: u16 = 0o0010;
 const EXECUTE: u16 = 0o0111;
 
-/// Returns the set-id bits of a file's mode that have an effect when the file is run. A set-gid bit without
-/// group execute permission only marks mandatory locking, so it is not included.
+/// Returns the set-id bits of a file's mode that have an effect when the file is run. A set-gid bit
+/// without group execute permission only marks mandatory locking, so it is not included.
 fn set_id_bits(mode: u16) -> u16 {
     let set_gid = if mode & GROUP_EXECUTE == 0 {
         0
@@ -62,10 +64,10 @@ fn set_id_bits(mode: u16) -> u16 {
     mode & SET_UID | set_gid
 }
 
-/// Returns the node's mode without the set-id bits that a change of owner or content clears in a mount, or
-/// `None` if there is nothing to clear. Folders keep their bits. A set-gid bit without group execute is kept
-/// if `is_member` reports that the caller belongs to the node's group. Follows `setattr_should_drop_suidgid`
-/// in Linux 6.2.
+/// Returns the node's mode without the set-id bits that a change of owner or content clears in a
+/// mount, or `None` if there is nothing to clear. Folders keep their bits. A set-gid bit without
+/// group execute is kept if `is_member` reports that the caller belongs to the node's group.
+/// Follows `setattr_should_drop_suidgid` in Linux 6.2.
 pub fn mode_without_set_id(node: &Node, is_member: impl FnOnce() -> bool) -> Option<u16> {
     if node.is_folder() || node.mode & (SET_UID | SET_GID) == 0 {
         return None;
@@ -102,7 +104,8 @@ pub(crate) enum PrivilegeLock<'a> {
 }
 
 impl Privileges {
-    /// Rewrites `ops` to what `actor` is allowed to do. Commit the result while holding the returned lock.
+    /// Rewrites `ops` to what `actor` is allowed to do. Commit the result while holding the
+    /// returned lock.
     ///
     /// # Errors
     /// `Invalid` for an extended attribute name that the API does not accept; catalog errors.
@@ -152,7 +155,8 @@ fn may_grant_privileges(op: &Op) -> bool {
     }
 }
 
-/// Rejects extended attributes that a device may not set. The server uses other names for its own data.
+/// Rejects extended attributes that a device may not set. The server uses other names for its own
+/// data.
 fn check_name(op: &Op) -> Result<()> {
     let Op::SetXattr {
         name,
@@ -176,8 +180,8 @@ fn check_name(op: &Op) -> Result<()> {
     )))
 }
 
-/// Returns true if this looks like a dead property: the name is `dav.{NAMESPACE}LOCAL` without markup
-/// characters, and the value is an XML element.
+/// Returns true if this looks like a dead property: the name is `dav.{NAMESPACE}LOCAL` without
+/// markup characters, and the value is an XML element.
 fn is_dead_property(name: &[u8], value: &[u8]) -> bool {
     let parts = std::str::from_utf8(name)
         .ok()
@@ -207,7 +211,8 @@ struct AllowedOps<'a> {
     catalog: &'a dyn Catalog,
     restored: RestoredPrivileges<'a>,
     ops: Vec<Op>,
-    /// The current security attributes of each node that was looked up. `None` for nodes that are not files.
+    /// The current security attributes of each node that was looked up. `None` for nodes that are
+    /// not files.
     files: HashMap<NodeId, Option<FileSecurity>>,
 }
 
@@ -354,8 +359,8 @@ impl AllowedOps<'_> {
         });
     }
 
-    /// Returns true if the node's most recent name is still in the tree. If not, all its other names may be
-    /// in deleted folders.
+    /// Returns true if the node's most recent name is still in the tree. If not, all its other
+    /// names may be in deleted folders.
     fn has_live_name(&self, id: NodeId) -> Result<bool> {
         // The commit itself reports a missing node.
         let Some(node) = existing(self.catalog.node(id))? else {
@@ -372,8 +377,8 @@ impl AllowedOps<'_> {
             .try_for_each(|file| self.strip_privileges(file))
     }
 
-    /// Returns the state of a file after the operations so far; `None` if the node is missing or not a file.
-    /// The commit itself reports a missing node.
+    /// Returns the state of a file after the operations so far; `None` if the node is missing or
+    /// not a file. The commit itself reports a missing node.
     fn file(&mut self, id: NodeId) -> Result<Option<FileSecurity>> {
         if let Some(file) = self.files.get(&id) {
             return Ok(*file);
@@ -428,8 +433,8 @@ mod tests {
                 Timestamp(0),
             )
         };
-        // Each row has the original mode, the result for a member of the file's group, and the result for
-        // other users.
+        // Each row has the original mode, the result for a member of the file's group, and the
+        // result for other users.
         let modes = [
             (0o6755, 0o755, 0o755),
             (0o2755, 0o755, 0o755),

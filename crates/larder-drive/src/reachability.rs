@@ -1,19 +1,19 @@
-//! Checks whether nodes are reachable from the root. Having a name is not enough, because the entries of a
-//! deleted folder keep their names.
+//! Checks whether nodes are reachable from the root. Having a name is not enough, because the
+//! entries of a deleted folder keep their names.
 
 use larder_core::{Node, NodeId, Result, existing, name};
 use larder_store::Catalog;
 use larder_store::catalog::ancestors;
 use std::collections::HashSet;
 
-/// Returns true if the node is reachable from the root. A file with hard links whose locations are unknown is
-/// assumed to be reachable.
+/// Returns true if the node is reachable from the root. A file with hard links whose locations are
+/// unknown is assumed to be reachable.
 pub fn is_in_tree(catalog: &dyn Catalog, id: NodeId) -> Result<bool> {
     is_reachable(catalog, id, &mut HashSet::new())
 }
 
-/// Like `is_in_tree`, but memoizes unreachable nodes in `unreachable` for repeated calls. A file may have
-/// thousands of hard links in deep, deleted folders.
+/// Like `is_in_tree`, but memoizes unreachable nodes in `unreachable` for repeated calls. A file
+/// may have thousands of hard links in deep, deleted folders.
 pub(crate) fn is_reachable(
     catalog: &dyn Catalog,
     id: NodeId,
@@ -21,7 +21,8 @@ pub(crate) fn is_reachable(
 ) -> Result<bool> {
     let mut walked = Vec::new();
     let mut current = id;
-    // Limit the walk, because a mirror learns the tree incrementally and may briefly contain a cycle.
+    // Limit the walk, because a mirror learns the tree incrementally and may briefly contain a
+    // cycle.
     while walked.len() <= name::MAX_PATH_DEPTH && !unreachable.contains(&current) {
         // The root is never deleted.
         if current == NodeId::ROOT {
@@ -40,11 +41,12 @@ pub(crate) fn is_reachable(
     Ok(false)
 }
 
-/// For a file that has or had hard links, returns true if any of its names is in the tree, or if not all of
-/// its names are known.
+/// For a file that has or had hard links, returns true if any of its names is in the tree, or if
+/// not all of its names are known.
 fn has_name_in_tree(catalog: &dyn Catalog, file: &Node) -> Result<bool> {
     let mut unreachable = HashSet::new();
-    // Check the newest name first, because it is usually in the tree and a file may have thousands of names.
+    // Check the newest name first, because it is usually in the tree and a file may have thousands
+    // of names.
     if file.name.is_some() && is_reachable(catalog, file.parent, &mut unreachable)? {
         return Ok(true);
     }
@@ -63,8 +65,8 @@ fn has_name_in_tree(catalog: &dyn Catalog, file: &Node) -> Result<bool> {
     Ok(false)
 }
 
-/// Returns true if the node or one of its ancestors was permanently deleted. The node stays in the catalog
-/// until the next purge, but no frontend may show it under any path.
+/// Returns true if the node or one of its ancestors was permanently deleted. The node stays in the
+/// catalog until the next purge, but no frontend may show it under any path.
 pub fn is_purged(catalog: &dyn Catalog, node: &Node) -> Result<bool> {
     let mut purged = HashSet::from([NodeId::NOWHERE]);
     if node.is_folder() || node.name.is_some() {
@@ -86,7 +88,8 @@ pub fn is_purged(catalog: &dyn Catalog, node: &Node) -> Result<bool> {
         })
 }
 
-/// Returns true if `folder` or one of its ancestors is in `purged`. If so, adds the folders in between.
+/// Returns true if `folder` or one of its ancestors is in `purged`. If so, adds the folders in
+/// between.
 fn is_below_purged(
     catalog: &dyn Catalog,
     folder: NodeId,
@@ -108,8 +111,8 @@ fn is_below_purged(
     Ok(true)
 }
 
-/// Returns true if the node is `ancestor` or a descendant of it. A node that is deleted or part of a cycle is
-/// nobody's descendant.
+/// Returns true if the node is `ancestor` or a descendant of it. A node that is deleted or part of
+/// a cycle is nobody's descendant.
 pub fn is_within(catalog: &dyn Catalog, id: NodeId, ancestor: NodeId) -> Result<bool> {
     Ok(id == ancestor || ancestors(catalog, id)?.contains(&ancestor))
 }
@@ -183,7 +186,8 @@ mod tests {
         let outer = make(catalog, ROOT, "outer", NodeContent::None);
         let inner = make(catalog, outer, "inner", NodeContent::None);
         assert!(is_within(catalog, inner, outer).expect("the folders are readable"));
-        // The server moved `inner` to the root and `outer` into it. The device knows only the second change.
+        // The server moved `inner` to the root and `outer` into it. The device knows only the
+        // second change.
         let node = catalog.node(outer).expect("node exists");
         let moved = Node {
             parent: inner,

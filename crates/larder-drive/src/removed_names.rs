@@ -1,9 +1,9 @@
-//! An in-memory index of the names that nodes have lost. The history is keyed by name, but a view of the past
-//! must also find a node's names from its id. The index is built on first use and then updated from the
-//! change feed, so it adds no cost to commits.
+//! An in-memory index of the names that nodes have lost. The history is keyed by name, but a view
+//! of the past must also find a node's names from its id. The index is built on first use and then
+//! updated from the change feed, so it adds no cost to commits.
 //!
-//! The index covers the whole history, so that it serves views of any time. It is built page by page, and a
-//! request that is canceled or times out leaves its progress to the next one.
+//! The index covers the whole history, so that it serves views of any time. It is built page by
+//! page, and a request that is canceled or times out leaves its progress to the next one.
 
 use crate::Clock;
 use crate::events::changes_after;
@@ -76,8 +76,8 @@ impl RemovedNames {
     /// Returns at least the names that `node` has lost according to the history.
     ///
     /// # Errors
-    /// `Unavailable` while the index is being built, or while other projects need the memory; `Unsupported`
-    /// if the project's names alone exceed the memory limit; catalog errors.
+    /// `Unavailable` while the index is being built, or while other projects need the memory;
+    /// `Unsupported` if the project's names alone exceed the memory limit; catalog errors.
     pub(crate) fn of(self: &Arc<Self>, node: NodeId) -> Result<Vec<Location>> {
         let still_indexing = || Error::unavailable("the history is still being indexed");
         let deadline = Instant::now() + INDEXING_TIMEOUT;
@@ -135,14 +135,16 @@ impl RemovedNames {
                         return Ok(is_end);
                     }
                 }
-                // The feed has a gap, or the index is full. A new scan omits the names that have been purged.
+                // The feed has a gap, or the index is full. A new scan omits the names that have
+                // been purged.
                 self.clear(index);
             }
         }
         Ok(false)
     }
 
-    /// Makes room for `names` and adds them. Returns false if the index alone would exceed the memory limit.
+    /// Makes room for `names` and adds them. Returns false if the index alone would exceed the
+    /// memory limit.
     fn add(self: &Arc<Self>, index: &mut Index, names: Vec<(NodeId, Location)>) -> Result<bool> {
         let entry_bytes = |at: &Location| ENTRY_OVERHEAD_BYTES + at.1.as_bytes().len();
         let mut unused_bytes = names.iter().map(|(_, at)| entry_bytes(at)).sum();

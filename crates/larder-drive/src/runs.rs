@@ -1,7 +1,8 @@
 //! Keeps files that are uploaded at the same time mostly contiguous in the log.
 //!
-//! A large upload that finds another one writing collects its chunks into *runs*, and the uploads take turns
-//! storing whole runs. An upload that is alone stores each chunk at once, without copying it.
+//! A large upload that finds another one writing collects its chunks into *runs*, and the uploads
+//! take turns storing whole runs. An upload that is alone stores each chunk at once, without
+//! copying it.
 
 use crate::cache::{CacheLoan, Caches};
 use larder_core::{ChunkId, Result};
@@ -11,13 +12,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The maximum size of a run. A spinning disk reads this much in about five times the duration of a seek.
+/// The maximum size of a run. A spinning disk reads this much in about five times the duration of a
+/// seek.
 const RUN_BYTES: usize = 8 << 20;
 /// The maximum number of chunks in a run. Only the tiny chunks of a sparse file reach it.
 const MAX_RUN_CHUNKS: usize = 1024;
 /// The start of each upload is stored at once, so that small files never wait for a turn.
 const DIRECT_BYTES: usize = 1 << 20;
-/// After this time a run is stored out of turn, because the other upload may be waiting for disk space.
+/// After this time a run is stored out of turn, because the other upload may be waiting for disk
+/// space.
 const TURN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state that all uploads of a server share.
@@ -124,7 +127,8 @@ impl RunWriter {
 }
 
 impl Run {
-    /// Stores all chunks. After an error they all stay in the run, because a manifest already lists them.
+    /// Stores all chunks. After an error they all stay in the run, because a manifest already lists
+    /// them.
     fn drain(&mut self, mut store: impl FnMut(&ChunkId, &[u8]) -> Result<()>) -> Result<()> {
         for (id, range) in &self.chunks {
             store(id, &self.bytes[range.clone()])?;

@@ -1,7 +1,7 @@
 //! Tracks files whose writes could not be stored because the disk is full or failing.
 //!
-//! The written data remains readable through the mount until it is unmounted. Other frontends cannot see it,
-//! and tools report the file as not stored.
+//! The written data remains readable through the mount until it is unmounted. Other frontends
+//! cannot see it, and tools report the file as not stored.
 
 use larder_core::{Error, NodeId};
 use parking_lot::Mutex;
@@ -16,8 +16,8 @@ const MAX_FILES: usize = 10_000;
 /// The files that mounts failed to store, whether still open, awaiting a retry, or abandoned.
 #[derive(Default)]
 pub struct UnsavedFiles {
-    /// The error message for each file, keyed by node and by open file. A node can have several open files
-    /// after its content was replaced.
+    /// The error message for each file, keyed by node and by open file. A node can have several
+    /// open files after its content was replaced.
     files: Mutex<BTreeMap<(NodeId, usize), String>>,
     retries: Mutex<Vec<RetryFn>>,
 }
@@ -66,8 +66,8 @@ impl UnsavedFiles {
         self.files.lock().retain(|(unsaved, _), _| *unsaved != id);
     }
 
-    /// Records the outcome of a commit, where `None` means success. `open_file_id` is a caller-chosen id for
-    /// the open file.
+    /// Records the outcome of a commit, where `None` means success. `open_file_id` is a
+    /// caller-chosen id for the open file.
     pub(crate) fn record(&self, id: NodeId, open_file_id: usize, failure: Option<&Error>) {
         match failure {
             Some(error) => {

@@ -1,5 +1,5 @@
-//! Background threads. A [`Worker`] has a name and a stop signal. Its thread is joined when the worker is
-//! dropped, and a panic in the thread is logged.
+//! Background threads. A [`Worker`] has a name and a stop signal. Its thread is joined when the
+//! worker is dropped, and a panic in the thread is logged.
 
 use larder_core::{Error, Result, Stop};
 use parking_lot::Mutex;
@@ -9,8 +9,8 @@ use std::thread::JoinHandle;
 
 /// State that background threads work on.
 pub trait Stoppable {
-    /// Makes all threads that work on this state return soon: sets a flag, wakes them, and cancels their
-    /// pending calls. May be called repeatedly.
+    /// Makes all threads that work on this state return soon: sets a flag, wakes them, and cancels
+    /// their pending calls. May be called repeatedly.
     fn stop(&self);
 }
 

@@ -1,5 +1,5 @@
-//! Implements fuser's callbacks. Each callback only converts the kernel's arguments, calls the view through
-//! [`Dispatcher`], and sends the reply.
+//! Implements fuser's callbacks. Each callback only converts the kernel's arguments, calls the view
+//! through [`Dispatcher`], and sends the reply.
 
 use crate::attributes::SetattrArgs;
 use crate::content::{ReadRequest, WriteRequest};
@@ -23,9 +23,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::SystemTime;
 
-/// The file system object that fuser calls. `tmpfile` is not implemented, because overlayfs would use it and
-/// fail on many kernels. `interrupt` is not implemented, because the kernel does not interrupt reads that go
-/// through the page cache.
+/// The file system object that fuser calls. `tmpfile` is not implemented, because overlayfs would
+/// use it and fail on many kernels. `interrupt` is not implemented, because the kernel does not
+/// interrupt reads that go through the page cache.
 pub(crate) struct Adapter(pub(crate) Dispatcher);
 
 impl Filesystem for Adapter {
@@ -215,8 +215,8 @@ impl Filesystem for Adapter {
     }
 
     fn access(&self, _: &Request, _: INodeNo, _: AccessFlags, reply: ReplyEmpty) {
-        // The kernel sends this request only if it does not check permissions itself. After receiving ENOSYS,
-        // it grants all access without further requests.
+        // The kernel sends this request only if it does not check permissions itself. After
+        // receiving ENOSYS, it grants all access without further requests.
         reply.error(Errno::ENOSYS);
     }
 

@@ -1,5 +1,6 @@
-//! Reads and changes node attributes. The kernel delegates clearing set-id bits and capabilities to this
-//! crate, so `content` calls `clear_privileges` before writing to or truncating a file that may have them.
+//! Reads and changes node attributes. The kernel delegates clearing set-id bits and capabilities to
+//! this crate, so `content` calls `clear_privileges` before writing to or truncating a file that
+//! may have them.
 
 use crate::errno::FuseResult;
 use crate::procfs;
@@ -39,10 +40,11 @@ impl CallingProcess {
 }
 
 impl SetattrArgs {
-    /// Returns true if the change must remove set-id bits and capabilities. With `FUSE_HANDLE_KILLPRIV_V2`,
-    /// the file system must remove them on every change of owner, and on a truncation by any user but root.
-    /// It must also do so for an empty request, which is either chown(path, -1, -1) or the kernel asking for
-    /// privileges to be removed before a write. Source: include/uapi/linux/fuse.h.
+    /// Returns true if the change must remove set-id bits and capabilities. With
+    /// `FUSE_HANDLE_KILLPRIV_V2`, the file system must remove them on every change of owner, and on
+    /// a truncation by any user but root. It must also do so for an empty request, which is either
+    /// chown(path, -1, -1) or the kernel asking for privileges to be removed before a write.
+    /// Source: include/uapi/linux/fuse.h.
     fn clears_privileges(&self, is_root: bool) -> bool {
         let changes_owner = self.uid.is_some() || self.gid.is_some();
         let is_empty = self.mode.is_none()
@@ -65,9 +67,9 @@ fn timestamp(time: TimeOrNow, now: Timestamp) -> Timestamp {
 }
 
 impl View {
-    /// Returns the user behind a request. If ID-mapped mounts are allowed, the kernel omits the ids and they
-    /// are looked up in /proc. A user who cannot be identified gets no rights beyond the rights that the
-    /// kernel has checked.
+    /// Returns the user behind a request. If ID-mapped mounts are allowed, the kernel omits the ids
+    /// and they are looked up in /proc. A user who cannot be identified gets no rights beyond the
+    /// rights that the kernel has checked.
     pub(crate) fn actor(&self, req: &Request) -> Actor {
         let ids = req
             .uid()
@@ -107,8 +109,9 @@ impl View {
     ) -> FuseResult<FileAttr> {
         let inode = Inode(id);
         if let (Some(size), Some(fh), true) = (args.size, fh, self.is_replaced(inode)) {
-            // The file was replaced while open, and open handles keep writing to the old content. The other
-            // attributes belong to the file that now has the name, so leave them unchanged.
+            // The file was replaced while open, and open handles keep writing to the old content.
+            // The other attributes belong to the file that now has the name, so leave them
+            // unchanged.
             let node = self.mount.resize_inode(inode, Handle(fh), size)?;
             return Ok(self.attr_with_inode(&node, inode));
         }
@@ -117,8 +120,8 @@ impl View {
         let actor = &caller.actor;
         let mut attrs = Attrs {
             mode: args.mode.map(|mode| (mode & 0o7777) as u16),
-            // If this mount does not check owners, ignore owner changes instead of rejecting them. When run
-            // as root, `cp -a` and `tar -x` set the owner, and that must not fail.
+            // If this mount does not check owners, ignore owner changes instead of rejecting them.
+            // When run as root, `cp -a` and `tar -x` set the owner, and that must not fail.
             uid: args.uid.filter(|_| self.owners.are_checked()),
             gid: args.gid.filter(|_| self.owners.are_checked()),
             atime: args.atime.map(|time| timestamp(time, now)),
@@ -143,8 +146,8 @@ impl View {
     /// Removes set-id bits and capabilities before a write by a user who may not keep them.
     pub(crate) fn clear_privileges(&self, caller: &CallingProcess, id: u64) -> FuseResult<()> {
         if self.is_replaced(Inode(id)) {
-            // Writes to replaced content are published as a separate file, which has no set-id bits or
-            // capabilities.
+            // Writes to replaced content are published as a separate file, which has no set-id bits
+            // or capabilities.
             return Ok(());
         }
         let node = self.mount.node(self.node_for_write(id)?)?;
@@ -164,8 +167,8 @@ impl View {
         matches!(self.mount.inodes().find(inode), InodeTarget::Replaced(_))
     }
 
-    /// Removes a file's capabilities, if any. The kernel removes the capabilities that it has cached, but
-    /// other capabilities may have been set through another frontend.
+    /// Removes a file's capabilities, if any. The kernel removes the capabilities that it has
+    /// cached, but other capabilities may have been set through another frontend.
     fn clear_capabilities(&self, actor: &Actor, id: NodeId) -> FuseResult<()> {
         match self.mount.xattr(id, privileges::CAPABILITY) {
             Ok(_) => Ok(self.mount.remove_xattr(actor, id, privileges::CAPABILITY)?),

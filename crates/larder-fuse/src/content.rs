@@ -1,5 +1,6 @@
-//! Handles requests for file content, with the semantics defined by `larder_drive::Mount`. Reads are handled
-//! in the `operation` module, because the thread that receives the last missing chunk sends the reply.
+//! Handles requests for file content, with the semantics defined by `larder_drive::Mount`. Reads
+//! are handled in the `operation` module, because the thread that receives the last missing chunk
+//! sends the reply.
 //!
 //! See `docs/decisions/0521-o-append-always-appends.md`.
 
@@ -12,8 +13,8 @@ use larder_core::NodeId;
 use larder_drive::fetch::ReadContext;
 use larder_drive::{Allocate, FileOffset, Handle, Inode, Mount, NewMode, OpenFlags, Seek};
 
-/// Maximum number of bytes per copy_file_range request. The reply's length field has 32 bits, and callers
-/// continue after a short copy.
+/// Maximum number of bytes per copy_file_range request. The reply's length field has 32 bits, and
+/// callers continue after a short copy.
 const MAX_COPY_BYTES: u64 = 1 << 30;
 
 /// The arguments of a read.
@@ -35,14 +36,14 @@ pub(crate) struct WriteRequest {
 }
 
 impl WriteRequest {
-    /// Returns true if the write appends to the current end of the file. Pages that the kernel writes back
-    /// from its cache are never appended, and keep their offset.
+    /// Returns true if the write appends to the current end of the file. Pages that the kernel
+    /// writes back from its cache are never appended, and keep their offset.
     fn appends(&self) -> bool {
         self.flags & libc::O_APPEND != 0 && !self.write_flags.contains(WriteFlags::FUSE_WRITE_CACHE)
     }
 
-    /// Returns true if the write must be durable before it returns. The kernel normally sends an fsync after
-    /// such a write, but not if the file bypasses the page cache.
+    /// Returns true if the write must be durable before it returns. The kernel normally sends an
+    /// fsync after such a write, but not if the file bypasses the page cache.
     fn is_synchronous(&self) -> bool {
         self.flags & libc::O_DSYNC != 0
     }
@@ -71,12 +72,13 @@ pub(crate) fn is_read_only(flags: i32) -> bool {
 }
 
 impl View {
-    /// Returns the flags for a newly opened file. They let the kernel keep its cached pages, and skip the
-    /// flush request when closing a read-only file.
+    /// Returns the flags for a newly opened file. They let the kernel keep its cached pages, and
+    /// skip the flush request when closing a read-only file.
     ///
-    /// If a change from another frontend has not reached the kernel yet, the cached pages and size may be
-    /// stale. The handle then bypasses the page cache, and fstat(2) refetches the attributes. The pages are
-    /// still kept, because dropping them here would block on reads that hold them.
+    /// If a change from another frontend has not reached the kernel yet, the cached pages and size
+    /// may be stale. The handle then bypasses the page cache, and fstat(2) refetches the
+    /// attributes. The pages are still kept, because dropping them here would block on reads that
+    /// hold them.
     fn open_flags(&self, id: NodeId, flags: OpenFlags) -> FopenFlags {
         let mut response = FopenFlags::FOPEN_KEEP_CACHE;
         if self.is_stale(id) {
@@ -121,10 +123,10 @@ impl View {
         Ok((handle, self.open_flags(node, flags)))
     }
 
-    /// Returns true if the path that is being opened may lead to newer content than `inode`, because the
-    /// kernel has not yet been told to invalidate the directory entry. The open is then rejected with ESTALE,
-    /// which makes the kernel look up the path again. If the file is opened through a descriptor, as in
-    /// /proc/self/fd, the retry leads to the same inode.
+    /// Returns true if the path that is being opened may lead to newer content than `inode`,
+    /// because the kernel has not yet been told to invalidate the directory entry. The open is then
+    /// rejected with ESTALE, which makes the kernel look up the path again. If the file is opened
+    /// through a descriptor, as in /proc/self/fd, the retry leads to the same inode.
     fn may_have_new_content(&self, caller: &CallingProcess, inode: Inode) -> bool {
         // Without the thread id, the retry could not be recognized and would be rejected too.
         caller.thread != 0 && self.is_replaced(inode)
@@ -146,8 +148,8 @@ impl View {
             flags,
         );
         let (node, handle) = created.map_err(|error| match error.kind() {
-            // Another frontend created the file after the kernel's lookup. ESTALE makes the kernel look it up
-            // again, check permissions, and open it.
+            // Another frontend created the file after the kernel's lookup. ESTALE makes the kernel
+            // look it up again, check permissions, and open it.
             larder_core::ErrorKind::Exists if !is_exclusive => Failure::from(Errno::ESTALE),
             _ => self.creation_failure(self.folder(args.ino), error),
         })?;
@@ -190,7 +192,8 @@ impl View {
         Ok(self.mount.release(Handle(handle))?)
     }
 
-    /// Closes a handle without waiting for a server. Returns `None` if only [`View::release`] can do it.
+    /// Closes a handle without waiting for a server. Returns `None` if only [`View::release`] can
+    /// do it.
     pub(crate) fn try_release_reader(&self, id: u64, handle: u64) -> Option<()> {
         self.mount
             .try_close_reader(Handle(handle))

@@ -1,11 +1,11 @@
-//! Open folders and their readdir cursors. A folder may have a million entries, and entries may be added or
-//! removed during a listing.
+//! Open folders and their readdir cursors. A folder may have a million entries, and entries may be
+//! added or removed during a listing.
 //!
-//! The kernel identifies a position in a listing by a numeric cookie, while the drive uses the previous name.
-//! The cookie is a hash of that name, limited to 31 bits because 32-bit applications fail on larger values.
-//! Each open folder remembers the names that it listed most recently. For an older cookie, or one from a
-//! listing that the kernel cached through another handle, `listing` scans the folder for the hash. Concurrent
-//! changes therefore never cause entries to be skipped.
+//! The kernel identifies a position in a listing by a numeric cookie, while the drive uses the
+//! previous name. The cookie is a hash of that name, limited to 31 bits because 32-bit applications
+//! fail on larger values. Each open folder remembers the names that it listed most recently. For an
+//! older cookie, or one from a listing that the kernel cached through another handle, `listing`
+//! scans the folder for the hash. Concurrent changes therefore never cause entries to be skipped.
 
 use crate::errno::FuseResult;
 use fuser::{FileAttr, FileType};
@@ -16,8 +16,8 @@ use std::ffi::OsStr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Maximum number of names that an open folder remembers. The names of its last reply are always remembered,
-/// even if there are more.
+/// Maximum number of names that an open folder remembers. The names of its last reply are always
+/// remembered, even if there are more.
 const MAX_REMEMBERED_NAMES: usize = 4096;
 /// The cookies of `.` and `..`.
 pub(crate) const DOT_COOKIES: [u64; 2] = [1, 2];

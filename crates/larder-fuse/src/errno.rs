@@ -1,7 +1,7 @@
 //! Converts drive errors to errno values.
 //!
-//! Never return ENOSYS for an operation that is supported on other files, because the kernel then stops
-//! sending that operation for the whole connection.
+//! Never return ENOSYS for an operation that is supported on other files, because the kernel then
+//! stops sending that operation for the whole connection.
 
 use fuser::Errno;
 use larder_core::{Error, ErrorKind};
@@ -61,8 +61,8 @@ pub(crate) fn from_xattr_error(error: Error) -> Failure {
     }
 }
 
-/// Converts an lseek(2) error. `Invalid` can only mean that there is no data at or after the offset (ENXIO),
-/// because the kernel has checked the other arguments.
+/// Converts an lseek(2) error. `Invalid` can only mean that there is no data at or after the offset
+/// (ENXIO), because the kernel has checked the other arguments.
 pub(crate) fn from_seek_error(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::Invalid => Errno::ENXIO.into(),
@@ -70,8 +70,8 @@ pub(crate) fn from_seek_error(error: Error) -> Failure {
     }
 }
 
-/// Converts an error of read(2). If the content cannot be found anywhere, returns EIO instead of ENOENT,
-/// because the file itself exists.
+/// Converts an error of read(2). If the content cannot be found anywhere, returns EIO instead of
+/// ENOENT, because the file itself exists.
 pub(crate) fn from_read_error(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::NotFound => Failure {

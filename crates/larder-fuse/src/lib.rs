@@ -1,15 +1,15 @@
 //! Mounts a Larder drive into the local file system through FUSE.
 //!
-//! This crate is only an adapter between the kernel and `larder_drive::Mount`, which defines the file system
-//! semantics. Start with [`spawn`], which mounts a drive with the given [`FuseOptions`] and returns a
-//! [`FuseMount`] that unmounts on drop. A server that is not allowed to mount can instead receive a
-//! [`PassedMount`] from root and call [`serve_passed`].
+//! This crate is only an adapter between the kernel and `larder_drive::Mount`, which defines the
+//! file system semantics. Start with [`spawn`], which mounts a drive with the given [`FuseOptions`]
+//! and returns a [`FuseMount`] that unmounts on drop. A server that is not allowed to mount can
+//! instead receive a [`PassedMount`] from root and call [`serve_passed`].
 //!
 //! Permissions are checked by the kernel or not at all (see [`FuseOptions::default_permissions`]).
 //!
-//! Request handlers follow two rules. The threads that read kernel requests must never block on anything but
-//! the local disk. And a handler must not return ENOSYS for a supported operation, because the kernel would
-//! stop sending it.
+//! Request handlers follow two rules. The threads that read kernel requests must never block on
+//! anything but the local disk. And a handler must not return ENOSYS for a supported operation,
+//! because the kernel would stop sending it.
 //!
 //! See `docs/design/mounts.md`.
 //!
@@ -70,23 +70,24 @@ use larder_drive::Drive;
 use mount::{attach, mount_stack};
 use std::sync::Arc;
 
-/// Default number of threads that read kernel requests. With several threads, one that waits for the disk
-/// does not block other requests. An idle thread costs only its stack.
+/// Default number of threads that read kernel requests. With several threads, one that waits for
+/// the disk does not block other requests. An idle thread costs only its stack.
 pub const DEFAULT_THREADS: usize = 8;
 
-/// The extended attribute through which users run commands, such as a restore, on a file or folder. A thread
-/// sets the attribute to the command, and then reads the response back into a 64 KiB buffer. Using an
-/// attribute makes the kernel check that the user has write access.
+/// The extended attribute through which users run commands, such as a restore, on a file or folder.
+/// A thread sets the attribute to the command, and then reads the response back into a 64 KiB
+/// buffer. Using an attribute makes the kernel check that the user has write access.
 pub const COMMAND_XATTR: &str = "user.larder.command";
 
-/// Runs a command on a file or folder and returns the response. The last argument is a callback that tells
-/// whether the user may read a node. It is needed because the kernel has not checked the permissions of nodes
-/// that the command finds in the history.
+/// Runs a command on a file or folder and returns the response. The last argument is a callback
+/// that tells whether the user may read a node. It is needed because the kernel has not checked the
+/// permissions of nodes that the command finds in the history.
 pub type FolderCommand = fn(&Drive, NodeId, &[u8], &dyn Fn(&Node) -> bool) -> Vec<u8>;
 
 /// Supplies thumbnails for files that a desktop's thumbnailer may not download.
 pub trait ThumbnailProvider: std::fmt::Debug + Send + Sync {
-    /// Called before a thumbnailer of the mounting user learns that it may not read `file`. May block.
+    /// Called before a thumbnailer of the mounting user learns that it may not read `file`. May
+    /// block.
     fn provide(&self, file: NodeId);
 }
 
@@ -95,20 +96,20 @@ pub trait ThumbnailProvider: std::fmt::Debug + Send + Sync {
 pub struct FuseOptions {
     /// The source string, shown verbatim in `/proc/mounts`.
     pub source: String,
-    /// Allows access by users other than the mounting user, subject to the usual permission checks. Non-root
-    /// users need `user_allow_other` in /etc/fuse.conf to set this.
+    /// Allows access by users other than the mounting user, subject to the usual permission checks.
+    /// Non-root users need `user_allow_other` in /etc/fuse.conf to set this.
     pub allow_other: bool,
-    /// Shows the stored owners, and has the kernel enforce owners, modes and ACLs. If false, everything
-    /// appears to belong to the mounting user, and anyone with access to the mount may do whatever the drive
-    /// allows.
+    /// Shows the stored owners, and has the kernel enforce owners, modes and ACLs. If false,
+    /// everything appears to belong to the mounting user, and anyone with access to the mount may
+    /// do whatever the drive allows.
     pub default_permissions: bool,
-    /// Allows ID-mapped mounts of this mount. Requires `default_permissions` and Linux 6.12. The kernel then
-    /// omits the user from requests, so the user is looked up in /proc.
+    /// Allows ID-mapped mounts of this mount. Requires `default_permissions` and Linux 6.12. The
+    /// kernel then omits the user from requests, so the user is looked up in /proc.
     pub allow_idmap: bool,
     /// The mount is read-only.
     pub read_only: bool,
-    /// Honors set-id bits and file capabilities, as on a local disk. Requires root. Safe only if everyone who
-    /// can write to the drive is trusted with this machine.
+    /// Honors set-id bits and file capabilities, as on a local disk. Requires root. Safe only if
+    /// everyone who can write to the drive is trusted with this machine.
     pub suid: bool,
     /// Honors device nodes. Requires root.
     pub dev: bool,
@@ -116,14 +117,14 @@ pub struct FuseOptions {
     pub exec: bool,
     /// Allows mounting over a folder that is not empty, which hides its contents.
     pub nonempty: bool,
-    /// If true, mounting succeeds only if it replaces a dead mount (one whose server process has died) that
-    /// has the same source and was made by this user. The folder is held open, so it cannot be swapped in the
-    /// meantime.
+    /// If true, mounting succeeds only if it replaces a dead mount (one whose server process has
+    /// died) that has the same source and was made by this user. The folder is held open, so it
+    /// cannot be swapped in the meantime.
     pub replace_dead: bool,
     /// Makes every write durable before it returns.
     pub sync: bool,
-    /// Starts a second instance of this binary as a supervisor, which aborts the connection if this process
-    /// hangs after being killed. The binary must call [`supervise`] at startup.
+    /// Starts a second instance of this binary as a supervisor, which aborts the connection if this
+    /// process hangs after being killed. The binary must call [`supervise`] at startup.
     pub supervised: bool,
     /// The handler for user commands sent through [`COMMAND_XATTR`].
     pub command: Option<FolderCommand>,
@@ -146,8 +147,8 @@ impl FuseOptions {
 }
 
 impl Default for FuseOptions {
-    /// Returns defaults for the current user. A mount made by root is shared with other users. Files in the
-    /// drive grant no privileges on this machine.
+    /// Returns defaults for the current user. A mount made by root is shared with other users.
+    /// Files in the drive grant no privileges on this machine.
     fn default() -> Self {
         let is_root = rustix::process::geteuid().is_root();
         let source = "larder".to_owned();
@@ -175,14 +176,15 @@ impl Default for FuseOptions {
 /// Changes the options of an existing mount, except `allow_other` and `sync`. Requires root.
 ///
 /// # Errors
-/// `Denied` without root, or if this user did not mount `options.source` there; `Locked` if the mount would
-/// become read-only while files are open for writing; other errors from mount(2).
+/// `Denied` without root, or if this user did not mount `options.source` there; `Locked` if the
+/// mount would become read-only while files are open for writing; other errors from mount(2).
 pub fn remount(mountpoint: &std::path::Path, options: &FuseOptions) -> larder_core::Result<()> {
     attach::remount(mountpoint, options)
 }
 
-/// Unmounts a mount that another process serves. A busy mount is detached, so it disappears immediately and
-/// is released when its last user is done. Also removes any dead mounts stacked underneath.
+/// Unmounts a mount that another process serves. A busy mount is detached, so it disappears
+/// immediately and is released when its last user is done. Also removes any dead mounts stacked
+/// underneath.
 ///
 /// # Errors
 /// `Denied`; errors from umount(2).

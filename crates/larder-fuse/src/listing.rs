@@ -1,4 +1,5 @@
-//! Lists folders. The kernel may resume at any earlier cookie, which `dir_cursor` maps back to a name.
+//! Lists folders. The kernel may resume at any earlier cookie, which `dir_cursor` maps back to a
+//! name.
 
 use crate::dir_cursor::{DOT_COOKIES, DirCursor, DirectoryReply, Folder, cookie};
 use crate::errno::FuseResult;
@@ -12,10 +13,11 @@ use larder_store::DirEntry;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-/// The number of entries to request from the drive for the first reply. For later replies, the batch size
-/// follows the size of the previous reply.
+/// The number of entries to request from the drive for the first reply. For later replies, the
+/// batch size follows the size of the previous reply.
 const INITIAL_BATCH: usize = 64;
-/// Entries requested beyond the size of the last reply, in case shorter names leave room for a few more.
+/// Entries requested beyond the size of the last reply, in case shorter names leave room for a few
+/// more.
 const BATCH_SLACK: usize = 8;
 /// Maximum batch size, roughly the number of entries that fit in a 1 MiB reply.
 const MAX_BATCH: usize = 8192;
@@ -112,8 +114,8 @@ impl View {
         Ok(sink.add(dot_dot_cookie, OsStr::new(".."), FileType::Directory, &stat))
     }
 
-    /// Scans for the first name with this cookie. If there is none, the entry has been removed and the
-    /// listing starts over, because repeating entries is better than missing some.
+    /// Scans for the first name with this cookie. If there is none, the entry has been removed and
+    /// the listing starts over, because repeating entries is better than missing some.
     fn find_by_cookie(&self, folder: NodeId, target: u64) -> FuseResult<Option<Name>> {
         let mut after = None;
         loop {

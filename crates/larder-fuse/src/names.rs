@@ -30,14 +30,15 @@ pub(crate) fn new_mode(mode: u32, umask: u32) -> NewMode {
 /// The arguments of a request about a name: the calling user, and the name to create or remove.
 pub(crate) struct NameArgs {
     pub(crate) actor: Actor,
-    /// The inode of the parent folder, or of the file if `name` is the name of an extended attribute.
+    /// The inode of the parent folder, or of the file if `name` is the name of an extended
+    /// attribute.
     pub(crate) ino: u64,
     pub(crate) name: OsString,
 }
 
 impl NameArgs {
-    /// Uses the owner that the kernel specifies for a new node, which differs from the caller in an ID-mapped
-    /// mount.
+    /// Uses the owner that the kernel specifies for a new node, which differs from the caller in an
+    /// ID-mapped mount.
     pub(crate) fn owned_by(mut self, owner: Option<Owner>) -> Self {
         if let Some(Owner { uid, gid }) = owner {
             self.actor = Actor {
@@ -226,8 +227,8 @@ impl View {
         Ok(())
     }
 
-    /// Deletes a file instead of moving it to a desktop's trash. The kernel assumes that the move took place,
-    /// so it is notified as if another frontend had then emptied the trash.
+    /// Deletes a file instead of moving it to a desktop's trash. The kernel assumes that the move
+    /// took place, so it is notified as if another frontend had then emptied the trash.
     fn trash(&self, actor: &Actor, from: &Location, to: Location) -> FuseResult<()> {
         for ((parent, name), node) in self.mount.trash(actor, from, to)? {
             let changes = [CatalogChange::Unlinked {

@@ -1,5 +1,5 @@
-//! Dispatches kernel requests: picks a thread, records metrics, and logs failures. The kernel only gets an
-//! errno, so the log is the only record of which operation failed and why.
+//! Dispatches kernel requests: picks a thread, records metrics, and logs failures. The kernel only
+//! gets an errno, so the log is the only record of which operation failed and why.
 
 use crate::attributes::CallingProcess;
 use crate::cache::pages::PendingRead;
@@ -43,9 +43,9 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// Returns the read context that identifies the calling process. Only reads use it, because file
-    /// indexers, such as desktop search services, are not allowed to trigger fetches by reading but must
-    /// still be able to save their own files.
+    /// Returns the read context that identifies the calling process. Only reads use it, because
+    /// file indexers, such as desktop search services, are not allowed to trigger fetches by
+    /// reading but must still be able to save their own files.
     pub(crate) fn context(&self) -> ReadContext {
         ReadContext::new(self.pid, &PROCFS)
     }
@@ -58,7 +58,8 @@ impl Operation {
         tracing::debug_span!("request", op, ino, user, pid).entered()
     }
 
-    /// Runs `work` unless the mount is disconnected. Files can still be closed, which releases their locks.
+    /// Runs `work` unless the mount is disconnected. Files can still be closed, which releases
+    /// their locks.
     fn while_connected<R>(&self, work: impl FnOnce() -> FuseResult<R>) -> FuseResult<R> {
         let is_rejected = || self.op != Op::Release && self.is_disconnected.load(Ordering::SeqCst);
         if is_rejected() {
@@ -73,7 +74,8 @@ impl Operation {
         }
     }
 
-    /// Runs the first part of a request that [`Operation::run`] completes later. A panic becomes an error.
+    /// Runs the first part of a request that [`Operation::run`] completes later. A panic becomes an
+    /// error.
     fn begin<R>(&self, work: impl FnOnce() -> FuseResult<R>) -> FuseResult<R> {
         let _span = self.span();
         catch_unwind(AssertUnwindSafe(|| self.while_connected(work))).unwrap_or_else(|panic| {
@@ -134,8 +136,8 @@ impl Drop for Operation {
     }
 }
 
-/// The interface between fuser's callbacks and the drive. Callbacks go through [`Dispatcher::run`] and its
-/// variants, so that a request reader thread never waits for a server.
+/// The interface between fuser's callbacks and the drive. Callbacks go through [`Dispatcher::run`]
+/// and its variants, so that a request reader thread never waits for a server.
 pub(crate) struct Dispatcher {
     pub(crate) view: Arc<View>,
     readers: Arc<RequestReaders>,
@@ -156,8 +158,9 @@ impl Dispatcher {
         }
     }
 
-    /// Registers a request that this thread has just read. Pass the result to one of the methods below as the
-    /// last step of the callback. They return when the thread should read the next request.
+    /// Registers a request that this thread has just read. Pass the result to one of the methods
+    /// below as the last step of the callback. They return when the thread should read the next
+    /// request.
     pub(crate) fn operation(&self, op: Op, ino: INodeNo, req: &Request) -> Operation {
         let requests = self.view.requests.clone();
         let clock = self.view.drive.clock().clone();
@@ -188,7 +191,8 @@ impl Dispatcher {
         self.view.actor(req)
     }
 
-    /// Copies the arguments of a request for `name` in `ino`, so that the request can run on another thread.
+    /// Copies the arguments of a request for `name` in `ino`, so that the request can run on
+    /// another thread.
     pub(crate) fn name_args(&self, req: &Request, ino: INodeNo, name: &OsStr) -> NameArgs {
         NameArgs {
             actor: self.actor(req),
@@ -220,12 +224,13 @@ impl Dispatcher {
         let names_pool = &self.view.names_pool;
         let content_pool = &self.view.content_pool;
         match op.op {
-            // With selective sync rules, a hidden node may already have the name, and checking that may
-            // require the server.
+            // With selective sync rules, a hidden node may already have the name, and checking that
+            // may require the server.
             Op::Create | Op::Mkdir | Op::Mknod | Op::Symlink if self.view.drive.has_rules() => {
                 self.run_in(names_pool, op, work);
             }
-            // These need only local data, so they are served even when all pool threads are blocked.
+            // These need only local data, so they are served even when all pool threads are
+            // blocked.
             Op::Getattr
             | Op::Statx
             | Op::Readlink
@@ -275,8 +280,8 @@ impl Dispatcher {
         self.run(op, move |view, op| reply.send(op.run(|| work(view))));
     }
 
-    /// Like [`Dispatcher::reply`], with a fast path on this thread. `fast_path` must not wait for a server,
-    /// and returns `None` to fall back to `work`.
+    /// Like [`Dispatcher::reply`], with a fast path on this thread. `fast_path` must not wait for a
+    /// server, and returns `None` to fall back to `work`.
     pub(crate) fn reply_with_fast_path<T: 'static>(
         &self,
         op: Operation,
@@ -296,8 +301,8 @@ impl Dispatcher {
         self.finish();
     }
 
-    /// Runs an open request with the given open(2) flags. A read-only open needs no server, so it runs on
-    /// this thread.
+    /// Runs an open request with the given open(2) flags. A read-only open needs no server, so it
+    /// runs on this thread.
     pub(crate) fn open(
         &self,
         op: Operation,
@@ -312,9 +317,9 @@ impl Dispatcher {
         self.finish();
     }
 
-    /// Runs a read request. Calls `reply` on this thread if all chunks are local, and otherwise on the thread
-    /// that receives the last chunk. A pool thread is used only if the read has to block, for example to load
-    /// the manifest first.
+    /// Runs a read request. Calls `reply` on this thread if all chunks are local, and otherwise on
+    /// the thread that receives the last chunk. A pool thread is used only if the read has to
+    /// block, for example to load the manifest first.
     pub(crate) fn read(
         &self,
         op: Operation,
@@ -351,8 +356,8 @@ impl Dispatcher {
         self.finish();
     }
 
-    /// Delays the rejection of a thumbnailer's read until the thumbnail has been provided in another way. The
-    /// file manager checks its cache again as soon as the thumbnailer exits.
+    /// Delays the rejection of a thumbnailer's read until the thumbnail has been provided in
+    /// another way. The file manager checks its cache again as soon as the thumbnailer exits.
     fn with_thumbnail<F: FnOnce(Result<Vec<Bytes>, Errno>) + Send + 'static>(
         &self,
         op: &Operation,

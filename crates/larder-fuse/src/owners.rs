@@ -1,5 +1,6 @@
-//! Determines the owners that a mount shows, and the owners of new files. A uid from one machine must never
-//! be stored on another unless they share accounts, because on the server it may belong to someone else.
+//! Determines the owners that a mount shows, and the owners of new files. A uid from one machine
+//! must never be stored on another unless they share accounts, because on the server it may belong
+//! to someone else.
 //!
 //! See `docs/decisions/0430-roles-control-mount-access.md`.
 
@@ -18,10 +19,11 @@ const GROUP_WRITE: u16 = 0o020;
 pub(crate) enum Owners {
     /// The stored owners. The kernel checks permissions.
     Stored,
-    /// Like `Stored`, but files owned by the server's user are writable by that user's group, regardless of
-    /// their mode. These are the files that came through other frontends.
+    /// Like `Stored`, but files owned by the server's user are writable by that user's group,
+    /// regardless of their mode. These are the files that came through other frontends.
     Shared { uid: u32, gid: u32 },
-    /// Everything appears to belong to the mounting user and group, and the kernel checks no permissions.
+    /// Everything appears to belong to the mounting user and group, and the kernel checks no
+    /// permissions.
     Mounter { uid: u32, gid: u32 },
 }
 
@@ -47,8 +49,8 @@ impl Owners {
         !matches!(self, Self::Mounter { .. })
     }
 
-    /// Returns true if `caller` may certainly remove all entries of a folder with this owner and mode. Rights
-    /// from groups and ACLs do not count, because only the kernel evaluates them.
+    /// Returns true if `caller` may certainly remove all entries of a folder with this owner and
+    /// mode. Rights from groups and ACLs do not count, because only the kernel evaluates them.
     pub(crate) fn may_empty(self, caller: u32, owner: u32, mode: u16) -> bool {
         !self.are_checked() || caller == 0 || (caller == owner && mode & 0o700 == 0o700)
     }
@@ -82,8 +84,8 @@ impl Owners {
         root: &Node,
     ) -> (Actor, NewMode) {
         match self {
-            // Give the node the shared group and let the group write to it. Otherwise, the members of the
-            // group could not change each other's files.
+            // Give the node the shared group and let the group write to it. Otherwise, the members
+            // of the group could not change each other's files.
             Self::Shared { uid, gid }
                 if folder.gid == gid && (folder.uid == uid || folder.mode & GROUP_WRITE != 0) =>
             {

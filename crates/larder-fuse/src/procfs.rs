@@ -1,5 +1,5 @@
-//! Looks up information in /proc about the processes that make requests. Source: proc_pid_status(5),
-//! proc_pid_comm(5), proc_pid_exe(5).
+//! Looks up information in /proc about the processes that make requests. Source:
+//! proc_pid_status(5), proc_pid_comm(5), proc_pid_exe(5).
 
 use larder_drive::fetch::{ProcessLookup, ReadingProcess};
 use parking_lot::Mutex;
@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 /// Maximum number of cached thread lookups.
 const MAX_CACHED_THREADS: usize = 64;
-/// How long a lookup is cached. Thread ids are not reused this quickly, and an exec is detected by the change
-/// of name.
+/// How long a lookup is cached. Thread ids are not reused this quickly, and an exec is detected by
+/// the change of name.
 const CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The processes of this machine.
@@ -94,7 +94,8 @@ fn process(thread: u32) -> Option<ReadingProcess> {
     })
 }
 
-/// Returns true if thread `tid` has the supplementary group `group`. False if the thread is not visible here.
+/// Returns true if thread `tid` has the supplementary group `group`. False if the thread is not
+/// visible here.
 pub(crate) fn has_group(tid: u32, group: u32) -> bool {
     let status = std::fs::read_to_string(proc_dir(tid).join("status")).unwrap_or_default();
     let groups = field(&status, "Groups:").unwrap_or_default();
@@ -142,8 +143,8 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
         .map(str::trim)
 }
 
-/// Returns true if the process has been killed, or has exited with all its threads. A killed process that is
-/// waiting on a mount lingers until its request gets a reply.
+/// Returns true if the process has been killed, or has exited with all its threads. A killed
+/// process that is waiting on a mount lingers until its request gets a reply.
 fn is_dying(status: &str) -> bool {
     let is_killed = |name| {
         let signals = field(status, name).and_then(|signals| u64::from_str_radix(signals, 16).ok());

@@ -1,5 +1,5 @@
-//! Converts handler results to fuser replies. Each result type needs a line in `replies!`. Errors have
-//! already been converted by `errno`.
+//! Converts handler results to fuser replies. Each result type needs a line in `replies!`. Errors
+//! have already been converted by `errno`.
 
 use crate::dir_cursor::DirectoryReply;
 use bytes::Bytes;
@@ -13,19 +13,19 @@ use std::ffi::OsStr;
 use std::io::IoSlice;
 use std::time::{Duration, SystemTime};
 
-/// How long the kernel may cache names and attributes. It is notified of outside changes immediately, so this
-/// only limits the damage from a rejected notification.
+/// How long the kernel may cache names and attributes. It is notified of outside changes
+/// immediately, so this only limits the damage from a rejected notification.
 pub(crate) const TTL: Duration = Duration::from_secs(3600);
-/// The inode generation number. Node ids are never reused, so one generation is enough. This also makes NFS
-/// file handles stable.
+/// The inode generation number. Node ids are never reused, so one generation is enough. This also
+/// makes NFS file handles stable.
 const GENERATION: Generation = Generation(0);
 /// The block size that statfs(2) reports.
 const BLOCK_BYTES: u32 = 4096;
 /// The number of free inodes that statfs(2) reports. There is no limit.
 const FREE_FILES: u64 = 1 << 40;
 
-/// `FS_IOC_GETFLAGS` and `FS_IOC_FSGETXATTR`, which lsattr uses to query flags such as "immutable". No file
-/// has any flags. See include/uapi/linux/fs.h.
+/// `FS_IOC_GETFLAGS` and `FS_IOC_FSGETXATTR`, which lsattr uses to query flags such as "immutable".
+/// No file has any flags. See include/uapi/linux/fs.h.
 const GET_FLAGS: [u32; 2] = [0x8008_6601, 0x801c_581f];
 
 /// Replies to an ioctl. Flag queries return no flags, and all other ioctls are unsupported.
@@ -84,8 +84,8 @@ replies! {
     };
 }
 
-/// Replies to a getxattr or listxattr request with a value of at most `size` bytes. A `size` of 0 requests
-/// only the length. Source: getxattr(2).
+/// Replies to a getxattr or listxattr request with a value of at most `size` bytes. A `size` of 0
+/// requests only the length. Source: getxattr(2).
 pub(crate) fn bytes(reply: ReplyXattr, size: u32, response: Result<Vec<u8>, Errno>) {
     match response {
         Ok(bytes) if size == 0 => reply.size(u32::try_from(bytes.len()).unwrap_or(u32::MAX)),

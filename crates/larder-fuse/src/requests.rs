@@ -10,8 +10,8 @@ use std::time::Duration;
 /// Defines [`Op`], and the name of each operation in the log and in metrics.
 macro_rules! operations {
     ($($op:ident $name:literal,)*) => {
-        /// A FUSE operation (see `fuse_opcode` in include/uapi/linux/fuse.h). Excludes `forget`, which has no
-        /// reply, and `ioctl`, which never reaches the drive.
+        /// A FUSE operation (see `fuse_opcode` in include/uapi/linux/fuse.h). Excludes `forget`,
+        /// which has no reply, and `ioctl`, which never reaches the drive.
         ///
         /// `RemoteGetxattr` is a `getxattr` that may have to wait for a server, because it reads
         /// `user.larder.held_by` or `COMMAND_XATTR`.
@@ -125,8 +125,8 @@ impl RequestMetrics {
         NAMES.iter().copied().zip(&self.operations)
     }
 
-    /// Returns true for the first timeout in each second. This rate limits logging, because a device that has
-    /// lost its server can fail thousands of reads per second.
+    /// Returns true for the first timeout in each second. This rate limits logging, because a
+    /// device that has lost its server can fail thousands of reads per second.
     pub(crate) fn should_log_timeout(&self, now: Duration) -> bool {
         self.last_timeout_log_s
             .swap(now.as_secs(), Ordering::Relaxed)

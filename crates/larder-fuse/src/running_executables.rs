@@ -1,6 +1,6 @@
-//! Protects running executables from truncation. The kernel rejects opening a running executable for writing.
-//! But with `FUSE_ATOMIC_O_TRUNC`, it delegates truncation to the open request and does not check `O_RDONLY |
-//! O_TRUNC`, which would empty the executable while it runs.
+//! Protects running executables from truncation. The kernel rejects opening a running executable
+//! for writing. But with `FUSE_ATOMIC_O_TRUNC`, it delegates truncation to the open request and
+//! does not check `O_RDONLY | O_TRUNC`, which would empty the executable while it runs.
 
 use larder_drive::{Handle, Inode};
 use parking_lot::Mutex;
@@ -22,14 +22,14 @@ impl RunningExecutables {
         }
     }
 
-    /// Records that a handle was closed. For an executable, this happens shortly after its last process
-    /// exits.
+    /// Records that a handle was closed. For an executable, this happens shortly after its last
+    /// process exits.
     pub(crate) fn on_close(&self, handle: u64) {
         self.0.lock().remove(&handle);
     }
 
-    /// Returns true if opening with `flags` would truncate a running executable. The kernel itself checks
-    /// opens for writing.
+    /// Returns true if opening with `flags` would truncate a running executable. The kernel itself
+    /// checks opens for writing.
     pub(crate) fn would_truncate(&self, inode: Inode, flags: i32) -> bool {
         let truncates = flags & (libc::O_TRUNC | libc::O_ACCMODE) == libc::O_TRUNC;
         truncates

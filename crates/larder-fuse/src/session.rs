@@ -27,16 +27,17 @@ use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Grace period for processes with open files in a mount when it is unmounted, after which their requests
-/// are aborted. The whole shutdown has to finish within 5 s.
+/// Grace period for processes with open files in a mount when it is unmounted, after which their
+/// requests are aborted. The whole shutdown has to finish within 5 s.
 const BUSY_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// The grace period if no file is open, for example if a shell merely has its working directory in the mount.
+/// The grace period if no file is open, for example if a shell merely has its working directory in
+/// the mount.
 const IDLE_GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// How long to wait for the threads to exit after the connection is aborted.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a commit from another frontend waits for the kernel to be notified of names and attributes, and
-/// again for pages. A notification normally takes about 20 µs, so a longer delay means that a process is
-/// blocking it.
+/// How long a commit from another frontend waits for the kernel to be notified of names and
+/// attributes, and again for pages. A notification normally takes about 20 µs, so a longer delay
+/// means that a process is blocking it.
 const NOTIFY_TIMEOUT: Duration = Duration::from_millis(100);
 /// Maximum number of root entries to invalidate individually when all caches are dropped.
 const MAX_ROOT_NAMES: usize = 100_000;
@@ -87,8 +88,8 @@ impl ClosedFlag {
 /// Mounts `drive` at the folder `mountpoint` and serves it on its own threads.
 ///
 /// # Errors
-/// `Unsupported` if FUSE is not available (see [`crate::is_available`]); `Exists` if a live mount is there;
-/// `NotEmpty` if the mount would hide files; errors of mount(2).
+/// `Unsupported` if FUSE is not available (see [`crate::is_available`]); `Exists` if a live mount
+/// is there; `NotEmpty` if the mount would hide files; errors of mount(2).
 pub fn spawn(drive: &Arc<Drive>, mountpoint: &Path, options: &FuseOptions) -> Result<FuseMount> {
     let point = MountPoint::for_mount(mountpoint)?;
     let attached = mount_stack::mount(&point, options)?;
@@ -117,8 +118,8 @@ pub fn serve_passed(
     serve(attached, Some(supervisor), view, mountpoint, options)
 }
 
-/// Serves a connection. If root made the mount, `root_supervisor` is the supervisor that root passed along
-/// with the connection.
+/// Serves a connection. If root made the mount, `root_supervisor` is the supervisor that root
+/// passed along with the connection.
 fn serve(
     attached: Attached,
     root_supervisor: Option<Supervisor>,
@@ -145,7 +146,8 @@ fn serve(
         .unwrap_or_default();
     let notifier = KernelNotifier::new(session.notifier(), view.mount.inodes().clone(), device);
     view.invalidator.connect(notifier.clone());
-    // Subscribe before handling the first request, because the kernel caches replies until it is notified.
+    // Subscribe before handling the first request, because the kernel caches replies until it is
+    // notified.
     let subscription = Some(subscribe(&view));
     let session = session.spawn().map_err(to_error)?;
     let is_passed = root_supervisor.is_some();
@@ -178,8 +180,8 @@ fn serve(
         if let Some(supervisor) = session_supervisor {
             supervisor.shut_down();
         }
-        // An aborted mount stays in place. After an unmount, also remove the dead mounts that it covered. For
-        // an unprivileged server, root's supervisor has already done this.
+        // An aborted mount stays in place. After an unmount, also remove the dead mounts that it
+        // covered. For an unprivileged server, root's supervisor has already done this.
         let top = mountinfo::mounted_at(&path).ok().flatten();
         if !is_passed && top.is_some_and(|top| top.device != device) {
             mount_stack::remove_dead_mounts(&path);
@@ -214,8 +216,8 @@ fn open_session(
     Session::from_fd(adapter, connection, fuser::SessionACL::All, config)
 }
 
-/// Subscribes the invalidator to commits. Commits from other frontends then wait until the kernel has been
-/// notified.
+/// Subscribes the invalidator to commits. Commits from other frontends then wait until the kernel
+/// has been notified.
 fn subscribe(view: &View) -> Subscription {
     let recording_invalidator = view.invalidator.clone();
     let flushing_invalidator = view.invalidator.clone();
@@ -248,8 +250,8 @@ fn thread(name: &str, work: impl FnOnce() + Send + 'static) -> Result<JoinHandle
     started.map_err(|e| Error::io(format!("start thread {name}"), e))
 }
 
-/// Lets other frontends check whether a process holds a lock on a file. The kernel manages these locks and
-/// lists them in /proc/locks.
+/// Lets other frontends check whether a process holds a lock on a file. The kernel manages these
+/// locks and lists them in /proc/locks.
 fn register_lock_probe(view: &Arc<View>, device: DeviceNumber) {
     let invalidator = Arc::downgrade(&view.invalidator);
     let inodes = view.mount.inodes().clone();
@@ -302,8 +304,8 @@ impl FuseMount {
         &self.mountpoint
     }
 
-    /// Returns the drive's current mount points. The list is empty after umount(8), even if processes are
-    /// still using the mount.
+    /// Returns the drive's current mount points. The list is empty after umount(8), even if
+    /// processes are still using the mount.
     pub fn mount_points(&self) -> Result<Vec<PathBuf>> {
         mountinfo::mount_points(self.device, &self.source)
             .map_err(|e| Error::io("read /proc/self/mountinfo", e))
@@ -316,14 +318,14 @@ impl FuseMount {
             .is_some_and(Supervisor::is_started_by_root)
     }
 
-    /// Returns the minor device number. Writing to `/sys/fs/fuse/connections/<minor>/abort` aborts the
-    /// connection.
+    /// Returns the minor device number. Writing to `/sys/fs/fuse/connections/<minor>/abort` aborts
+    /// the connection.
     pub fn minor(&self) -> u32 {
         self.device.minor
     }
 
-    /// Counts the entries in the folder that the mount at `path` hides, up to [`crate::MAX_HIDDEN_ENTRIES`];
-    /// `None` if unknown.
+    /// Counts the entries in the folder that the mount at `path` hides, up to
+    /// [`crate::MAX_HIDDEN_ENTRIES`]; `None` if unknown.
     pub fn hidden_entries(&self, path: &Path) -> Option<usize> {
         match &self.underlying {
             Some(underlying) if path == self.mountpoint => mount_stack::entries(underlying)
@@ -333,14 +335,14 @@ impl FuseMount {
         }
     }
 
-    /// Waits until the connection is closed by [`FuseMount::unmount`], umount(8) or an abort. Returns false
-    /// if `timeout` passes first.
+    /// Waits until the connection is closed by [`FuseMount::unmount`], umount(8) or an abort.
+    /// Returns false if `timeout` passes first.
     pub fn wait(&self, timeout: Option<Duration>) -> bool {
         self.closed.wait(timeout)
     }
 
-    /// Waits until the kernel has been notified of every earlier commit from other frontends. Returns false
-    /// if `timeout` passes first.
+    /// Waits until the kernel has been notified of every earlier commit from other frontends.
+    /// Returns false if `timeout` passes first.
     pub fn wait_notified(&self, timeout: Duration) -> bool {
         self.view.invalidator.flush(timeout)
     }
@@ -350,8 +352,8 @@ impl FuseMount {
         self.view.mount.sync_all()
     }
 
-    /// Unmounts, and commits everything that was written. If processes still use the mount, it disappears at
-    /// once, and their requests fail after at most 2 s.
+    /// Unmounts, and commits everything that was written. If processes still use the mount, it
+    /// disappears at once, and their requests fail after at most 2 s.
     pub fn unmount(mut self) -> Result<()> {
         self.shut_down()
     }
@@ -369,8 +371,8 @@ impl FuseMount {
             supervisor.shut_down();
         }
         if self.view.is_disconnected.load(Ordering::SeqCst) {
-            // The threads stay until the last process leaves the mount, or this process exits. It cannot exit
-            // while a thread is notifying the kernel.
+            // The threads stay until the last process leaves the mount, or this process exits. It
+            // cannot exit while a thread is notifying the kernel.
             self.view.invalidator.flush(ABORT_TIMEOUT);
         } else if self.closed.wait(Some(Duration::ZERO)) || self.closed.wait(Some(ABORT_TIMEOUT)) {
             let pools = [&self.view.names_pool, &self.view.content_pool];
@@ -386,8 +388,8 @@ impl FuseMount {
         self.view.mount.final_sync()
     }
 
-    /// Unmounts. If the mount is still in use after a grace period, aborts the connection. It may be in use
-    /// by local processes, or by a container that has a copy of the mount.
+    /// Unmounts. If the mount is still in use after a grace period, aborts the connection. It may
+    /// be in use by local processes, or by a container that has a copy of the mount.
     fn detach(&self) {
         let abort_file = attach::AbortFile::open(self.device.minor);
         match self
@@ -412,7 +414,8 @@ impl FuseMount {
             BUSY_GRACE_PERIOD
         };
         for inode in open_inodes {
-            // Dropping a file's pages makes the kernel send the changes that were made through mmap(2).
+            // Dropping a file's pages makes the kernel send the changes that were made through
+            // mmap(2).
             if let InodeTarget::Current(id) = self.view.mount.inodes().find(inode) {
                 self.view.invalidator.pages.push(id);
             }

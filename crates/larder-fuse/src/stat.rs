@@ -1,5 +1,5 @@
-//! Converts nodes to `struct stat`. Replies should use `View::attr`, which also sets the right inode
-//! number, because a file is renumbered if its content is replaced while it is open.
+//! Converts nodes to `struct stat`. Replies should use `View::attr`, which also sets the right
+//! inode number, because a file is renumbered if its content is replaced while it is open.
 
 use fuser::{FileAttr, FileType, INodeNo};
 use larder_core::{MAX_FILE_BYTES, Node, NodeContent, NodeKind, Timestamp};
@@ -15,8 +15,8 @@ const SECTOR_BYTES: u64 = 512;
 /// Returns the attributes of `node` for stat(2).
 pub(crate) fn to_file_attr(node: &Node) -> FileAttr {
     let (size, allocated) = match &node.content {
-        // Clamp the size. A server may report a larger file, and the kernel would fail every call on it, even
-        // unlink.
+        // Clamp the size. A server may report a larger file, and the kernel would fail every call
+        // on it, even unlink.
         NodeContent::File(root) => (root.size_bytes.min(MAX_FILE_BYTES), root.allocated_bytes),
         _ if node.is_folder() => (FOLDER_BYTES, 0),
         _ => (node.size_bytes(), 0),

@@ -1,6 +1,6 @@
-//! Keeps the attributes of deleted nodes that the kernel still references, such as a removed folder that is
-//! the working directory of a process, or a file open with O_PATH. POSIX requires that fstat(2) still works,
-//! with a link count of 0.
+//! Keeps the attributes of deleted nodes that the kernel still references, such as a removed folder
+//! that is the working directory of a process, or a file open with O_PATH. POSIX requires that
+//! fstat(2) still works, with a link count of 0.
 
 use crate::stat::system_time;
 use fuser::FileAttr;
@@ -9,15 +9,15 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Maximum number of retained nodes. Beyond this, the lowest inode number is dropped. The kernel forgets most
-/// unlinked inodes within a millisecond.
+/// Maximum number of retained nodes. Beyond this, the lowest inode number is dropped. The kernel
+/// forgets most unlinked inodes within a millisecond.
 const MAX_INODES: usize = 65_536;
 
 #[derive(Default)]
 pub(crate) struct UnlinkedInodes {
     stats: Mutex<BTreeMap<u64, FileAttr>>,
-    /// The number of entries in `stats`. While it is 0, [`UnlinkedInodes::forget`], which is called for each
-    /// removed file, can return without taking the lock.
+    /// The number of entries in `stats`. While it is 0, [`UnlinkedInodes::forget`], which is called
+    /// for each removed file, can return without taking the lock.
     len: AtomicUsize,
 }
 

@@ -1,5 +1,5 @@
-//! The state shared by all requests of a mount. `names`, `content`, `attributes`, `listing` and `xattrs`
-//! implement the request handlers as methods on `View`.
+//! The state shared by all requests of a mount. `names`, `content`, `attributes`, `listing` and
+//! `xattrs` implement the request handlers as methods on `View`.
 
 use crate::cache::invalidator::Invalidator;
 use crate::dir_cursor::OpenFolders;
@@ -40,7 +40,8 @@ pub(crate) struct View {
     /// Threads whose last open was rejected because the content had been replaced.
     pub(crate) rejected_threads: Mutex<HashSet<u32>>,
     pub(crate) requests: Arc<RequestMetrics>,
-    /// True if requests fail as if the connection had been aborted, which this process was not allowed to do.
+    /// True if requests fail as if the connection had been aborted, which this process was not
+    /// allowed to do.
     pub(crate) is_disconnected: Arc<AtomicBool>,
     pub(crate) owners: Owners,
     /// See [`FuseOptions::allow_idmap`].
@@ -50,8 +51,8 @@ pub(crate) struct View {
     pub(crate) thumbnails: Option<Arc<dyn ThumbnailProvider>>,
     /// Commands whose responses have not been read yet, keyed by uid and thread.
     pub(crate) commands: Mutex<BTreeMap<(u32, u32), SentCommand>>,
-    /// True once a file with set-id bits or capabilities was found. Until then, writes need not check for
-    /// them.
+    /// True once a file with set-id bits or capabilities was found. Until then, writes need not
+    /// check for them.
     has_privileges: AtomicBool,
 }
 
@@ -84,8 +85,8 @@ impl View {
         }
     }
 
-    /// Returns true if some of the drive's data may be on other machines. On a server, this becomes true once
-    /// the project has device-hosted content.
+    /// Returns true if some of the drive's data may be on other machines. On a server, this becomes
+    /// true once the project has device-hosted content.
     pub(crate) fn may_fetch(&self) -> bool {
         self.drive.is_remote() || self.drive.hosted().is_enabled()
     }
@@ -106,8 +107,8 @@ impl View {
         })
     }
 
-    /// Returns the node of `inode` for a request that modifies it. Fails for an inode whose content was
-    /// replaced.
+    /// Returns the node of `inode` for a request that modifies it. Fails for an inode whose content
+    /// was replaced.
     pub(crate) fn node_for_write(&self, inode: u64) -> FuseResult<NodeId> {
         Ok(self.mount.node_for_write(Inode(inode))?)
     }
@@ -127,14 +128,14 @@ impl View {
 
     /// Returns true if the kernel may not know the newest change of a node yet.
     pub(crate) fn is_stale(&self, id: NodeId) -> bool {
-        // Check the drive first. Once it no longer reports a commit as pending, that commit has reached
-        // `invalidator`.
+        // Check the drive first. Once it no longer reports a commit as pending, that commit has
+        // reached `invalidator`.
         self.drive.subscribers().has_pending_notification() || self.invalidator.is_stale(id)
     }
 
-    /// Returns true if a folder was deleted and the kernel may not know that yet. Callers then return ESTALE,
-    /// so that the kernel looks up the path again. The path may now refer to another folder, because
-    /// same-named folders created on two devices are merged.
+    /// Returns true if a folder was deleted and the kernel may not know that yet. Callers then
+    /// return ESTALE, so that the kernel looks up the path again. The path may now refer to another
+    /// folder, because same-named folders created on two devices are merged.
     pub(crate) fn is_outdated_folder(&self, id: NodeId) -> bool {
         self.is_stale(id) && self.mount.node(id).is_ok_and(|folder| folder.nlink == 0)
     }
@@ -147,8 +148,8 @@ impl View {
         error.into()
     }
 
-    /// Sets `has_privileges` if a file being opened for writing has capabilities, which its mode does not
-    /// reveal.
+    /// Sets `has_privileges` if a file being opened for writing has capabilities, which its mode
+    /// does not reveal.
     pub(crate) fn detect_capabilities(&self, id: NodeId) {
         let has_capabilities =
             || privileges::has_capabilities(self.drive.catalog(), id).unwrap_or(true);

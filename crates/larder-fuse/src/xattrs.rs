@@ -13,7 +13,8 @@ use larder_store::catalog::{Attrs, XattrMode, versions};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
-/// The supported namespaces. In the `system.` namespace, only POSIX ACLs are supported. See xattr(7).
+/// The supported namespaces. In the `system.` namespace, only POSIX ACLs are supported. See
+/// xattr(7).
 const NAMESPACES: [&[u8]; 3] = [b"user.", b"trusted.", b"security."];
 /// The set-gid bit of a mode. Source: inode(7).
 const SET_GID: u16 = 0o2000;
@@ -22,8 +23,8 @@ const PERMISSIONS: u16 = 0o777;
 /// The read and search permission bits within one octal digit of a mode.
 const READ: u16 = 0o4;
 const SEARCH: u16 = 0o1;
-/// The prefix of the virtual attributes. They are not listed, so that tools which copy a tree do not try to
-/// copy them.
+/// The prefix of the virtual attributes. They are not listed, so that tools which copy a tree do
+/// not try to copy them.
 const VIRTUAL_PREFIX: &[u8] = b"user.larder.";
 
 /// Maximum number of commands whose responses have not been read yet. Each takes up to 64 KiB.
@@ -38,8 +39,8 @@ pub(crate) struct SetxattrArgs {
     pub(crate) flags: i32,
 }
 
-/// Checks that an attribute is in a supported namespace, and returns its name. ACLs are unsupported in a
-/// mount without permission checks.
+/// Checks that an attribute is in a supported namespace, and returns its name. ACLs are unsupported
+/// in a mount without permission checks.
 fn check_supported(name: &OsStr, has_acls: bool) -> FuseResult<&[u8]> {
     let name = name.as_bytes();
     let is_acl = has_acls && [acl::ACCESS, acl::DEFAULT].contains(&name);
@@ -86,8 +87,8 @@ impl View {
         if name != acl::ACCESS {
             return Ok(value);
         }
-        // Apply the current mode to the stored ACL, because the kernel enforces the ACL that is returned
-        // here.
+        // Apply the current mode to the stored ACL, because the kernel enforces the ACL that is
+        // returned here.
         Ok(Acl::decode(&value)?
             .with_mode(self.mount.inode_node(Inode(id))?.mode)
             .encode())
@@ -139,9 +140,9 @@ impl View {
         result.map_err(errno::from_xattr_error)
     }
 
-    /// Stores a command until its caller reads the response. The command cannot run now, because the kernel
-    /// holds the folder's lock during setxattr, and so could not be notified in time of the changes that the
-    /// command makes in the folder.
+    /// Stores a command until its caller reads the response. The command cannot run now, because
+    /// the kernel holds the folder's lock during setxattr, and so could not be notified in time of
+    /// the changes that the command makes in the folder.
     fn store_command(
         &self,
         caller: &CallingProcess,
@@ -150,8 +151,8 @@ impl View {
     ) -> FuseResult<()> {
         let uid = caller.actor.uid;
         let mut commands = self.commands.lock();
-        // A user who never reads responses displaces only their own commands once they reach the per-user
-        // limit.
+        // A user who never reads responses displaces only their own commands once they reach the
+        // per-user limit.
         let own_commands: Vec<(u32, u32)> = commands
             .range((uid, 0)..=(uid, u32::MAX))
             .map(|(key, _)| *key)
@@ -191,9 +192,9 @@ impl View {
         }
     }
 
-    /// Returns true if the caller may read `node` and search all its ancestors. The node may be deleted or
-    /// anywhere in the tree. ACLs are not evaluated, so only the owner is granted access to a node that has
-    /// an ACL.
+    /// Returns true if the caller may read `node` and search all its ancestors. The node may be
+    /// deleted or anywhere in the tree. ACLs are not evaluated, so only the owner is granted access
+    /// to a node that has an ACL.
     fn may_read(&self, caller: &CallingProcess, node: &Node) -> bool {
         if !self.owners.are_checked() || caller.actor.uid == 0 {
             return true;
@@ -228,8 +229,8 @@ impl View {
         false
     }
 
-    /// Sets a file's ACL and the corresponding mode. The kernel has already checked that the caller is
-    /// allowed to.
+    /// Sets a file's ACL and the corresponding mode. The kernel has already checked that the caller
+    /// is allowed to.
     fn set_acl(&self, caller: &CallingProcess, id: u64, value: &[u8]) -> FuseResult<()> {
         let acl = Acl::decode(value)?;
         let node = self.mount.node(self.node_for_write(id)?)?;
@@ -244,15 +245,16 @@ impl View {
             ..Attrs::default()
         };
         let set_mode = || self.mount.set_attrs(actor, node.id, attrs).map(drop);
-        // The order in which the ACL and the mode are set ensures that no user temporarily gains permissions.
+        // The order in which the ACL and the mode are set ensures that no user temporarily gains
+        // permissions.
         if !acl.is_minimal() {
             self.mount
                 .set_xattr(actor, node.id, Xattr::new(acl::ACCESS, &acl.encode()))?;
             return Ok(set_mode()?);
         }
         set_mode()?;
-        // `cp -a` sets a minimal ACL on every file. Most files have no stored ACL to remove, and a lookup is
-        // cheaper than a commit.
+        // `cp -a` sets a minimal ACL on every file. Most files have no stored ACL to remove, and a
+        // lookup is cheaper than a commit.
         let found = self.mount.xattr(node.id, acl::ACCESS);
         match found.and_then(|_| self.mount.remove_xattr(actor, node.id, acl::ACCESS)) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
@@ -294,7 +296,8 @@ impl View {
             (b"versions", Some(_)) => {
                 let mut count = 0_usize;
                 for old in versions(self.drive.catalog(), node.id) {
-                    // Empty content is not listed as a version, and a permanently deleted version is empty.
+                    // Empty content is not listed as a version, and a permanently deleted version
+                    // is empty.
                     count += usize::from(old?.node.size_bytes() > 0);
                 }
                 count.to_string()

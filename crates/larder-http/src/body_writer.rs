@@ -1,21 +1,23 @@
 //! Streams a request body into a blocking sink.
 //!
-//! Incoming bytes are collected into batches. A job on a blocking thread writes each batch while the next one
-//! is being received, so at most two batches are in memory and a slow client never ties up a thread.
+//! Incoming bytes are collected into batches. A job on a blocking thread writes each batch while
+//! the next one is being received, so at most two batches are in memory and a slow client never
+//! ties up a thread.
 
 use crate::{Job, UserQueue};
 use bytes::Bytes;
 use larder_core::{Error, Result};
 
-/// The memory needed to stream one body: the batch being received, the batch being written, and whatever the
-/// sink buffers, such as an incomplete chunk.
+/// The memory needed to stream one body: the batch being received, the batch being written, and
+/// whatever the sink buffers, such as an incomplete chunk.
 pub const BODY_WRITER_BYTES: usize = 3 * BATCH_BYTES;
 /// The size at which a batch is handed to a job, in bytes.
 const BATCH_BYTES: usize = 1 << 20;
-/// The number of fragments (pieces of the body as they arrive from the connection) at which a batch is handed
-/// over regardless of its size, because a client could send one byte at a time.
+/// The number of fragments (pieces of the body as they arrive from the connection) at which a batch
+/// is handed over regardless of its size, because a client could send one byte at a time.
 const MAX_FRAGMENTS: usize = 4096;
-/// Fragments shorter than this are copied, so that they do not keep their whole receive buffer alive.
+/// Fragments shorter than this are copied, so that they do not keep their whole receive buffer
+/// alive.
 const COPY_THRESHOLD_BYTES: usize = 4096;
 
 /// A destination for a body.
@@ -33,7 +35,8 @@ pub struct BodyWriter<S> {
     sink: SinkState<S>,
 }
 
-/// Where the sink currently is. The sink is boxed because it moves to a thread and back for each batch.
+/// Where the sink currently is. The sink is boxed because it moves to a thread and back for each
+/// batch.
 enum SinkState<S> {
     Idle(Box<S>),
     InJob(Job<Box<S>, Error>),
@@ -44,7 +47,8 @@ enum SinkState<S> {
 /// A fully received body whose last batch has yet to be written.
 pub struct ReceivedBody<S> {
     sink: Box<S>,
-    /// The last batch. Writing it is left to the caller's job, so that a short body needs only one job.
+    /// The last batch. Writing it is left to the caller's job, so that a short body needs only one
+    /// job.
     last_batch: Vec<Bytes>,
 }
 
@@ -66,12 +70,12 @@ impl<S: Sink> BodyWriter<S> {
         self.received_bytes
     }
 
-    /// Appends bytes to the current batch. If that fills the batch, waits until the previous batch has been
-    /// written.
+    /// Appends bytes to the current batch. If that fills the batch, waits until the previous batch
+    /// has been written.
     ///
     /// # Errors
-    /// Errors from [`Sink::write`] for earlier bytes; `Denied` if the user or the device has lost access;
-    /// errors from [`UserQueue::call`].
+    /// Errors from [`Sink::write`] for earlier bytes; `Denied` if the user or the device has lost
+    /// access; errors from [`UserQueue::call`].
     pub async fn push(&mut self, bytes: Bytes) -> Result<()> {
         self.received_bytes += bytes.len() as u64;
         self.batch_bytes += bytes.len();

@@ -1,5 +1,5 @@
-//! A memory budget for request and response bodies. The budget only counts bytes, so the caller must keep its
-//! `Reservation` for as long as it holds the buffers.
+//! A memory budget for request and response bodies. The budget only counts bytes, so the caller
+//! must keep its `Reservation` for as long as it holds the buffers.
 
 use crate::USER_SHARE_DIVISOR;
 use bytes::Bytes;
@@ -15,11 +15,11 @@ pub const DEFAULT_BUDGET_BYTES: usize = 256 << 20;
 /// How long a request waits for memory before it fails.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Limits the memory held by requests. A single user gets at most a quarter of it. Clones share the same
-/// budget.
+/// Limits the memory held by requests. A single user gets at most a quarter of it. Clones share the
+/// same budget.
 ///
-/// A request reserves all the memory it may need before reading its body, because requests that hold some
-/// memory while waiting for more could deadlock.
+/// A request reserves all the memory it may need before reading its body, because requests that
+/// hold some memory while waiting for more could deadlock.
 #[derive(Clone, Debug)]
 pub struct MemoryBudget(Arc<Shares>);
 
@@ -75,8 +75,8 @@ impl MemoryBudget {
             .or_insert_with(|| self.new_share())
             .clone();
         let acquire_permits = async {
-            // Acquire from the user's share first, so that a user who has exhausted it does not tie up shared
-            // memory while waiting.
+            // Acquire from the user's share first, so that a user who has exhausted it does not tie
+            // up shared memory while waiting.
             let user_share = user_share.acquire_many_owned(bytes).await?;
             Ok::<_, tokio::sync::AcquireError>((
                 user_share,
@@ -116,7 +116,8 @@ impl Reservation {
         }
     }
 
-    /// Wraps `bytes` in a buffer that keeps the reservation alive until the buffer's last clone is dropped.
+    /// Wraps `bytes` in a buffer that keeps the reservation alive until the buffer's last clone is
+    /// dropped.
     pub fn attach(self: &Arc<Self>, bytes: Bytes) -> Bytes {
         Bytes::from_owner(ReservedBytes {
             bytes,
@@ -147,7 +148,8 @@ impl Drop for Reservation {
     fn drop(&mut self) {
         self.permits = None;
         let mut users = self.budget.0.users.lock();
-        // If the map holds the only reference, none of the user's requests is holding or waiting for memory.
+        // If the map holds the only reference, none of the user's requests is holding or waiting
+        // for memory.
         if users
             .get(&self.user)
             .is_some_and(|user_share| Arc::strong_count(user_share) == 1)

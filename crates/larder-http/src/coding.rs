@@ -1,5 +1,5 @@
-//! Compresses listings with gzip or Zstandard, at their fastest levels, for clients that accept it. File
-//! contents are never compressed, because clients request byte ranges of them.
+//! Compresses listings with gzip or Zstandard, at their fastest levels, for clients that accept it.
+//! File contents are never compressed, because clients request byte ranges of them.
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -23,8 +23,9 @@ pub enum Coding {
 }
 
 impl Coding {
-    /// Picks the coding that the client prefers, given the values of its Accept-Encoding headers. Returns
-    /// `None` if the client prefers no compression or lists no supported coding. See RFC 9110 § 12.5.3.
+    /// Picks the coding that the client prefers, given the values of its Accept-Encoding headers.
+    /// Returns `None` if the client prefers no compression or lists no supported coding. See
+    /// RFC 9110 § 12.5.3.
     pub fn negotiate<'a>(values: impl Iterator<Item = &'a [u8]>) -> Option<Self> {
         let values = values.filter_map(|value| std::str::from_utf8(value).ok());
         let mut plain = 0.0;
@@ -35,8 +36,8 @@ impl Coding {
                 "identity" => plain = weight,
                 "gzip" | "x-gzip" => gzip = weight,
                 "zstd" => zstd = weight,
-                // Ignore other codings. `*` is ignored too, because it would include codings that the client
-                // may not know.
+                // Ignore other codings. `*` is ignored too, because it would include codings that
+                // the client may not know.
                 _ => {}
             }
         }
@@ -68,7 +69,8 @@ impl Coding {
     }
 }
 
-/// Splits `gzip;q=0.5` into the name and the weight, which is 1 by default and 0 if it is not a number.
+/// Splits `gzip;q=0.5` into the name and the weight, which is 1 by default and 0 if it is not a
+/// number.
 fn parse_weight(offer: &str) -> (&str, f32) {
     let (name, parameter) = offer.split_once(';').unwrap_or((offer, "q=1"));
     let weight = parameter

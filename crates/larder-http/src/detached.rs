@@ -1,9 +1,10 @@
 //! Lets one job per user continue after its client has disconnected.
 //!
-//! A client that times out retries its request. Work that takes longer than the timeout would restart on
-//! every retry and never finish. To avoid that, the job keeps its progress and continues whenever its user
-//! has another job, such as the retried request. At other times it pauses, so that it uses neither CPU time
-//! nor a slot that other users need. Such work is marked with [`larder_core::stop::finish`].
+//! A client that times out retries its request. Work that takes longer than the timeout would
+//! restart on every retry and never finish. To avoid that, the job keeps its progress and continues
+//! whenever its user has another job, such as the retried request. At other times it pauses, so
+//! that it uses neither CPU time nor a slot that other users need. Such work is marked with
+//! [`larder_core::stop::finish`].
 
 use crate::FairPool;
 use crate::queue::Queue;
@@ -11,9 +12,9 @@ use parking_lot::Condvar;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// How many steps a job may take before its first pause. Each step reads one manifest page, which covers 256
-/// MiB, so a 10 GB file is committed without pausing while a maliciously crafted file costs only a fraction
-/// of a second.
+/// How many steps a job may take before its first pause. Each step reads one manifest page, which
+/// covers 256 MiB, so a 10 GB file is committed without pausing while a maliciously crafted file
+/// costs only a fraction of a second.
 pub(crate) const STEPS_BEFORE_PAUSE: usize = 100;
 
 /// Decides whether a job may continue after its client has disconnected.
@@ -37,9 +38,9 @@ impl DetachedJobPermit {
         }
     }
 
-    /// Returns true if the job may take another step, first pausing for as long as the user has no other job.
-    /// Returns false if another of the user's jobs is already continuing without its client, if too many jobs
-    /// are paused, or if the pause timed out.
+    /// Returns true if the job may take another step, first pausing for as long as the user has no
+    /// other job. Returns false if another of the user's jobs is already continuing without its
+    /// client, if too many jobs are paused, or if the pause timed out.
     pub(crate) fn may_continue(&self) -> bool {
         let mut queue = self.pool.queue.lock();
         if !queue.claim_detached(&self.user, &self.resumed) {

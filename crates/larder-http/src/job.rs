@@ -1,5 +1,5 @@
-//! The future for a job that runs on a blocking thread. The `queue` module decides when the job starts. If
-//! the job panics, the caller gets an error and the thread continues with the next job.
+//! The future for a job that runs on a blocking thread. The `queue` module decides when the job
+//! starts. If the job panics, the caller gets an error and the thread continues with the next job.
 
 use crate::UserQueue;
 use larder_core::{Error, Result, Stop};
@@ -13,7 +13,8 @@ use tracing::Span;
 /// The closure that runs on the thread. It never panics.
 pub(crate) type Work = Box<dyn FnOnce() + Send>;
 
-/// A future that resolves to the result of a job. Dropping it before the job has finished cancels the job.
+/// A future that resolves to the result of a job. Dropping it before the job has finished cancels
+/// the job.
 #[must_use = "dropping a job stops it"]
 pub struct Job<T, E> {
     queue: UserQueue,
@@ -27,8 +28,8 @@ enum JobState<T, E> {
     Done,
 }
 
-/// Returns a closure that runs `job` inside `span` with `stop` as its cancellation flag, and a channel that
-/// receives the result.
+/// Returns a closure that runs `job` inside `span` with `stop` as its cancellation flag, and a
+/// channel that receives the result.
 pub(crate) fn work<T: Send + 'static, E: Send + 'static>(
     span: Span,
     stop: Stop,
@@ -36,7 +37,8 @@ pub(crate) fn work<T: Send + 'static, E: Send + 'static>(
 ) -> (Work, oneshot::Receiver<Result<T, E>>) {
     let (sender, receiver) = oneshot::channel();
     let work = move || {
-        // A panic drops the sender, so the receiver gets an error. The thread continues with the next job.
+        // A panic drops the sender, so the receiver gets an error. The thread continues with the
+        // next job.
         if let Ok(result) = catch_unwind(AssertUnwindSafe(|| span.in_scope(|| stop.scope(job)))) {
             let _ = sender.send(result);
         }

@@ -1,22 +1,23 @@
-//! Shared HTTP building blocks for Larder's frontends and clients. Nothing in this crate knows what a request
-//! is about.
+//! Shared HTTP building blocks for Larder's frontends and clients. Nothing in this crate knows what
+//! a request is about.
 //!
 //! # Fair use of threads and memory
 //!
-//! - [`FairPool`] is a bounded pool of blocking threads, of which one user gets at most a quarter. Further
-//!   jobs wait in per-user queues that are served round-robin.
-//! - [`UserQueue`] is one user's handle to the pool, and the best place to start reading. It can carry a
-//!   [`larder_core::AccountCheck`], so that a long request fails once its user or device has been removed.
-//! - [`Job`] is the future for a submitted job. Dropping it cancels the job: a queued job is removed, and a
-//!   running job sees the flag from [`larder_core::stop`].
+//! - [`FairPool`] is a bounded pool of blocking threads, of which one user gets at most a quarter.
+//!   Further jobs wait in per-user queues that are served round-robin.
+//! - [`UserQueue`] is one user's handle to the pool, and the best place to start reading. It can
+//!   carry a [`larder_core::AccountCheck`], so that a long request fails once its user or device
+//!   has been removed.
+//! - [`Job`] is the future for a submitted job. Dropping it cancels the job: a queued job is
+//!   removed, and a running job sees the flag from [`larder_core::stop`].
 //! - [`MemoryBudget`] limits the memory held by request and response bodies.
 //! - [`BodyWriter`] streams a request body into a blocking [`Sink`].
 //!
 //! # Responses
 //!
 //! - [`Coding`] negotiates and applies compression.
-//! - [`pages`] has the security headers, the content security policies and the layout of server-rendered
-//!   pages.
+//! - [`pages`] has the security headers, the content security policies and the layout of
+//!   server-rendered pages.
 //! - [`ranges`] parses the Range header.
 //! - [`zip`] encodes the records of a streamed zip archive.
 //!
@@ -70,13 +71,13 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tracing::Span;
 
-/// The maximum number of queued jobs per user. Further jobs are rejected. Each job holds at most one batch of
-/// a body, which is counted by the [`MemoryBudget`].
+/// The maximum number of queued jobs per user. Further jobs are rejected. Each job holds at most
+/// one batch of a body, which is counted by the [`MemoryBudget`].
 pub const MAX_QUEUED_JOBS: usize = 1024;
 /// The divisor for a user's share: one user gets at most 1/4 of the threads and 1/4 of the memory.
 pub const USER_SHARE_DIVISOR: usize = 4;
-/// How long a job whose client has disconnected may stay paused. A device retries within 35 s: it times out
-/// after 20 s and then backs off for up to 15 s.
+/// How long a job whose client has disconnected may stay paused. A device retries within 35 s: it
+/// times out after 20 s and then backs off for up to 15 s.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 /// A bounded pool of blocking threads, shared fairly among users. Clones refer to the same pool.
@@ -99,7 +100,8 @@ pub struct UserQueue {
 }
 
 impl FairPool {
-    /// Creates a pool that runs up to `slots` jobs at a time and reserves memory for bodies from `budget`.
+    /// Creates a pool that runs up to `slots` jobs at a time and reserves memory for bodies from
+    /// `budget`.
     pub fn new(slots: usize, budget: MemoryBudget) -> Self {
         let queue = Arc::new(Mutex::new(Queue::new(
             slots,
@@ -112,7 +114,8 @@ impl FairPool {
         }
     }
 
-    /// Returns a handle for submitting jobs on behalf of `user`. The jobs run in the current tracing span.
+    /// Returns a handle for submitting jobs on behalf of `user`. The jobs run in the current
+    /// tracing span.
     pub fn queue(&self, user: &str) -> UserQueue {
         let user = user.into();
         let account_check = AccountCheck::default();
@@ -124,9 +127,9 @@ impl FairPool {
         }
     }
 
-    /// Runs `work` on a blocking thread. The caller must have acquired a slot for `user`. Must be called
-    /// within a tokio runtime and without holding the queue lock, because the work is dropped right here if
-    /// the runtime is shutting down.
+    /// Runs `work` on a blocking thread. The caller must have acquired a slot for `user`. Must be
+    /// called within a tokio runtime and without holding the queue lock, because the work is
+    /// dropped right here if the runtime is shutting down.
     fn run_on_thread(&self, user: Arc<str>, work: Work) {
         let pool = self.clone();
         Handle::current().spawn_blocking(move || pool.run(user, work));
@@ -142,8 +145,8 @@ impl FairPool {
         }
     }
 
-    /// Removes the user's canceled jobs from the queue. They are dropped outside the lock, because dropping
-    /// their captured values may cancel other jobs.
+    /// Removes the user's canceled jobs from the queue. They are dropped outside the lock, because
+    /// dropping their captured values may cancel other jobs.
     fn remove_canceled(&self, user: &Arc<str>) {
         let canceled = self.queue.lock().take_canceled(user);
         drop(canceled);
@@ -167,8 +170,8 @@ impl UserQueue {
         self.account_check.check()
     }
 
-    /// Starts `job` on a blocking thread, or queues it until a thread is available to this user. Must be
-    /// called within a tokio runtime. Dropping the [`Job`] cancels it.
+    /// Starts `job` on a blocking thread, or queues it until a thread is available to this user.
+    /// Must be called within a tokio runtime. Dropping the [`Job`] cancels it.
     pub fn spawn<T, E>(&self, job: impl FnOnce() -> Result<T, E> + Send + 'static) -> Job<T, E>
     where
         T: Send + 'static,
@@ -184,12 +187,12 @@ impl UserQueue {
     /// Runs `job` and returns its result.
     ///
     /// # Errors
-    /// Errors from `job`; `Unavailable` if the user already has [`MAX_QUEUED_JOBS`] queued jobs; `Internal`
-    /// if the job panicked.
+    /// Errors from `job`; `Unavailable` if the user already has [`MAX_QUEUED_JOBS`] queued jobs;
+    /// `Internal` if the job panicked.
     ///
     /// # Cancel safety
-    /// Dropping the future cancels the job. A queued job never starts, and a running job stops at its next
-    /// call to [`larder_core::stop::check`].
+    /// Dropping the future cancels the job. A queued job never starts, and a running job stops at
+    /// its next call to [`larder_core::stop::check`].
     pub async fn call<T, E>(
         &self,
         job: impl FnOnce() -> Result<T, E> + Send + 'static,
@@ -201,8 +204,8 @@ impl UserQueue {
         self.spawn(job).await
     }
 
-    /// Runs a `job` that modifies data. The user and the device are checked again just before the job starts,
-    /// because reading the request body may have taken a long time.
+    /// Runs a `job` that modifies data. The user and the device are checked again just before the
+    /// job starts, because reading the request body may have taken a long time.
     ///
     /// # Errors
     /// Errors from [`UserQueue::call`]; `Denied` if the user or the device was removed.
@@ -225,8 +228,8 @@ impl UserQueue {
         .await
     }
 
-    /// Runs `work` in the background. It returns no result and cannot be canceled, so it must be short. The
-    /// work is discarded if the user already has [`MAX_QUEUED_JOBS`] queued jobs.
+    /// Runs `work` in the background. It returns no result and cannot be canceled, so it must be
+    /// short. The work is discarded if the user already has [`MAX_QUEUED_JOBS`] queued jobs.
     pub fn spawn_detached(&self, work: impl FnOnce() + Send + 'static) {
         let stop = Stop::new();
         let (work, _) = job::work(self.span.clone(), stop.clone(), move || {
@@ -236,8 +239,8 @@ impl UserQueue {
         self.start(stop, work);
     }
 
-    /// Reserves `bytes` of memory for a body until the returned [`Reservation`] is dropped. A request must
-    /// reserve only once.
+    /// Reserves `bytes` of memory for a body until the returned [`Reservation`] is dropped. A
+    /// request must reserve only once.
     ///
     /// # Errors
     /// `Unavailable` if the memory does not become available within 30 s.
@@ -255,8 +258,8 @@ impl UserQueue {
         }
         let rejected = queue.enqueue(&self.user, stop, work);
         drop(queue);
-        // Rejected work is dropped outside the lock, because dropping its captured values may cancel other
-        // jobs.
+        // Rejected work is dropped outside the lock, because dropping its captured values may
+        // cancel other jobs.
         rejected.is_none()
     }
 

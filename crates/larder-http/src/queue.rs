@@ -13,8 +13,8 @@ pub(crate) struct Queue {
     slots: usize,
     /// The maximum number of running or paused jobs per user.
     slots_per_user: usize,
-    /// The number of running jobs. It can exceed `slots`, because paused jobs resume without waiting for a
-    /// slot.
+    /// The number of running jobs. It can exceed `slots`, because paused jobs resume without
+    /// waiting for a slot.
     running: usize,
     /// The number of paused jobs, whose threads are asleep.
     paused: usize,
@@ -30,8 +30,8 @@ struct UserJobs {
     /// The number of running or paused jobs.
     running: usize,
     waiting: VecDeque<WaitingJob>,
-    /// Wakes the job that is continuing without its client. The weak reference can no longer be upgraded once
-    /// that job has finished.
+    /// Wakes the job that is continuing without its client. The weak reference can no longer be
+    /// upgraded once that job has finished.
     detached: Weak<Condvar>,
 }
 
@@ -96,9 +96,9 @@ impl Queue {
         None
     }
 
-    /// Returns true if this running job may continue without its client. The first of the user's jobs to ask
-    /// holds that right until it finishes. `resumed` identifies the job and is signaled when the user gets
-    /// another job.
+    /// Returns true if this running job may continue without its client. The first of the user's
+    /// jobs to ask holds that right until it finishes. `resumed` identifies the job and is signaled
+    /// when the user gets another job.
     pub(crate) fn claim_detached(&mut self, user: &Arc<str>, resumed: &Arc<Condvar>) -> bool {
         let Some(jobs) = self.queues.get_mut(user) else {
             return false;
@@ -117,8 +117,8 @@ impl Queue {
             .is_none_or(|jobs| jobs.running <= 1 && jobs.waiting.is_empty())
     }
 
-    /// Releases the slot of a running job that is pausing until [`Queue::end_pause`]. The job still counts
-    /// against its user's share. Returns false if too many jobs are already paused.
+    /// Releases the slot of a running job that is pausing until [`Queue::end_pause`]. The job still
+    /// counts against its user's share. Returns false if too many jobs are already paused.
     pub(crate) fn begin_pause(&mut self) -> bool {
         if self.paused >= self.slots {
             return false;
@@ -134,7 +134,8 @@ impl Queue {
         self.running += 1;
     }
 
-    /// Releases the slot of a finished job of `user`, and returns the next job to run on the same thread.
+    /// Releases the slot of a finished job of `user`, and returns the next job to run on the same
+    /// thread.
     pub(crate) fn next_after(&mut self, user: &Arc<str>) -> Option<(Arc<str>, Work)> {
         self.running -= 1;
         if let Some(jobs) = self.queues.get_mut(user) {
@@ -145,8 +146,8 @@ impl Queue {
         next
     }
 
-    /// If a slot is free, acquires it for the next queued job and returns that job. Must be called whenever a
-    /// slot is released.
+    /// If a slot is free, acquires it for the next queued job and returns that job. Must be called
+    /// whenever a slot is released.
     pub(crate) fn next(&mut self) -> Option<(Arc<str>, Work)> {
         if self.running >= self.slots {
             return None;

@@ -14,17 +14,19 @@ pub enum RequestedRange {
     Unsatisfiable,
 }
 
-/// Returns the Range header, unless there is an If-Range header that does not match the entity tag `tag`. See
-/// RFC 9110 § 13.1.5.
+/// Returns the Range header, unless there is an If-Range header that does not match the entity tag
+/// `tag`. See RFC 9110 § 13.1.5.
 pub fn header_for<'a>(headers: &'a HeaderMap, tag: &str) -> Option<&'a str> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     text(header::RANGE).filter(|_| text(header::IF_RANGE).is_none_or(|wanted| wanted.trim() == tag))
 }
 
-/// Parses `header` for a file of `size` bytes. A header with more than `max_ranges` ranges is unsatisfiable.
+/// Parses `header` for a file of `size` bytes. A header with more than `max_ranges` ranges is
+/// unsatisfiable.
 ///
-/// The header is ignored if it is malformed or its unit is not bytes. If overlapping ranges add up to more
-/// than the file's size, the whole file is returned instead. See RFC 9110 § 14.2 and § 17.15.
+/// The header is ignored if it is malformed or its unit is not bytes. If overlapping ranges add up
+/// to more than the file's size, the whole file is returned instead. See RFC 9110 § 14.2 and
+/// § 17.15.
 pub fn parse(header: &str, size: u64, max_ranges: usize) -> RequestedRange {
     let Some((unit, range_set)) = header.split_once('=') else {
         return RequestedRange::Whole;
@@ -67,8 +69,8 @@ pub fn parse(header: &str, size: u64, max_ranges: usize) -> RequestedRange {
     RequestedRange::Parts(parts)
 }
 
-/// Parses one range. The result is empty if the range lies outside the file, and `None` if it violates the
-/// grammar.
+/// Parses one range. The result is empty if the range lies outside the file, and `None` if it
+/// violates the grammar.
 fn parse_range(spec: &str, size: u64) -> Option<Range<u64>> {
     let (first, last) = spec.split_once('-')?;
     let first = first.trim();

@@ -20,7 +20,8 @@ fn runtime() -> tokio::runtime::Runtime {
         .expect("the runtime starts")
 }
 
-/// Starts a job that signals `started` when it starts, and finishes when the returned sender gets a message.
+/// Starts a job that signals `started` when it starts, and finishes when the returned sender gets a
+/// message.
 fn spawn_blocked(
     queue: &UserQueue,
     started: &mpsc::Sender<()>,
@@ -148,9 +149,9 @@ fn only_one_abandoned_job_per_user_continues() {
     assert_eq!(continues, [false, true]);
 }
 
-/// Starts a job for `user` and then drops it, as a disconnecting client does. The job tries to take twice as
-/// many steps as it may without pausing. Returns its step counter, and a channel that closes when it
-/// finishes.
+/// Starts a job for `user` and then drops it, as a disconnecting client does. The job tries to take
+/// twice as many steps as it may without pausing. Returns its step counter, and a channel that
+/// closes when it finishes.
 fn spawn_abandoned(pool: &FairPool, user: &str) -> (Arc<AtomicUsize>, mpsc::Receiver<()>) {
     let steps = Arc::new(AtomicUsize::new(0));
     let step_counter = steps.clone();

@@ -1,8 +1,9 @@
 //! Encodes the records of a zip archive. See PKWARE APPNOTE 6.3.10, § 4.3 to § 4.5.
 //!
-//! Files are stored uncompressed and their checksums follow the content, so the length of every record is
-//! known before any file is read. The content is wrapped in uncompressed DEFLATE blocks (RFC 1951 § 3.2.4),
-//! because streaming readers such as Java's accept a trailing checksum only for DEFLATE.
+//! Files are stored uncompressed and their checksums follow the content, so the length of every
+//! record is known before any file is read. The content is wrapped in uncompressed DEFLATE blocks
+//! (RFC 1951 § 3.2.4), because streaming readers such as Java's accept a trailing checksum only for
+//! DEFLATE.
 
 use jiff::tz::Offset;
 use larder_core::Timestamp;
@@ -14,8 +15,8 @@ const ZIP64_U32: u32 = u32::MAX;
 const ZIP64_U16: u16 = u16::MAX;
 /// The version of the format that a reader needs: 4.5, for zip64.
 const VERSION: u16 = 45;
-/// The "version made by" field: the format version, with Unix as the host system because entries carry Unix
-/// permissions.
+/// The "version made by" field: the format version, with Unix as the host system because entries
+/// carry Unix permissions.
 const MADE_BY: u16 = (3 << 8) | VERSION;
 /// The flag for UTF-8 names.
 const UTF8: u16 = 1 << 11;
@@ -60,8 +61,8 @@ impl ZipEntry {
         content_length(position.saturating_sub(self.content_start())).min(self.size_bytes)
     }
 
-    /// Returns the header of the block that holds the content byte at `offset`, and the content in that
-    /// block.
+    /// Returns the header of the block that holds the content byte at `offset`, and the content in
+    /// that block.
     pub fn block(&self, offset: u64) -> (Vec<u8>, Range<u64>) {
         let start = offset - offset % BLOCK_BYTES;
         let end = start.saturating_add(BLOCK_BYTES).min(self.size_bytes);
@@ -106,8 +107,8 @@ impl ZipEntry {
         .concat()
     }
 
-    /// Returns the data descriptor, which follows the content and holds the checksum. It is empty if there is
-    /// no content.
+    /// Returns the data descriptor, which follows the content and holds the checksum. It is empty
+    /// if there is no content.
     pub fn trailer(&self) -> Vec<u8> {
         let sizes = [self.encoded_bytes(), self.size_bytes];
         let sizes = match to_u32_field(self.encoded_bytes()) {
@@ -153,7 +154,8 @@ impl ZipEntry {
         .concat()
     }
 
-    /// Returns the external attributes: the Unix file type and permissions, plus the MS-DOS directory flag.
+    /// Returns the external attributes: the Unix file type and permissions, plus the MS-DOS
+    /// directory flag.
     fn attributes(&self) -> u32 {
         if self.path.ends_with('/') {
             return (0o040_755 << 16) | (1 << 4);
@@ -194,8 +196,9 @@ impl ZipEntry {
         .concat()
     }
 
-    /// Returns the extended timestamp field, with the modification time in UTC seconds. Every record includes
-    /// it, because Info-ZIP reuses the previous record's extra fields for a record that has none.
+    /// Returns the extended timestamp field, with the modification time in UTC seconds. Every
+    /// record includes it, because Info-ZIP reuses the previous record's extra fields for a record
+    /// that has none.
     fn time_field(&self) -> Vec<u8> {
         let secs = self.mtime.secs().clamp(i32::MIN.into(), i32::MAX.into()) as i32;
         [&b"UT\x05\0\x01"[..], &secs.to_le_bytes()].concat()
@@ -213,8 +216,8 @@ pub fn content_length(encoded_bytes: u64) -> u64 {
     encoded_bytes / block * BLOCK_BYTES + (encoded_bytes % block).saturating_sub(BLOCK_HEADER_BYTES)
 }
 
-/// Returns the end-of-central-directory records for an archive with `count` entries, whose central directory
-/// occupies the byte range `directory`.
+/// Returns the end-of-central-directory records for an archive with `count` entries, whose central
+/// directory occupies the byte range `directory`.
 pub fn end_records(count: usize, directory: &Range<u64>) -> Vec<u8> {
     let size = directory.end - directory.start;
     let short_count = u16::try_from(count).unwrap_or(ZIP64_U16);
@@ -267,7 +270,8 @@ fn to_u32_field(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(ZIP64_U32)
 }
 
-/// Returns the zip64 extra field, which holds the numbers that are too large for their regular fields.
+/// Returns the zip64 extra field, which holds the numbers that are too large for their regular
+/// fields.
 fn zip64(numbers: &[u64]) -> Vec<u8> {
     let bytes: Vec<u8> = numbers
         .iter()
@@ -281,8 +285,8 @@ fn zip64(numbers: &[u64]) -> Vec<u8> {
     .concat()
 }
 
-/// Returns the MS-DOS time and date, which have a resolution of two seconds. Times outside the years 1980 to
-/// 2107 are clamped. See PKWARE APPNOTE § 4.4.6.
+/// Returns the MS-DOS time and date, which have a resolution of two seconds. Times outside the
+/// years 1980 to 2107 are clamped. See PKWARE APPNOTE § 4.4.6.
 fn dos_time(time: Timestamp) -> [u16; 2] {
     let secs = time.secs().clamp(DOS_FIRST_S, DOS_LAST_S);
     let date = Offset::UTC.to_datetime(jiff::Timestamp::from_second(secs).unwrap_or_default());

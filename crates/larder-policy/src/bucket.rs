@@ -1,9 +1,9 @@
 //! A byte-based token bucket built on `governor`, which calls its tokens cells.
 //!
-//! Using one cell per byte does not work: `governor` stores whole nanoseconds per cell, so a 500 MiB/s limit
-//! ran 76% too fast. Instead, a cell is the number of bytes allowed in 1/10,000 s, and any fraction of a cell
-//! is carried over to the next charge. A *grant* is the largest number of bytes that a single charge can
-//! take. [`crate::rate_limit`] builds on this module.
+//! Using one cell per byte does not work: `governor` stores whole nanoseconds per cell, so a 500
+//! MiB/s limit ran 76% too fast. Instead, a cell is the number of bytes allowed in 1/10,000 s, and
+//! any fraction of a cell is carried over to the next charge. A *grant* is the largest number of
+//! bytes that a single charge can take. [`crate::rate_limit`] builds on this module.
 
 use crate::{Rate, Tick};
 use governor::clock::Clock;
@@ -16,14 +16,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Cells per second. Low enough that a cell's duration in nanoseconds is accurate to 0.1%, and high enough
-/// that one grant spans several cells.
+/// Cells per second. Low enough that a cell's duration in nanoseconds is accurate to 0.1%, and high
+/// enough that one grant spans several cells.
 const CELLS_PER_S: u64 = 10_000;
-/// The bucket's capacity in addition to two grants, expressed as the time that it takes to fill. Compensates
-/// for tasks that wake up late.
+/// The bucket's capacity in addition to two grants, expressed as the time that it takes to fill.
+/// Compensates for tasks that wake up late.
 const SLACK: Duration = Duration::from_millis(100);
 
-/// A token bucket that fills at a fixed rate. A single charge takes at most one grant of `grant_bytes`.
+/// A token bucket that fills at a fixed rate. A single charge takes at most one grant of
+/// `grant_bytes`.
 pub struct Bucket {
     limiter: RateLimiter<NotKeyed, InMemoryState, ManualClock, NoOpMiddleware<Nanos>>,
     clock: ManualClock,
@@ -77,8 +78,8 @@ impl Bucket {
         )
     }
 
-    /// Reserves `bytes`, up to the grant size, for the next [`Bucket::spend`]. The reservation persists if
-    /// the request is blocked on another bucket, so a retry is not charged twice.
+    /// Reserves `bytes`, up to the grant size, for the next [`Bucket::spend`]. The reservation
+    /// persists if the request is blocked on another bucket, so a retry is not charged twice.
     ///
     /// # Errors
     /// Returns the tick at which to retry if the bucket has too few tokens.
@@ -125,8 +126,8 @@ impl Bucket {
     }
 }
 
-/// Returns the grant size for a rate. Grants are small at low rates, so that eight streams sharing 64 KiB/s
-/// each get a turn twice a second, and large at high rates to reduce overhead.
+/// Returns the grant size for a rate. Grants are small at low rates, so that eight streams sharing
+/// 64 KiB/s each get a turn twice a second, and large at high rates to reduce overhead.
 fn grant_bytes(rate: Rate) -> u64 {
     match rate.bytes_per_s() {
         0..0x4_0000 => 4 << 10,

@@ -1,8 +1,9 @@
 //! Detects when one author replaces or deletes unusually many old files, as ransomware does.
 //!
-//! Each author has a leaky bucket. Every lost old file adds one to it, and it drains by [`BURST_FILES`] per
-//! hour. A *burst* lasts from the first loss until the bucket is empty again, and is reported once if it fills
-//! the bucket. Occasional edits and steady clean-ups drain away, however long they continue.
+//! Each author has a leaky bucket. Every lost old file adds one to it, and it drains by
+//! [`BURST_FILES`] per hour. A *burst* lasts from the first loss until the bucket is empty again,
+//! and is reported once if it fills the bucket. Occasional edits and steady clean-ups drain away,
+//! however long they continue.
 //!
 //! See `docs/decisions/0640-detect-bursts-by-counting-old-files.md`.
 
@@ -14,8 +15,8 @@ use std::time::Duration;
 
 /// The number of lost old files that fills an author's bucket.
 pub const BURST_FILES: usize = 200;
-/// A file is old after this many days. Build output and caches are usually rewritten sooner, even after a
-/// long weekend.
+/// A file is old after this many days. Build output and caches are usually rewritten sooner, even
+/// after a long weekend.
 pub const OLD_AFTER_DAYS: i64 = 7;
 /// The time in which one file drains from a bucket.
 const DRAIN_TIME: Duration = Duration::from_secs(3600 / BURST_FILES as u64);
@@ -23,15 +24,16 @@ const DRAIN_TIME: Duration = Duration::from_secs(3600 / BURST_FILES as u64);
 const FULL_LEVEL: Duration = DRAIN_TIME.saturating_mul(BURST_FILES as u32 - 1);
 /// Changes belong to the same run unless there is a longer pause between them.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
-/// How much of the run before the first loss belongs to a burst. Ransomware renames a file or writes its
-/// encrypted copy before it destroys the original, but the limit protects the work of a device that never
-/// pauses.
+/// How much of the run before the first loss belongs to a burst. Ransomware renames a file or
+/// writes its encrypted copy before it destroys the original, but the limit protects the work of a
+/// device that never pauses.
 const MAX_LEAD_NS: i64 = 600 * SECOND_NS;
 /// Maximum number of tracked authors. Each takes up to 2 KiB.
 const MAX_AUTHORS: usize = 1024;
 
-/// Returns true if `node` is a file that has been neither created nor written recently. The creation time
-/// matters because extracting an archive creates new files with old modification times.
+/// Returns true if `node` is a file that has been neither created nor written recently. The
+/// creation time matters because extracting an archive creates new files with old modification
+/// times.
 pub fn is_old_file(node: &Node, now: Timestamp) -> bool {
     node.is_file() && now.0.saturating_sub(node.mtime.max(node.btime).0) >= OLD_AFTER_DAYS * DAY_NS
 }
@@ -53,8 +55,8 @@ struct Activity {
     /// The time of the first change of the current burst.
     burst_start: Timestamp,
     is_reported: bool,
-    /// The last files that the burst has counted. Some applications save a file again and again and keep its
-    /// modification time, so that it stays old.
+    /// The last files that the burst has counted. Some applications save a file again and again and
+    /// keep its modification time, so that it stays old.
     counted: VecDeque<NodeId>,
 }
 
@@ -67,11 +69,11 @@ impl<K> Default for BurstDetector<K> {
 }
 
 impl<K: Clone + Eq + Hash> BurstDetector<K> {
-    /// Records a commit by `author` that replaced or deleted `lost_files`, which may be empty. `at` is the
-    /// commit's wall-clock time.
+    /// Records a commit by `author` that replaced or deleted `lost_files`, which may be empty. `at`
+    /// is the commit's wall-clock time.
     ///
-    /// If this commit makes the burst large enough to report, returns the time from which the author's changes
-    /// have to be undone.
+    /// If this commit makes the burst large enough to report, returns the time from which the
+    /// author's changes have to be undone.
     pub fn record(
         &mut self,
         author: K,

@@ -1,13 +1,15 @@
 //! Policies for files that changed on both a device and its server. A policy only picks a side:
-//! `larder_sync::conflict` applies the result to mounts, and `folder_sync` applies it to synced folders.
+//! `larder_sync::conflict` applies the result to mounts, and `folder_sync` applies it to synced
+//! folders.
 
 use larder_core::Timestamp;
 
-/// Decides which content wins when both sides changed a file. The losing content is preserved as a conflict
-/// copy or as a version in the history.
+/// Decides which content wins when both sides changed a file. The losing content is preserved as a
+/// conflict copy or as a version in the history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ConflictPolicy {
-    /// The server's content keeps the name, and the device's content becomes a conflict copy next to it.
+    /// The server's content keeps the name, and the device's content becomes a conflict copy next
+    /// to it.
     #[default]
     KeepBoth,
     /// The content with the later mtime wins. Ties go to the server.

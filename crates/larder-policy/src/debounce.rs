@@ -1,8 +1,8 @@
-//! Decides when to announce that a warning has begun or ended, so that a flapping warning does not cause a
-//! flood of messages.
+//! Decides when to announce that a warning has begun or ended, so that a flapping warning does not
+//! cause a flood of messages.
 //!
-//! The end of a warning is announced only after the warning has stayed away for a while. That wait grows each
-//! time the warning returns, and is reset after a quiet day.
+//! The end of a warning is announced only after the warning has stayed away for a while. That wait
+//! grows each time the warning returns, and is reset after a quiet day.
 
 use crate::Tick;
 use std::time::Duration;
@@ -89,7 +89,8 @@ mod tests {
 
     const DAY: u64 = 24 * 60;
 
-    /// Observes a warning once a minute for three days, and returns the announcements with their minutes.
+    /// Observes a warning once a minute for three days, and returns the announcements with their
+    /// minutes.
     fn announcements(applies: impl Fn(u64) -> bool) -> Vec<(u64, Transition)> {
         let mut debouncer = Debouncer::new(Duration::from_secs(60));
         let mut announced = Vec::new();

@@ -1,5 +1,5 @@
-//! Parses durations such as `90s`, `2h`, `1h30m` and `7d`. See `rate` for rates and sizes, and `timetable`
-//! for times of the week.
+//! Parses durations such as `90s`, `2h`, `1h30m` and `7d`. See `rate` for rates and sizes, and
+//! `timetable` for times of the week.
 
 use crate::invalid_input::Input;
 use larder_core::{Error, Result};

@@ -12,8 +12,8 @@ pub(crate) struct Input<'a> {
 }
 
 impl Input<'_> {
-    /// Returns an `Invalid` error that names `word`, its position in the text, and the reason. `word` must be
-    /// a slice of the text.
+    /// Returns an `Invalid` error that names `word`, its position in the text, and the reason.
+    /// `word` must be a slice of the text.
     pub(crate) fn invalid_word(self, word: &str, reason: &str) -> Error {
         let Self { kind, text } = self;
         let offset = word.as_ptr() as usize - text.as_ptr() as usize;

@@ -1,9 +1,10 @@
-//! Known time: a clock that is protected against wall clock jumps. History, the trash and everything else
-//! that expires by age use it.
+//! Known time: a clock that is protected against wall clock jumps. History, the trash and
+//! everything else that expires by age use it.
 //!
-//! The wall clock may be off by years, either briefly or since boot. While the machine is running, known time
-//! therefore advances only with uptime. The wall clock is used only to learn how long the machine was off:
-//! shortly after boot, known time may jump forward to it, up to a limit. Known time never moves backward.
+//! The wall clock may be off by years, either briefly or since boot. While the machine is running,
+//! known time therefore advances only with uptime. The wall clock is used only to learn how long
+//! the machine was off: shortly after boot, known time may jump forward to it, up to a limit. Known
+//! time never moves backward.
 //!
 //! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
@@ -11,14 +12,14 @@ use larder_core::{DAY_NS, HOUR_NS, Timestamp};
 
 /// Maximum total clock jump accepted per boot, regardless of the retention period.
 const MAX_JUMP_NS: i64 = 15 * DAY_NS;
-/// Clock jumps are accepted until this uptime. A machine without a battery-backed clock gets the time from
-/// the network a few minutes after boot, and the first purge, an hour after startup, still has to pick up
-/// that correction.
+/// Clock jumps are accepted until this uptime. A machine without a battery-backed clock gets the
+/// time from the network a few minutes after boot, and the first purge, an hour after startup,
+/// still has to pick up that correction.
 const BOOT_WINDOW_NS: i64 = 2 * HOUR_NS;
 
-/// Returns the maximum clock jump per boot for a retention period of `retention_ns`, chosen so that a wrong
-/// clock expires at most the older half of the retained data. If `retention_ns` is 0, the global limit
-/// applies.
+/// Returns the maximum clock jump per boot for a retention period of `retention_ns`, chosen so that
+/// a wrong clock expires at most the older half of the retained data. If `retention_ns` is 0, the
+/// global limit applies.
 pub fn max_jump_ns(retention_ns: i64) -> i64 {
     if retention_ns == 0 {
         MAX_JUMP_NS
@@ -56,9 +57,9 @@ impl KnownTime {
         Timestamp(self.at.0.saturating_add(elapsed_ns))
     }
 
-    /// Advances by uptime, and then jumps to the wall clock time `now` if allowed. Jumps are allowed on the
-    /// first call after a boot and during the first two hours of uptime, up to `max_jump_ns` in total.
-    /// Returns how far the wall clock is still ahead.
+    /// Advances by uptime, and then jumps to the wall clock time `now` if allowed. Jumps are
+    /// allowed on the first call after a boot and during the first two hours of uptime, up to
+    /// `max_jump_ns` in total. Returns how far the wall clock is still ahead.
     pub fn advance(&mut self, now: Timestamp, uptime_ns: i64, max_jump_ns: i64) -> i64 {
         self.at = self.advanced_by_uptime(uptime_ns);
         let is_booting = self.uptime_ns.replace(uptime_ns).is_none() || uptime_ns < BOOT_WINDOW_NS;
@@ -86,7 +87,8 @@ mod tests {
     #[test]
     fn clock_jump_after_boot_is_bounded() {
         let booted = || KnownTime::new(Timestamp(10 * DAY_NS));
-        // The wall clock is one day ahead, slightly behind, far behind, and too far ahead to be accepted.
+        // The wall clock is one day ahead, slightly behind, far behind, and too far ahead to be
+        // accepted.
         for (now, known, ahead) in [(11, 11, 0), (9, 10, 0), (-400, 10, 0), (410, 10, 400)] {
             assert_eq!(
                 advance(&mut booted(), now * DAY_NS, 0),

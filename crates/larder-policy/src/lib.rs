@@ -1,9 +1,9 @@
-//! Larder's decision logic, free of I/O: what to transfer next and how fast, when to retry, when schedules
-//! run, and which files a device keeps.
+//! Larder's decision logic, free of I/O: what to transfer next and how fast, when to retry, when
+//! schedules run, and which files a device keeps.
 //!
-//! Nothing in this crate reads a clock or blocks, so it can be tested deterministically. The caller passes in
-//! the time as a [`Tick`] (or a [`Timestamp`](larder_core::Timestamp) for schedules), supplies random
-//! numbers, and does any waiting itself.
+//! Nothing in this crate reads a clock or blocks, so it can be tested deterministically. The caller
+//! passes in the time as a [`Tick`] (or a [`Timestamp`](larder_core::Timestamp) for schedules),
+//! supplies random numbers, and does any waiting itself.
 //!
 //! The modules are largely independent. Start with the one for your topic:
 //!

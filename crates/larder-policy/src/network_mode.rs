@@ -26,8 +26,8 @@ impl NetworkMode {
         }
     }
 
-    /// Returns an error if this mode forbids a request. `can_wait` is true if no application is waiting for
-    /// the response.
+    /// Returns an error if this mode forbids a request. `can_wait` is true if no application is
+    /// waiting for the response.
     pub fn rejection(self, can_wait: bool) -> Option<Error> {
         match self {
             NetworkMode::Offline => Some(Error::unavailable(

@@ -1,4 +1,5 @@
-//! Parses points in time as people write them, and project names with a time, such as `home@yesterday`.
+//! Parses points in time as people write them, and project names with a time, such as
+//! `home@yesterday`.
 
 use jiff::civil::{DateTime, Time};
 use jiff::tz::TimeZone;
@@ -32,8 +33,8 @@ pub fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp> {
     })
 }
 
-/// Splits `PROJECT@TIME` into the project and the text of the time. Returns `None` unless `name` ends with a
-/// valid time, so that a name such as `anna@work` is left alone.
+/// Splits `PROJECT@TIME` into the project and the text of the time. Returns `None` unless `name`
+/// ends with a valid time, so that a name such as `anna@work` is left alone.
 pub fn split_project(name: &str) -> Option<(&str, &str)> {
     let (project, time) = name.rsplit_once('@')?;
     (!project.is_empty() && parse(time, Timestamp(0), &TimeZone::UTC).is_ok())

@@ -1,4 +1,5 @@
-//! Decides how far to prefetch: a sequential reader gets a growing readahead window, random access gets none.
+//! Decides how far to prefetch: a sequential reader gets a growing readahead window, random access
+//! gets none.
 
 use std::ops::Range;
 
@@ -6,8 +7,8 @@ use std::ops::Range;
 const MIN_WINDOW_BYTES: u64 = 256 << 10;
 /// Maximum window size.
 const MAX_WINDOW_BYTES: u64 = 8 << 20;
-/// A read that starts within this distance of the previous reads still counts as sequential, because the
-/// kernel may issue reads out of order.
+/// A read that starts within this distance of the previous reads still counts as sequential,
+/// because the kernel may issue reads out of order.
 const SLACK_BYTES: u64 = 2 << 20;
 
 /// The access pattern of one reader.
@@ -22,11 +23,12 @@ pub struct ReadAhead {
 }
 
 impl ReadAhead {
-    /// Records a read of `range` in a file of `size_bytes`. Returns the range to prefetch after it, if any.
+    /// Records a read of `range` in a file of `size_bytes`. Returns the range to prefetch after it,
+    /// if any.
     ///
-    /// The window is half as long as the sequential run so far, up to 8 MiB, so reading only the start of a
-    /// file transfers at most 50% more than was read. The next window is requested when half of the current
-    /// one has been read.
+    /// The window is half as long as the sequential run so far, up to 8 MiB, so reading only the
+    /// start of a file transfers at most 50% more than was read. The next window is requested when
+    /// half of the current one has been read.
     pub fn read(&mut self, range: &Range<u64>, size_bytes: u64) -> Option<Range<u64>> {
         if range.start.abs_diff(self.read_end) > SLACK_BYTES {
             *self = Self {

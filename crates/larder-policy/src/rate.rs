@@ -1,5 +1,5 @@
-//! Parses and formats rates such as `2MiB/s`, `500 KiB/s`, `2M` and `1.5MB/s`, and parses sizes. Formatted
-//! rates round-trip through the parser.
+//! Parses and formats rates such as `2MiB/s`, `500 KiB/s`, `2M` and `1.5MB/s`, and parses sizes.
+//! Formatted rates round-trip through the parser.
 
 use crate::invalid_input::Input;
 use larder_core::{Error, Result};
@@ -65,8 +65,8 @@ impl Rate {
     }
 }
 
-/// Parses `words`, a substring of `input`, as a number with a unit, and returns the value in bytes. `hint`
-/// is appended to error messages.
+/// Parses `words`, a substring of `input`, as a number with a unit, and returns the value in bytes.
+/// `hint` is appended to error messages.
 fn amount(input: Input<'_>, words: &str, hint: &str) -> Result<f64> {
     let invalid = |word: &str, why: &str| input.invalid_word(word, &format!("{why}; {hint}"));
     if words.is_empty() {

@@ -1,21 +1,22 @@
 //! Hierarchical rate limiting: decides which stream may transfer its next bytes, and when.
 //!
-//! This is a pure state machine. A stream requests bytes and receives a [`Ticket`]. The caller then calls
-//! [`Throttle::poll`] until it returns [`ThrottleStep::Wait`] or [`ThrottleStep::Idle`], and polls again at
-//! the returned tick or after any other call.
+//! This is a pure state machine. A stream requests bytes and receives a [`Ticket`]. The caller then
+//! calls [`Throttle::poll`] until it returns [`ThrottleStep::Wait`] or [`ThrottleStep::Idle`], and
+//! polls again at the returned tick or after any other call.
 //!
-//! Limits form a tree with the levels transfer, device, user, direction and root. A request is granted once
-//! every level from the stream's own up to the root has enough tokens. Within a level, requests are served in
-//! FIFO order with one bounded grant each, which shares the rate evenly among its streams. Levels get equal
-//! shares of the bandwidth, regardless of how many streams each has.
+//! Limits form a tree with the levels transfer, device, user, direction and root. A request is
+//! granted once every level from the stream's own up to the root has enough tokens. Within a level,
+//! requests are served in FIFO order with one bounded grant each, which shares the rate evenly
+//! among its streams. Levels get equal shares of the bandwidth, regardless of how many streams each
+//! has.
 
 use crate::{Rate, Tick, bucket::Bucket};
 use std::collections::{HashMap, VecDeque};
 
 /// Maximum size of a single grant when no limit applies.
 pub const UNLIMITED_GRANT_BYTES: u64 = 1 << 20;
-/// After this many consecutive grants to readers, a bulk request is served, so that bulk transfers never
-/// starve.
+/// After this many consecutive grants to readers, a bulk request is served, so that bulk transfers
+/// never starve.
 const MAX_CONSECUTIVE_URGENT: u32 = 16;
 
 /// The urgency of a stream. Readers are served before bulk transfers.
@@ -45,7 +46,8 @@ pub struct Ticket(u64);
 pub enum ThrottleStep {
     /// The holder of the ticket may transfer this many bytes.
     Grant(Ticket, u64),
-    /// Nothing can be granted before this tick, unless a rate changes or a request is added or cancelled.
+    /// Nothing can be granted before this tick, unless a rate changes or a request is added or
+    /// cancelled.
     Wait(Tick),
     /// No request is waiting.
     Idle,
@@ -80,8 +82,8 @@ pub struct Throttle {
     next_level: u64,
     next_ticket: u64,
     consecutive_urgent: u32,
-    /// The virtual time of the fair queue, measured in bytes. It is the position at which the latest grant
-    /// started.
+    /// The virtual time of the fair queue, measured in bytes. It is the position at which the
+    /// latest grant started.
     virtual_time_bytes: u64,
 }
 
@@ -111,7 +113,8 @@ impl Node {
 }
 
 impl Throttle {
-    /// Creates a throttle that has only the root level, with the given limit. `None` means no limit.
+    /// Creates a throttle that has only the root level, with the given limit. `None` means no
+    /// limit.
     pub fn new(limit: Option<Rate>, now: Tick) -> Self {
         Self {
             levels: HashMap::from([(LimitLevel::ROOT, Node::new(None, limit, now))]),
@@ -162,8 +165,8 @@ impl Throttle {
         }
     }
 
-    /// Queues a request from a stream at `level` to transfer `bytes`. Grants are limited in size, so the
-    /// stream may be granted fewer bytes.
+    /// Queues a request from a stream at `level` to transfer `bytes`. Grants are limited in size,
+    /// so the stream may be granted fewer bytes.
     pub fn request(
         &mut self,
         level: LimitLevel,
@@ -193,8 +196,8 @@ impl Throttle {
         ticket
     }
 
-    /// Cancels a request: removes it from its queue, and from the request counts of its level and that
-    /// level's ancestors.
+    /// Cancels a request: removes it from its queue, and from the request counts of its level and
+    /// that level's ancestors.
     pub fn cancel(&mut self, ticket: Ticket) {
         let Some((level, _)) = self.requests.remove(&ticket) else {
             return;
@@ -221,7 +224,8 @@ impl Throttle {
         }
         let is_bulk_turn = self.consecutive_urgent >= MAX_CONSECUTIVE_URGENT;
         let classes = [StreamClass::Reader, StreamClass::Bulk];
-        // Levels with too few tokens for an earlier request. Later, smaller requests must not overtake it.
+        // Levels with too few tokens for an earlier request. Later, smaller requests must not
+        // overtake it.
         let mut exhausted: Vec<LimitLevel> = Vec::new();
         let mut earliest: Option<Tick> = None;
         for class in if is_bulk_turn {
@@ -248,8 +252,9 @@ impl Throttle {
         earliest.map_or(ThrottleStep::Idle, ThrottleStep::Wait)
     }
 
-    /// Reserves the next grant for `level` in its own bucket and its ancestors' buckets. On failure, returns
-    /// when to retry, or `None` if blocked by a level in `exhausted`, whose retry time is already known.
+    /// Reserves the next grant for `level` in its own bucket and its ancestors' buckets. On
+    /// failure, returns when to retry, or `None` if blocked by a level in `exhausted`, whose retry
+    /// time is already known.
     fn reserve(
         &mut self,
         level: LimitLevel,
@@ -308,8 +313,8 @@ impl Throttle {
             0
         };
         if let Some(node) = self.levels.get_mut(&level) {
-            // Start no earlier than the current virtual time, so that a level that was idle, or blocked by
-            // another limit, cannot claim the share that it missed.
+            // Start no earlier than the current virtual time, so that a level that was idle, or
+            // blocked by another limit, cannot claim the share that it missed.
             self.virtual_time_bytes = self.virtual_time_bytes.max(node.served_bytes);
             node.served_bytes = self.virtual_time_bytes + grant_bytes;
         }

@@ -1,8 +1,9 @@
-//! Exponential backoff with full jitter, used by the planner and by callers that retry their own requests.
+//! Exponential backoff with full jitter, used by the planner and by callers that retry their own
+//! requests.
 //!
-//! The delay is drawn uniformly between zero and `base × 2^n`, so that devices that lost the same server do
-//! not all reconnect at once. It is added on top of any `Retry-After` from the server. The caller supplies
-//! the random number.
+//! The delay is drawn uniformly between zero and `base × 2^n`, so that devices that lost the same
+//! server do not all reconnect at once. It is added on top of any `Retry-After` from the server.
+//! The caller supplies the random number.
 //!
 //! See "Exponential Backoff And Jitter" on the AWS Architecture Blog, and RFC 9110 § 10.2.3.
 
@@ -11,8 +12,8 @@ use std::time::Duration;
 
 /// Maximum delay before the first retry: about six round trips of 40 ms.
 pub const BASE_DELAY: Duration = Duration::from_millis(250);
-/// Maximum delay before any retry. A recovered server is noticed within a minute, and one request per minute
-/// is cheap.
+/// Maximum delay before any retry. A recovered server is noticed within a minute, and one request
+/// per minute is cheap.
 pub const MAX_DELAY: Duration = Duration::from_secs(60);
 /// Maximum delay for the change feed and for uploads, where users notice the lag.
 pub const MAX_SYNC_DELAY: Duration = Duration::from_secs(15);
@@ -22,8 +23,9 @@ pub const MAX_URGENT_DELAY: Duration = Duration::from_secs(2);
 /// indefinitely.
 pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
-/// Returns the delay after `failures` consecutive failures: between zero and [`BASE_DELAY`] × 2^(`failures` −
-/// 1), capped at `ceiling`. `jitter`, from 0 to `u32::MAX`, selects the point in that range.
+/// Returns the delay after `failures` consecutive failures: between zero and [`BASE_DELAY`] ×
+/// 2^(`failures` − 1), capped at `ceiling`. `jitter`, from 0 to `u32::MAX`, selects the point in
+/// that range.
 pub fn delay(failures: u32, ceiling: Duration, jitter: u32) -> Duration {
     let doublings = failures.saturating_sub(1).min(31);
     let upper_bound = BASE_DELAY.saturating_mul(1 << doublings).min(ceiling);
@@ -54,8 +56,8 @@ pub struct Retry {
 }
 
 impl Retry {
-    /// Creates a retry state with no failures. Delays are capped at `ceiling`, not counting a server's
-    /// `Retry-After`.
+    /// Creates a retry state with no failures. Delays are capped at `ceiling`, not counting a
+    /// server's `Retry-After`.
     pub fn new(ceiling: Duration) -> Self {
         Self {
             failures: 0,
@@ -74,8 +76,8 @@ impl Retry {
         delay(self.failures, self.ceiling, jitter)
     }
 
-    /// Records a failure and returns when to retry. The jittered delay is added on top of `retry_after`,
-    /// because the server gave the same value to every client that it rejected.
+    /// Records a failure and returns when to retry. The jittered delay is added on top of
+    /// `retry_after`, because the server gave the same value to every client that it rejected.
     pub fn failed(&mut self, now: Tick, retry_after: Option<Duration>, jitter: u32) -> Tick {
         let requested_delay = retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
         now.after(requested_delay).after(self.next_delay(jitter))

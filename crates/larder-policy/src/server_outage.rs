@@ -1,15 +1,16 @@
 //! A circuit breaker that limits how long reads wait for an unresponsive server.
 //!
 //! A read that times out is rarely alone: the kernel retries a failed readahead page by page, and
-//! applications read one file after another. If each read waited for its full timeout, an application would
-//! block for minutes. Later reads therefore fail immediately until data arrives again. Every few seconds, one
-//! read waits for a fresh request, because the pending requests may have been lost along with the network.
+//! applications read one file after another. If each read waited for its full timeout, an
+//! application would block for minutes. Later reads therefore fail immediately until data arrives
+//! again. Every few seconds, one read waits for a fresh request, because the pending requests may
+//! have been lost along with the network.
 
 use crate::Tick;
 use std::time::Duration;
 
-/// Timeout for the response to a fresh request. Connection setup and TLS take three round trips, each up to
-/// 0.6 s over a satellite link.
+/// Timeout for the response to a fresh request. Connection setup and TLS take three round trips,
+/// each up to 0.6 s over a satellite link.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between fresh requests.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
@@ -43,8 +44,8 @@ struct Outage {
 }
 
 impl ServerOutage {
-    /// Clears the outage if `received` has changed since the last call. `received` is a counter that
-    /// increases whenever data arrives. Call this before any other method.
+    /// Clears the outage if `received` has changed since the last call. `received` is a counter
+    /// that increases whenever data arrives. Call this before any other method.
     pub fn update(&mut self, now: Tick, received: u64) -> &mut Self {
         if self.received != received {
             *self = Self {
@@ -56,7 +57,8 @@ impl ServerOutage {
         self
     }
 
-    /// Records that a read timed out. An outage starts if nothing has been received for the given duration.
+    /// Records that a read timed out. An outage starts if nothing has been received for the given
+    /// duration.
     pub fn record_timeout(&mut self, now: Tick, max_silence: Duration) {
         if self.outage.is_none() && now.since(self.received_at) >= max_silence {
             self.outage = Some(Outage {
@@ -66,8 +68,9 @@ impl ServerOutage {
         }
     }
 
-    /// Records that the server is unreachable. `is_first` marks the first failure in a series. An outage
-    /// starts once the failures have lasted for the given duration, even if no read has timed out yet.
+    /// Records that the server is unreachable. `is_first` marks the first failure in a series. An
+    /// outage starts once the failures have lasted for the given duration, even if no read has
+    /// timed out yet.
     pub fn record_unreachable(&mut self, now: Tick, is_first: bool, max_silence: Duration) {
         if is_first {
             self.received_at = now;
@@ -80,8 +83,8 @@ impl ServerOutage {
         self.outage.is_some()
     }
 
-    /// Returns how long a read that begins `now` may wait. `has_request_in_flight` is true if a request is in
-    /// flight.
+    /// Returns how long a read that begins `now` may wait. `has_request_in_flight` is true if a
+    /// request is in flight.
     pub fn read_wait(&mut self, now: Tick, has_request_in_flight: bool) -> ReadWait {
         let Some(outage) = &mut self.outage else {
             return ReadWait::Full;

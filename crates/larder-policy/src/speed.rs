@@ -1,5 +1,5 @@
-//! Measures transfer speed over the last ten seconds, for display to users. The planner uses its own
-//! measurements, such as those in `concurrency_window`.
+//! Measures transfer speed over the last ten seconds, for display to users. The planner uses its
+//! own measurements, such as those in `concurrency_window`.
 
 use crate::Tick;
 
@@ -32,8 +32,9 @@ impl Speed {
         self.bytes_by_second[(second % WINDOW_S as u64) as usize] += bytes;
     }
 
-    /// Returns the mean speed over the last ten seconds, or since the transfer became active if that is more
-    /// recent. Averages over at least one second, so that the first bytes do not give an absurdly high speed.
+    /// Returns the mean speed over the last ten seconds, or since the transfer became active if
+    /// that is more recent. Averages over at least one second, so that the first bytes do not give
+    /// an absurdly high speed.
     pub(crate) fn bytes_per_s(&self, now: Tick) -> f64 {
         let second = now.0 / SECOND_NS;
         let window_seconds = (0..WINDOW_S as u64).filter_map(|age| second.checked_sub(age));

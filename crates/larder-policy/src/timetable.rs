@@ -1,12 +1,13 @@
 //! Rate limits that vary with the time of the week.
 //!
-//! Two syntaxes are supported. One is a limit followed by time windows, such as `2MiB/s mon-fri 08:00-18:00`.
-//! The other is rclone's `--bwlimit` syntax (see rclone.org/docs), such as `08:00,512k 19:00,10M 23:00,off`,
-//! with `Sat-10:00,off` for individual days and `10M:100k` for separate upload and download rates. A
-//! timetable is displayed as it was written. The caller supplies the local time.
+//! Two syntaxes are supported. One is a limit followed by time windows, such as
+//! `2MiB/s mon-fri 08:00-18:00`. The other is rclone's `--bwlimit` syntax (see rclone.org/docs),
+//! such as `08:00,512k 19:00,10M 23:00,off`, with `Sat-10:00,off` for individual days and
+//! `10M:100k` for separate upload and download rates. A timetable is displayed as it was written.
+//! The caller supplies the local time.
 //!
-//! A limit of 0 with windows pauses transfers during those windows. Anywhere else 0 is rejected, because
-//! rclone treats it as unlimited.
+//! A limit of 0 with windows pauses transfers during those windows. Anywhere else 0 is rejected,
+//! because rclone treats it as unlimited.
 
 use crate::Rate;
 use crate::invalid_input::Input;
@@ -74,8 +75,8 @@ const DISABLED: &str = "disabled ";
 /// A limit for every minute of the week.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Timetable {
-    /// Each limit with the minute at which it takes effect, in ascending order. Adjacent limits differ. The
-    /// last entry wraps around to the first.
+    /// Each limit with the minute at which it takes effect, in ascending order. Adjacent limits
+    /// differ. The last entry wraps around to the first.
     entries: Vec<(WeekMinute, Allowance)>,
     /// The timetable as it was written, with single spaces.
     text: String,
@@ -91,8 +92,8 @@ impl Timetable {
         }
     }
 
-    /// Returns a timetable with no limits that remembers this one, so that [`Timetable::enabled`] can restore
-    /// it.
+    /// Returns a timetable with no limits that remembers this one, so that [`Timetable::enabled`]
+    /// can restore it.
     pub fn disabled(self) -> Self {
         if self.is_off() {
             self
@@ -115,8 +116,8 @@ impl Timetable {
             .unwrap_or_else(|| self.clone())
     }
 
-    /// Parses a plain limit (`2MiB/s`, `off`), a limit with windows, or an rclone timetable, any of which may
-    /// be marked as disabled.
+    /// Parses a plain limit (`2MiB/s`, `off`), a limit with windows, or an rclone timetable, any of
+    /// which may be marked as disabled.
     ///
     /// # Errors
     /// `Invalid`, naming the offending word, its position and the reason.
@@ -187,13 +188,13 @@ impl Timetable {
         })
     }
 
-    /// Parses a limit that applies only within `windows`, a space-separated list of windows such as `mon-fri
-    /// 08:00-18:00`, `sat,sun 22:00-06:00` or `12:00-13:00`. A limit of `0` pauses transfers within the
-    /// windows.
+    /// Parses a limit that applies only within `windows`, a space-separated list of windows such as
+    /// `mon-fri 08:00-18:00`, `sat,sun 22:00-06:00` or `12:00-13:00`. A limit of `0` pauses
+    /// transfers within the windows.
     ///
     /// # Errors
-    /// `Invalid` for a syntax error, naming the offending word, its position and the reason. Also `Invalid`
-    /// for more than 50 windows, or for a pause that covers the whole week.
+    /// `Invalid` for a syntax error, naming the offending word, its position and the reason. Also
+    /// `Invalid` for more than 50 windows, or for a pause that covers the whole week.
     pub fn with_windows(limit: &str, windows: &str) -> Result<Self> {
         let written: Vec<&str> = limit
             .split_whitespace()
@@ -229,7 +230,8 @@ impl Timetable {
         })
     }
 
-    /// Returns the windows as they were written. The list is empty for a plain limit and for rclone syntax.
+    /// Returns the windows as they were written. The list is empty for a plain limit and for rclone
+    /// syntax.
     pub fn windows(&self) -> Vec<String> {
         let windows = split_limit_and_windows(&self.text).filter(|_| !is_rclone_syntax(&self.text));
         let windows = windows
@@ -238,7 +240,8 @@ impl Timetable {
         windows.iter().map(WeeklyWindow::to_string).collect()
     }
 
-    /// Returns the lowest rate limit of the week, ignoring pauses, or `None` if there is no rate limit.
+    /// Returns the lowest rate limit of the week, ignoring pauses, or `None` if there is no rate
+    /// limit.
     pub fn lowest_rate(&self) -> Option<Rate> {
         self.entries
             .iter()
@@ -271,8 +274,8 @@ impl Timetable {
         self.entries[self.index_at(minute)].1.rate()
     }
 
-    /// If transfers are paused at `minute`, returns the number of minutes from the start of that minute until
-    /// they resume, up to a week.
+    /// If transfers are paused at `minute`, returns the number of minutes from the start of that
+    /// minute until they resume, up to a week.
     pub fn pause_minutes_left(&self, minute: WeekMinute) -> Option<u16> {
         let index = self.index_at(minute);
         // Adjacent entries differ, so the next entry ends the pause.
@@ -316,7 +319,8 @@ fn is_rclone_syntax(text: &str) -> bool {
         .is_some_and(|word| word.contains(','))
 }
 
-/// Splits `2MiB/s mon-fri 08:00-18:00` into the limit and its windows. Returns `None` if there are none.
+/// Splits `2MiB/s mon-fri 08:00-18:00` into the limit and its windows. Returns `None` if there are
+/// none.
 fn split_limit_and_windows(text: &str) -> Option<(&str, &str)> {
     let text = text.trim();
     let last = text.rsplit(char::is_whitespace).next()?;

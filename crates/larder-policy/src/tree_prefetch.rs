@@ -1,12 +1,13 @@
 //! Predicts which files a program will read next, so that a device can fetch them in batches.
 //!
-//! The remote files that one program reads form a *run*. A run earns *credit* by reading, and spends it on
-//! *guesses*: the files nearest to the last one read. A file that was not guessed earns its own size, and a
-//! correct guess earns four times its size. The window therefore grows only while guesses are used, and a
-//! program that reads at random transfers about twice what it needs.
+//! The remote files that one program reads form a *run*. A run earns *credit* by reading, and
+//! spends it on *guesses*: the files nearest to the last one read. A file that was not guessed
+//! earns its own size, and a correct guess earns four times its size. The window therefore grows
+//! only while guesses are used, and a program that reads at random transfers about twice what it
+//! needs.
 //!
-//! Guesses resemble what the run has read. They are inside the smallest folder that contains all of its
-//! reads, have one of the same extensions, and are large only if the run has read a large file.
+//! Guesses resemble what the run has read. They are inside the smallest folder that contains all of
+//! its reads, have one of the same extensions, and are large only if the run has read a large file.
 //!
 //! [`ReadAhead`](crate::ReadAhead) does the same job within a file. See
 //! `docs/decisions/0655-prefetch-across-files.md`.
@@ -37,7 +38,8 @@ const MAX_EXTENSIONS: usize = 6;
 const MAX_RUNS: usize = 16;
 /// Maximum number of folder entries that one search examines.
 const MAX_SEARCHED_ENTRIES: usize = 16_384;
-/// Each read pays for examining this many entries, so that a huge folder is not searched again and again.
+/// Each read pays for examining this many entries, so that a huge folder is not searched again and
+/// again.
 const SEARCHED_ENTRIES_PER_READ: usize = 512;
 /// Maximum number of folders that a run remembers as having nothing left to guess.
 const MAX_EXHAUSTED_FOLDERS: usize = 16_384;
@@ -71,12 +73,12 @@ pub struct ReadProgress {
 }
 
 impl ReadProgress {
-    /// Records a read of `bytes` from a file of `size_bytes`. `is_remote` is true if the read needed data
-    /// from the server, whether prefetched or not.
+    /// Records a read of `bytes` from a file of `size_bytes`. `is_remote` is true if the read
+    /// needed data from the server, whether prefetched or not.
     ///
-    /// Returns true once, when the file should be passed to [`TreePrefetch::record_read`]. A large file
-    /// counts only after half of it was read, so that a program that reads only headers triggers no
-    /// prefetching.
+    /// Returns true once, when the file should be passed to [`TreePrefetch::record_read`]. A large
+    /// file counts only after half of it was read, so that a program that reads only headers
+    /// triggers no prefetching.
     pub fn record(&mut self, bytes: u64, size_bytes: u64, is_remote: bool) -> bool {
         self.read_bytes += bytes;
         self.is_remote |= is_remote;
@@ -96,8 +98,8 @@ pub struct FileRead {
     pub size_bytes: u64,
 }
 
-/// The runs of all programs. Programs are identified by name, because a build or a shell loop starts a new
-/// process for each file.
+/// The runs of all programs. Programs are identified by name, because a build or a shell loop
+/// starts a new process for each file.
 #[derive(Default)]
 pub struct TreePrefetch {
     /// The most recently active run is last.
@@ -233,8 +235,8 @@ impl Run {
         self.has_extension_of(name) && (self.reads_large_files || size_bytes <= SMALL_FILE_BYTES)
     }
 
-    /// Returns true after a miss, or once a fifth of the guesses have been read. Refilling the window after
-    /// every file would cost a request per file again.
+    /// Returns true after a miss, or once a fifth of the guesses have been read. Refilling the
+    /// window after every file would cost a request per file again.
     fn is_search_due(&self) -> bool {
         self.has_missed || self.used_bytes * 4 > self.guessed_bytes
     }
@@ -269,7 +271,8 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    /// Visits the folder of the last file read, then its subfolders, and then the same for each parent.
+    /// Visits the folder of the last file read, then its subfolders, and then the same for each
+    /// parent.
     fn visit_scope(&mut self) -> ControlFlow<()> {
         let path = self.run.path.clone();
         for depth in (self.run.scope_depth..path.len()).rev() {
@@ -306,8 +309,8 @@ impl Search<'_> {
                         .map(|subfolder| (subfolder, false)),
                 );
             }
-            // Guesses beyond the program's current folder are less certain. Keep half of the credit for the
-            // folder where the program turns up next.
+            // Guesses beyond the program's current folder are less certain. Keep half of the credit
+            // for the folder where the program turns up next.
             self.reserve_bytes = self.reserve_bytes.max(self.run.credit_bytes / 2);
         }
         ControlFlow::Continue(())

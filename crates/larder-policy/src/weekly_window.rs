@@ -1,5 +1,5 @@
-//! Parses weekly time windows such as `mon-fri 08:00-18:00`, `sat,sun 22:00-06:00` or `12:00-13:00`. One
-//! string may contain several windows, separated by spaces.
+//! Parses weekly time windows such as `mon-fri 08:00-18:00`, `sat,sun 22:00-06:00` or
+//! `12:00-13:00`. One string may contain several windows, separated by spaces.
 
 use crate::invalid_input::Input;
 use larder_core::{Error, Result};
@@ -38,8 +38,8 @@ impl fmt::Display for WeeklyWindow<'_> {
     }
 }
 
-/// Splits a string into windows. Returns `None` if it is malformed or does not contain between 1 and 50
-/// windows.
+/// Splits a string into windows. Returns `None` if it is malformed or does not contain between 1
+/// and 50 windows.
 pub(crate) fn split_windows(text: &str) -> Option<Vec<WeeklyWindow<'_>>> {
     let mut windows = Vec::new();
     let mut days = None;
@@ -102,8 +102,8 @@ pub(crate) fn parse_minute_mask(text: &str) -> Result<Vec<bool>> {
     Ok(mask)
 }
 
-/// Returns the day (0 is Monday) whose name starts with `text`, such as `mon`, `Tues` or `Sunday`. `text`
-/// must have at least three letters.
+/// Returns the day (0 is Monday) whose name starts with `text`, such as `mon`, `Tues` or `Sunday`.
+/// `text` must have at least three letters.
 pub(crate) fn parse_day(text: &str) -> Option<u16> {
     let text = text.to_ascii_lowercase();
     let day = DAY_NAMES

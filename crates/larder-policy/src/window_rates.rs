@@ -1,5 +1,5 @@
-//! Converts between a pair of [`Timetable`]s, one per direction, and a list of time windows with their rates.
-//! The list is only a view and is not stored.
+//! Converts between a pair of [`Timetable`]s, one per direction, and a list of time windows with
+//! their rates. The list is only a view and is not stored.
 
 use crate::weekly_window::{DAY_NAMES, MINUTES_PER_DAY, MINUTES_PER_WEEK, parse_minute_mask};
 use crate::{Direction, Rate, Timetable, WeekMinute};
@@ -16,8 +16,8 @@ pub struct WindowRates {
     pub down: Option<Rate>,
 }
 
-/// Builds the timetable for one direction. Where windows overlap, the last one wins. Outside all windows
-/// there is no limit.
+/// Builds the timetable for one direction. Where windows overlap, the last one wins. Outside all
+/// windows there is no limit.
 ///
 /// # Errors
 /// `Invalid` if a window does not parse, or if the rate changes more than 500 times per week.
@@ -54,11 +54,11 @@ pub fn to_timetable(windows: &[WindowRates], direction: Direction) -> Result<Tim
     Timetable::parse(&entries.join(" "), direction)
 }
 
-/// Returns the windows in which a limit applies. The windows never overlap or cross midnight. Days with the
-/// same times and rates share a window.
+/// Returns the windows in which a limit applies. The windows never overlap or cross midnight. Days
+/// with the same times and rates share a window.
 pub fn windows(up: &Timetable, down: &Timetable) -> Vec<WindowRates> {
-    // Each window initially holds only its times. Its days are collected next to it, and are prepended to the
-    // times once all days have been visited.
+    // Each window initially holds only its times. Its days are collected next to it, and are
+    // prepended to the times once all days have been visited.
     let mut grouped: Vec<(WindowRates, Vec<String>)> = Vec::new();
     for (day, name) in (0..).zip(DAY_NAMES) {
         let at = |minute: u16| WeekMinute::new(day, (minute / 60) as u8, (minute % 60) as u8);

@@ -1,4 +1,5 @@
-//! Access rules for endpoints, and their wording in the API documentation. `endpoint` enforces them.
+//! Access rules for endpoints, and their wording in the API documentation. `endpoint` enforces
+//! them.
 
 use crate::call::ApiCall;
 use larder_api_common::AcceptedCredentials;
@@ -14,13 +15,13 @@ pub(crate) enum AccessRule {
     Public,
     /// Any user. A token that only gives access to files may only make calls that change nothing.
     User,
-    /// Any user. A token that only gives access to files may make no changes except to itself, which the
-    /// handler checks.
+    /// Any user. A token that only gives access to files may make no changes except to itself,
+    /// which the handler checks.
     Token,
     /// Any recently authenticated user, or a token acting on itself. The handler checks this.
     TokenRevocation,
-    /// Any user whose credentials allow writes, even if they are limited to one project. The handler checks
-    /// the user's permissions in the project.
+    /// Any user whose credentials allow writes, even if they are limited to one project. The
+    /// handler checks the user's permissions in the project.
     Writer,
     /// Any user or anonymous client, if the path names an invitation that is still valid.
     Invitee,
@@ -49,8 +50,8 @@ pub(crate) enum AccessRule {
     RecentLoginIn(ProjectAction),
     /// Admins, and users with this permission in the project named in the query.
     AdminOr(ProjectAction),
-    /// Members acting on themselves with their password, and users with this permission in the project named
-    /// in the path.
+    /// Members acting on themselves with their password, and users with this permission in the
+    /// project named in the path.
     SelfOr(ProjectAction),
 }
 
@@ -184,8 +185,8 @@ impl AccessRule {
     }
 }
 
-/// Returns the room participant making the call: the one identified by the room token or, without a token,
-/// the user's first participant.
+/// Returns the room participant making the call: the one identified by the room token or, without a
+/// token, the user's first participant.
 ///
 /// # Errors
 /// `NotFound` for any other caller, whether or not the room exists.
@@ -199,8 +200,8 @@ pub(crate) fn participant(call: &ApiCall) -> Result<Participant> {
     found.ok_or_else(not_joined)
 }
 
-/// Returns the calling user, if their credentials are broad enough to act for all of that user's participants
-/// in rooms.
+/// Returns the calling user, if their credentials are broad enough to act for all of that user's
+/// participants in rooms.
 fn acting_user(call: &ApiCall) -> Option<&str> {
     let caller = call
         .caller

@@ -1,8 +1,8 @@
 //! Ensures that only one request at a time appends to an upload.
 //!
-//! When a connection breaks, the client sends its next request while the server is still waiting for the rest
-//! of the previous one. A new request therefore preempts the previous one, which first stores the data that
-//! it has received.
+//! When a connection breaks, the client sends its next request while the server is still waiting
+//! for the rest of the previous one. A new request therefore preempts the previous one, which first
+//! stores the data that it has received.
 
 use larder_core::{Error, Result};
 use parking_lot::Mutex;
@@ -43,8 +43,8 @@ struct QueuedRequest {
 }
 
 impl AppendLocks {
-    /// Preempts any other requests appending to `upload_id`, and acquires the lock once they have stored
-    /// their data.
+    /// Preempts any other requests appending to `upload_id`, and acquires the lock once they have
+    /// stored their data.
     ///
     /// # Errors
     /// `Unavailable` after 30 s.

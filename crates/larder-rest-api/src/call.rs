@@ -24,8 +24,8 @@ pub const REPLACES_HEADER: &str = "larder-replaces";
 /// The header with which a login requests a session that expires after 10 minutes.
 const BRIEF_SESSION_HEADER: &str = "larder-brief";
 
-/// Secrets from earlier logins that a client sent alongside its credentials. They grant no access, and only
-/// identify the session to keep or the device token to replace.
+/// Secrets from earlier logins that a client sent alongside its credentials. They grant no access,
+/// and only identify the session to keep or the device token to replace.
 #[derive(Default)]
 pub(crate) struct EarlierSecrets {
     /// The session secret from the cookie.
@@ -56,11 +56,11 @@ impl EarlierSecrets {
     }
 }
 
-/// A room participant's token, passed as an HTTP extension. The server layer above the API reads and writes
-/// the cookie itself.
+/// A room participant's token, passed as an HTTP extension. The server layer above the API reads
+/// and writes the cookie itself.
 ///
-/// On a request, this is the token that the client sent. On a response, it is the token to store in the
-/// cookie.
+/// On a request, this is the token that the client sent. On a response, it is the token to store in
+/// the cookie.
 #[derive(Clone)]
 pub struct RoomToken {
     /// The token.
@@ -73,8 +73,8 @@ pub struct RoomToken {
 pub(crate) struct ApiCall {
     /// The server's user and project services.
     pub(crate) services: Arc<Services>,
-    /// The HTTP server's API state, which provides events and bandwidth limits. `None` for a command on the
-    /// server's machine.
+    /// The HTTP server's API state, which provides events and bandwidth limits. `None` for a
+    /// command on the server's machine.
     pub(crate) api: Option<Rest>,
     /// The authenticated caller. `None` for an anonymous client, which only some endpoints accept.
     pub(crate) caller: Option<Caller>,
@@ -90,7 +90,8 @@ pub(crate) struct ApiCall {
     pub(crate) params: Vec<(&'static str, String)>,
     /// The request body. Empty if the endpoint does not take one.
     pub(crate) body: Vec<u8>,
-    /// The keys under which the response is stored for retries, if the request has an `Idempotency-Key`.
+    /// The keys under which the response is stored for retries, if the request has an
+    /// `Idempotency-Key`.
     pub(crate) idempotent: Option<IdempotentRequest>,
 }
 
@@ -121,7 +122,8 @@ impl ApiCall {
         self.require_caller()?.link().ok_or_else(denied)
     }
 
-    /// Returns the client, whether authenticated or not. `None` for a command on the server's machine.
+    /// Returns the client, whether authenticated or not. `None` for a command on the server's
+    /// machine.
     pub(crate) fn request_client(&self) -> Option<Arc<RequestClient>> {
         self.caller
             .as_ref()
@@ -160,12 +162,12 @@ impl ApiCall {
         Query::from_uri(&self.uri)
     }
 
-    /// Deserializes the body from JSON. An empty body and `null` are treated as `{}`, because many clients
-    /// send them when there are no fields to set.
+    /// Deserializes the body from JSON. An empty body and `null` are treated as `{}`, because many
+    /// clients send them when there are no fields to set.
     ///
     /// # Errors
-    /// 400 if the body is not a JSON object, lacks a required field, or has a field that the endpoint
-    /// rejects.
+    /// 400 if the body is not a JSON object, lacks a required field, or has a field that the
+    /// endpoint rejects.
     pub(crate) fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         json(&self.body)
     }
@@ -209,8 +211,8 @@ pub(crate) fn json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
         .map_err(|error| Failure::invalid("body", error))
 }
 
-/// Strips all-zero fractions from the numbers in JSON text, because languages without an integer type write 5
-/// as `5.0`.
+/// Strips all-zero fractions from the numbers in JSON text, because languages without an integer
+/// type write 5 as `5.0`.
 fn strip_zero_fractions(text: &[u8]) -> Cow<'_, [u8]> {
     let mut output = Vec::new();
     let mut copied_up_to = 0;

@@ -5,8 +5,8 @@ use larder_api_common::Failure;
 use larder_core::{Error, ErrorKind, Result};
 use larder_services::{Versioned, retry};
 
-/// Reads a record and updates it. `if_version` is the version that the client last read. With `None`, the
-/// update is unconditional.
+/// Reads a record and updates it. `if_version` is the version that the client last read. With
+/// `None`, the update is unconditional.
 ///
 /// # Errors
 /// 412 if the record's version differs, and errors from `read` and `change`.
@@ -29,8 +29,8 @@ pub(crate) fn change<T>(
         .ok_or_else(|| outdated().into())
 }
 
-/// Converts an error from a change that the caller is authorized to make. `Denied` then means that the change
-/// itself is not allowed, such as removing the last admin, so it maps to 409.
+/// Converts an error from a change that the caller is authorized to make. `Denied` then means that
+/// the change itself is not allowed, such as removing the last admin, so it maps to 409.
 pub(crate) fn denied_as_conflict(error: Error) -> Failure {
     let is_denied = error.kind() == ErrorKind::Denied;
     let failure = Failure::from(error);

@@ -1,9 +1,9 @@
 //! Idempotent creation.
 //!
-//! The new object and the response to its request are stored in one commit. A client that lost the response
-//! retries with the same `Idempotency-Key`, and gets the same response. Changes to files are committed to
-//! their project's catalog, which cannot hold the response, so those commits carry idempotency keys and the
-//! response is stored afterward.
+//! The new object and the response to its request are stored in one commit. A client that lost the
+//! response retries with the same `Idempotency-Key`, and gets the same response. Changes to files
+//! are committed to their project's catalog, which cannot hold the response, so those commits carry
+//! idempotency keys and the response is stored afterward.
 
 use crate::call::ApiCall;
 use crate::conditional_update::denied_as_conflict;
@@ -23,12 +23,12 @@ enum Attempt {
     KeyReused,
 }
 
-/// Commits the object prepared by `prepare`, and returns the response that `reply` builds from it. A retried
-/// request gets the original response.
+/// Commits the object prepared by `prepare`, and returns the response that `reply` builds from it.
+/// A retried request gets the original response.
 ///
 /// # Errors
-/// 422 if the client has used the key for a different request. Errors from `prepare` and from the commit are
-/// mapped by [`denied_as_conflict`].
+/// 422 if the client has used the key for a different request. Errors from `prepare` and from the
+/// commit are mapped by [`denied_as_conflict`].
 pub(crate) fn create<T>(
     call: &ApiCall,
     prepare: impl Fn() -> Result<Prepared<T>>,
@@ -37,8 +37,8 @@ pub(crate) fn create<T>(
     create_then(call, prepare, reply, |_| {})
 }
 
-/// Like [`create`], but also passes the new object to `on_created` once it is committed. `on_created` is not
-/// called for a retried request.
+/// Like [`create`], but also passes the new object to `on_created` once it is committed.
+/// `on_created` is not called for a retried request.
 ///
 /// # Errors
 /// The same as [`create`].
@@ -73,8 +73,8 @@ pub(crate) fn create_then<T>(
 
 /// Returns the original response if the request is a retry, and `None` if it is new.
 ///
-/// [`create`] already does this check. This function is for handlers that first read state that may have
-/// changed since the original request.
+/// [`create`] already does this check. This function is for handlers that first read state that may
+/// have changed since the original request.
 ///
 /// # Errors
 /// 422 if the client has used the key for a different request, and catalog errors.
@@ -84,9 +84,9 @@ pub(crate) fn original_reply(call: &ApiCall) -> Result<Option<Reply>, Failure> {
 
 /// Idempotently makes changes in a project's catalog, whose commits cannot store the response.
 ///
-/// A retried request gets the original response and changes nothing. If the server crashed before storing
-/// that response, `change` runs again with the same commit IDs, so that no commit is applied twice. `change`
-/// gets no IDs if the request has no idempotency key.
+/// A retried request gets the original response and changes nothing. If the server crashed before
+/// storing that response, `change` runs again with the same commit IDs, so that no commit is
+/// applied twice. `change` gets no IDs if the request has no idempotency key.
 ///
 /// # Errors
 /// - 409 while the same request is still in progress.

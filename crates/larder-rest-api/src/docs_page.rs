@@ -1,7 +1,7 @@
 //! Renders the API documentation as a static page with no scripts or external resources.
 //!
-//! `openapi` collects the text from the endpoint table. The styles are inlined in `docs_page.html`, because
-//! the browser is not allowed to load anything else for this page.
+//! `openapi` collects the text from the endpoint table. The styles are inlined in `docs_page.html`,
+//! because the browser is not allowed to load anything else for this page.
 
 use serde_json::{Map, Value};
 use std::fmt::Write;

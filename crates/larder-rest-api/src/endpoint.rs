@@ -17,8 +17,8 @@ use utoipa::{PartialSchema, ToSchema};
 
 /// Name of the trailing path parameter that holds a file's path, including its slashes.
 pub(crate) const PATH: &str = "path";
-/// Memory needed for one page of a list: up to 1,000 entries of a few hundred bytes each, both as values and
-/// as text.
+/// Memory needed for one page of a list: up to 1,000 entries of a few hundred bytes each, both as
+/// values and as text.
 const PAGE_MEMORY_BYTES: usize = 2 << 20;
 
 /// Memory needed to hash a password. Source: the default parameters of argon2.
@@ -67,7 +67,8 @@ pub(crate) enum Handler {
 
 #[derive(Clone, Copy)]
 pub(crate) struct Endpoint {
-    /// The HTTP method, such as `GET`. A HEAD request is handled as GET unless it has its own endpoint.
+    /// The HTTP method, such as `GET`. A HEAD request is handled as GET unless it has its own
+    /// endpoint.
     pub(crate) method: &'static str,
     /// The path template, with parameter names in braces.
     pub(crate) path: &'static str,
@@ -91,8 +92,8 @@ pub(crate) struct Endpoint {
     /// Memory that a request needs beyond a few KiB, in bytes.
     pub(crate) memory_bytes: usize,
     pub(crate) handler: Handler,
-    /// A handler that only needs a drive, so that commands can call the endpoint without a server. `None` if
-    /// the endpoint has no such handler.
+    /// A handler that only needs a drive, so that commands can call the endpoint without a server.
+    /// `None` if the endpoint has no such handler.
     pub(crate) on_drive: Option<fn(&DriveCall<'_>) -> HandlerResult>,
 }
 
@@ -190,7 +191,8 @@ impl Endpoint {
         }
     }
 
-    /// Raises the body size limit, and sets the memory that a request then needs. Both are in bytes.
+    /// Raises the body size limit, and sets the memory that a request then needs. Both are in
+    /// bytes.
     pub(crate) const fn body_limit(self, max_body_bytes: usize, memory_bytes: usize) -> Self {
         Self {
             max_body_bytes,
@@ -318,7 +320,8 @@ impl Endpoint {
         }
     }
 
-    /// Lets commands call the endpoint on a drive without a server, in which case `handler` handles the call.
+    /// Lets commands call the endpoint on a drive without a server, in which case `handler` handles
+    /// the call.
     pub(crate) const fn on_drive(self, handler: fn(&DriveCall<'_>) -> HandlerResult) -> Self {
         Self {
             on_drive: Some(handler),
@@ -326,8 +329,8 @@ impl Endpoint {
         }
     }
 
-    /// Returns true if the endpoint accepts an `Idempotency-Key`. Every endpoint that creates something does,
-    /// except the endpoints for rooms and guests.
+    /// Returns true if the endpoint accepts an `Idempotency-Key`. Every endpoint that creates
+    /// something does, except the endpoints for rooms and guests.
     pub(crate) fn accepts_idempotency_key(&self) -> bool {
         self.is_idempotent
             || (matches!(self.returns, ResponseKind::Single(201, _))
@@ -340,8 +343,8 @@ impl Endpoint {
         self.method == method || (self.method == "GET" && method == Method::HEAD.as_str())
     }
 
-    /// Matches `path` against the endpoint's template. Returns the path parameters, still percent-encoded, or
-    /// `None` if it does not match.
+    /// Matches `path` against the endpoint's template. Returns the path parameters, still
+    /// percent-encoded, or `None` if it does not match.
     pub(crate) fn params<'a>(&self, path: &'a str) -> Option<Vec<(&'static str, &'a str)>> {
         let Some(template) = self.path.strip_suffix("/{path}") else {
             return match_template(self.path, path);
@@ -355,8 +358,8 @@ impl Endpoint {
     /// Checks that the caller is allowed to make `call`.
     ///
     /// # Errors
-    /// 401 or 403 if not. 404 for a project whose existence the caller must not learn of, and for an unknown
-    /// invitation. Also catalog errors.
+    /// 401 or 403 if not. 404 for a project whose existence the caller must not learn of, and for
+    /// an unknown invitation. Also catalog errors.
     pub(crate) fn authorize(&self, call: &ApiCall) -> Result<(), Failure> {
         match self.access {
             AccessRule::Public => Ok(()),

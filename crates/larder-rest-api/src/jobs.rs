@@ -1,8 +1,9 @@
-//! Background jobs, which let a slow change continue after its request has returned, if the client prefers
-//! that. The client can then poll the job's progress, cancel it, and fetch the final response. Source: RFC
-//! 7240 § 4.1.
+//! Background jobs, which let a slow change continue after its request has returned, if the client
+//! prefers that. The client can then poll the job's progress, cancel it, and fetch the final
+//! response. Source: RFC 7240 § 4.1.
 //!
-//! Jobs only exist in memory. A client that loses a job retries its request with the same `Idempotency-Key`.
+//! Jobs only exist in memory. A client that loses a job retries its request with the same
+//! `Idempotency-Key`.
 
 use crate::Rest;
 use crate::call::ApiCall;
@@ -34,8 +35,8 @@ const PREFERENCE_APPLIED: &str = "preference-applied";
 const SYNC_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a job checks that its caller still has access.
 const ACCESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a finished job's response is kept. The job holds its share of the user's memory budget until
-/// then.
+/// How long a finished job's response is kept. The job holds its share of the user's memory budget
+/// until then.
 const RESULT_RETENTION: Duration = Duration::from_secs(60);
 /// Maximum number of jobs per user, including finished ones.
 const MAX_JOBS_PER_USER: usize = 16;
@@ -96,8 +97,8 @@ pub(crate) fn prefers_async(headers: &HeaderMap) -> bool {
 }
 
 impl JobRequest {
-    /// Starts the change. Returns its response if it finishes quickly, and otherwise a 202 that describes the
-    /// job.
+    /// Starts the change. Returns its response if it finishes quickly, and otherwise a 202 that
+    /// describes the job.
     ///
     /// # Errors
     /// 429 if the user has too many jobs, and errors from the handler.
@@ -139,8 +140,8 @@ impl JobRequest {
         Ok(start)
     }
 
-    /// Runs the change. The result goes to the request if it is still waiting, and is otherwise stored in the
-    /// job.
+    /// Runs the change. The result goes to the request if it is still waiting, and is otherwise
+    /// stored in the job.
     async fn run(
         self,
         job: Arc<Job>,
@@ -232,8 +233,8 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     Ok(Reply::empty())
 }
 
-/// Returns true if the caller still has write access to the project. Only jobs need this check, because other
-/// requests stop when their connection closes.
+/// Returns true if the caller still has write access to the project. Only jobs need this check,
+/// because other requests stop when their connection closes.
 fn may_continue(call: &ApiCall, queue: &UserQueue) -> bool {
     let may_write = |by| {
         call.services

@@ -5,8 +5,8 @@ use crate::page::PARAMETERS;
 use crate::parameters::Parameter;
 use larder_api_common::{Failure, Query};
 
-/// Checks that the endpoint supports every parameter in the query. If unknown parameters were ignored, a
-/// client would assume that the response had honored them.
+/// Checks that the endpoint supports every parameter in the query. If unknown parameters were
+/// ignored, a client would assume that the response had honored them.
 ///
 /// # Errors
 /// 400 for an unknown parameter.

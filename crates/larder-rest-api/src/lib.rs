@@ -1,29 +1,32 @@
-//! Serves Larder's REST API, which applications and commands use to manage a server's users, projects and
-//! files.
+//! Serves Larder's REST API, which applications and commands use to manage a server's users,
+//! projects and files.
 //!
-//! There are two entry points, which share the same handlers. [`Rest`] serves requests over HTTP once
-//! `larder-server` has authenticated them. [`RestCall`] executes a call in-process, for commands that run on
-//! the server's machine. Either way, the endpoint is looked up in a table, and its access rule is checked
-//! before its handler runs.
+//! There are two entry points, which share the same handlers. [`Rest`] serves requests over HTTP
+//! once `larder-server` has authenticated them. [`RestCall`] executes a call in-process, for
+//! commands that run on the server's machine. Either way, the endpoint is looked up in a table, and
+//! its access rule is checked before its handler runs.
 //!
 //! Start reading at the `table` module, which lists every endpoint. The other modules are:
 //!
-//! - `endpoint` defines what an endpoint is, `access` who may call it, and `lookup` matches a request to one.
-//! - `people`, `projects`, `files`, `sync`, `transfers` and `uploads` contain the handlers. Most handlers are
-//!   blocking functions that know nothing about HTTP or sockets: they take an `ApiCall` from `call`, and
-//!   return a `Reply` from `reply`. Handlers that stream a large body take a `StreamedCall` from `streamed`,
-//!   and `append_locks` serializes their appends to an upload.
-//! - `create`, `conditional_update` and `page` provide idempotent creation, conditional updates and pagination.
+//! - `endpoint` defines what an endpoint is, `access` who may call it, and `lookup` matches a
+//!   request to one.
+//! - `people`, `projects`, `files`, `sync`, `transfers` and `uploads` contain the handlers. Most
+//!   handlers are blocking functions that know nothing about HTTP or sockets: they take an
+//!   `ApiCall` from `call`, and return a `Reply` from `reply`. Handlers that stream a large body
+//!   take a `StreamedCall` from `streamed`, and `append_locks` serializes their appends to an
+//!   upload.
+//! - `create`, `conditional_update` and `page` provide idempotent creation, conditional updates and
+//!   pagination.
 //! - `guests` describes and lists what a share link opens.
 //! - `rooms` contains the endpoints, WebSocket and content relay for rooms.
 //! - `events` reads and formats project events, and `values` has types that many responses share.
 //! - `jobs` lets slow changes continue in the background.
 //! - `server` provides public information about the server, and its health for admins.
-//! - `openapi` and `docs_page` document the endpoints and their `parameters`, and `known_query` rejects
-//!   unknown parameters.
+//! - `openapi` and `docs_page` document the endpoints and their `parameters`, and `known_query`
+//!   rejects unknown parameters.
 //!
-//! Types that devices and commands also use are in `larder-rest-proto`. Devices sync through a separate
-//! protocol, which `larder-device-api` serves. See also `docs/design/api.md`.
+//! Types that devices and commands also use are in `larder-rest-proto`. Devices sync through a
+//! separate protocol, which `larder-device-api` serves. See also `docs/design/api.md`.
 //!
 //! # Example
 //!
@@ -110,8 +113,8 @@ use std::sync::{Arc, LazyLock};
 use streamed::StreamedCall;
 use table::ENDPOINTS;
 
-/// The header that overrides the request method, for clients behind a proxy that only passes GET and POST.
-/// Source: tus 1.0, X-HTTP-Method-Override.
+/// The header that overrides the request method, for clients behind a proxy that only passes GET
+/// and POST. Source: tus 1.0, X-HTTP-Method-Override.
 const METHOD_OVERRIDE: &str = "x-http-method-override";
 
 /// Checks that the endpoint at this path supports every parameter in `query`.
@@ -196,14 +199,15 @@ impl Rest {
         self.0.archives.find(id)
     }
 
-    /// Handles a request. `caller` is the result of authenticating it. Must be polled on a tokio runtime.
+    /// Handles a request. `caller` is the result of authenticating it. Must be polled on a tokio
+    /// runtime.
     ///
-    /// The future is boxed so that the compiler generates its code once, rather than in every crate that
-    /// awaits it.
+    /// The future is boxed so that the compiler generates its code once, rather than in every crate
+    /// that awaits it.
     ///
     /// # Cancel safety
-    /// Dropping the future aborts reads. A write that is still waiting for a thread never starts, and one
-    /// that has started runs to completion.
+    /// Dropping the future aborts reads. A write that is still waiting for a thread never starts,
+    /// and one that has started runs to completion.
     pub fn handle(
         &self,
         request: Request<Incoming>,
@@ -220,7 +224,8 @@ impl Rest {
         })
     }
 
-    /// Matches a request to its endpoint and builds the call, which is not yet authorized and has no body.
+    /// Matches a request to its endpoint and builds the call, which is not yet authorized and has
+    /// no body.
     fn build_call(
         &self,
         head: &request::Parts,
@@ -228,9 +233,9 @@ impl Rest {
     ) -> Result<(&'static Endpoint, ApiCall), Failure> {
         let EndpointMatch { endpoint, params } =
             lookup::find(effective_method(head), head.uri.path())?;
-        // A client whose credentials were rejected does not count as anonymous. Otherwise, a user with a
-        // wrong password or an expired session could sign up for a second account when accepting an
-        // invitation.
+        // A client whose credentials were rejected does not count as anonymous. Otherwise, a user
+        // with a wrong password or an expired session could sign up for a second account when
+        // accepting an invitation.
         let is_anonymous = !head.headers.contains_key(AUTHORIZATION)
             && head.extensions.get::<SessionCookie>().is_none();
         let is_room_endpoint = matches!(
@@ -239,8 +244,8 @@ impl Rest {
         );
         let caller = match caller {
             Ok(caller) => Some(caller),
-            // Even endpoints that allow anonymous clients reject cross-site requests and rate-limited
-            // clients.
+            // Even endpoints that allow anonymous clients reject cross-site requests and
+            // rate-limited clients.
             Err(rejection @ (AuthError::NeedsCsrfToken | AuthError::RateLimited(_))) => {
                 return Err(Failure::from_auth_error(
                     rejection,
@@ -345,7 +350,8 @@ impl Rest {
                 response::read_body(&head.headers, body, response::JSON, endpoint.max_body_bytes)
                     .await?;
         }
-        // Include the query in the request's identity, because it holds the destination of a restore.
+        // Include the query in the request's identity, because it holds the destination of a
+        // restore.
         let with_query = head
             .uri
             .query()
@@ -404,12 +410,12 @@ pub struct RestCall {
 }
 
 impl RestCall {
-    /// Executes the call in-process on behalf of `caller`, and returns the JSON response, or `null` if it has
-    /// no body. This blocks the calling thread.
+    /// Executes the call in-process on behalf of `caller`, and returns the JSON response, or `null`
+    /// if it has no body. This blocks the calling thread.
     ///
     /// # Errors
-    /// The error kind that corresponds to the status that the same request would get over HTTP. `Unsupported`
-    /// if the endpoint streams its body.
+    /// The error kind that corresponds to the status that the same request would get over HTTP.
+    /// `Unsupported` if the endpoint streams its body.
     pub fn run(&self, services: &Arc<Services>, caller: Caller) -> larder_core::Result<Value> {
         let (uri, body) = self.encode()?;
         let EndpointMatch { endpoint, params } = lookup::find(&self.method, uri.path())?;
@@ -433,8 +439,9 @@ impl RestCall {
         }
     }
 
-    /// Executes the call directly on `drive`, regardless of which project the call names. `actor` must be the
-    /// drive's owner. If `mount_user` is given, the call is limited to what that user may do.
+    /// Executes the call directly on `drive`, regardless of which project the call names. `actor`
+    /// must be the drive's owner. If `mount_user` is given, the call is limited to what that user
+    /// may do.
     ///
     /// # Errors
     /// `Unsupported` if the call needs more than a drive.
@@ -483,15 +490,16 @@ impl RestCall {
         ))
     }
 
-    /// Returns true if a device token may not be sufficient for this call, so that the server may require the
-    /// user's password.
+    /// Returns true if a device token may not be sufficient for this call, so that the server may
+    /// require the user's password.
     pub fn needs_password(&self) -> bool {
         let path = self.path.split('?').next().unwrap_or_default();
         lookup::find(&self.method, path).is_ok_and(|found| found.endpoint.access.needs_password())
     }
 }
 
-/// Returns the OpenAPI document. It is generated only once, because anonymous clients can request it.
+/// Returns the OpenAPI document. It is generated only once, because anonymous clients can request
+/// it.
 fn document(_: &ApiCall) -> HandlerResult {
     static TEXT: LazyLock<Bytes> =
         LazyLock::new(|| openapi::document(ENDPOINTS).to_string().into());

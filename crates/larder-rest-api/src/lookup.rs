@@ -29,8 +29,8 @@ pub fn is_rest_path(path: &str) -> bool {
             .any(|endpoint| endpoint.params(path).is_some())
 }
 
-/// Returns true if requests to `path` carry file content. These are the device protocol's project requests,
-/// and the parts of an upload.
+/// Returns true if requests to `path` carry file content. These are the device protocol's project
+/// requests, and the parts of an upload.
 pub fn carries_files(path: &str) -> bool {
     let mut streamed = ENDPOINTS
         .iter()
@@ -41,7 +41,8 @@ pub fn carries_files(path: &str) -> bool {
     path.starts_with(DEVICE_API_PREFIX) || streamed.any(is_upload_part)
 }
 
-/// Returns true if the endpoint requires the user's password, which a session sends in the request body.
+/// Returns true if the endpoint requires the user's password, which a session sends in the request
+/// body.
 pub fn takes_password(method: &str, path: &str) -> bool {
     let mut with_password = ENDPOINTS
         .iter()
@@ -90,8 +91,8 @@ pub(crate) fn find(method: &str, path: &str) -> Result<EndpointMatch, Failure> {
     ))
 }
 
-/// Percent-decodes a path parameter. A file path is left encoded, because its components are decoded
-/// individually.
+/// Percent-decodes a path parameter. A file path is left encoded, because its components are
+/// decoded individually.
 ///
 /// # Errors
 /// 400 if the parameter is not percent-encoded UTF-8.

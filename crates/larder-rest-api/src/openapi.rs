@@ -1,4 +1,5 @@
-//! Generates the OpenAPI 3.1 document for the endpoints. Source: <https://spec.openapis.org/oas/v3.1.1.html>
+//! Generates the OpenAPI 3.1 document for the endpoints. Source:
+//! <https://spec.openapis.org/oas/v3.1.1.html>
 
 use crate::call::{IDEMPOTENCY_KEY, MAX_KEY_BYTES};
 use crate::endpoint::{Endpoint, ResponseKind, Schemas, schema_of};

@@ -1,6 +1,7 @@
 //! Cursor-based pagination. A client passes a page's cursor back to get the next page.
 //!
-//! Cursors are encrypted, so they reveal nothing and are only valid for the same user and the same list.
+//! Cursors are encrypted, so they reveal nothing and are only valid for the same user and the same
+//! list.
 
 use crate::call::ApiCall;
 use crate::parameters::{Parameter, ParameterFormat};
@@ -20,10 +21,11 @@ const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 1000;
 /// Maximum text size of a page, in bytes.
 pub(crate) const MAX_PAGE_TEXT_BYTES: usize = 1 << 20;
-/// Maximum number of entries per page if each can contain a string as long as a request body, such as a path.
+/// Maximum number of entries per page if each can contain a string as long as a request body, such
+/// as a path.
 pub(crate) const MAX_LONG_ENTRIES: usize = MAX_PAGE_TEXT_BYTES / MAX_BODY_BYTES;
-/// Maximum number of record pages read to fill one list page. A limit is needed because filters may discard
-/// everything that a read returns.
+/// Maximum number of record pages read to fill one list page. A limit is needed because filters may
+/// discard everything that a read returns.
 const MAX_READS_PER_PAGE: usize = 16;
 
 /// The query parameters that every list accepts.
@@ -47,7 +49,8 @@ pub(crate) fn invalid_cursor() -> Error {
 
 /// A request for one page of a list.
 pub(crate) struct PageRequest<'a> {
-    /// Used to encrypt cursors. `None` for a command on a local drive, which gets unencrypted cursors.
+    /// Used to encrypt cursors. `None` for a command on a local drive, which gets unencrypted
+    /// cursors.
     services: Option<&'a Services>,
     /// The encryption context, which binds cursors to this user and list.
     context: String,
@@ -58,8 +61,8 @@ pub(crate) struct PageRequest<'a> {
 }
 
 impl<'a> PageRequest<'a> {
-    /// Parses a call's cursor and limit. `filter` must contain everything that determines which entries the
-    /// list has, and their order.
+    /// Parses a call's cursor and limit. `filter` must contain everything that determines which
+    /// entries the list has, and their order.
     ///
     /// # Errors
     /// 400 if the limit is out of range, or if the cursor belongs to another list.
@@ -128,8 +131,8 @@ impl<'a> PageRequest<'a> {
         }
     }
 
-    /// Ends the page after a single read even if it is not full. Use this if the read function cuts its
-    /// result short to bound memory and time, since reading again would defeat that.
+    /// Ends the page after a single read even if it is not full. Use this if the read function cuts
+    /// its result short to bound memory and time, since reading again would defeat that.
     pub(crate) fn single_read(self) -> Self {
         Self {
             max_reads: 1,
@@ -137,7 +140,8 @@ impl<'a> PageRequest<'a> {
         }
     }
 
-    /// Reads records until the page is full, and returns it. `to_entry` converts a record to an entry.
+    /// Reads records until the page is full, and returns it. `to_entry` converts a record to an
+    /// entry.
     pub(crate) fn fill<T, S: Serialize>(
         self,
         read: impl Fn(Option<&RecordCursor>, usize) -> Result<RecordPage<T>>,
@@ -158,13 +162,14 @@ impl<'a> PageRequest<'a> {
             }
         }
         let next_cursor = self.encode_cursor(after.as_ref().map(|cursor| cursor.0.as_slice()))?;
-        // Convert to a JSON value first, so that the entries' fields are serialized in sorted order.
+        // Convert to a JSON value first, so that the entries' fields are serialized in sorted
+        // order.
         Ok(Reply::ok(&json!(ListPage { items, next_cursor })))
     }
 
-    /// Like `fill`, but for a short list that is already in memory. The entries are sorted by `key`, which
-    /// must be unique, so that a page can resume after the previous page's last entry even if that entry has
-    /// been removed.
+    /// Like `fill`, but for a short list that is already in memory. The entries are sorted by
+    /// `key`, which must be unique, so that a page can resume after the previous page's last entry
+    /// even if that entry has been removed.
     pub(crate) fn fill_from<T: Clone, S: Serialize>(
         self,
         mut entries: Vec<T>,

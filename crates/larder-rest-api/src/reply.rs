@@ -1,7 +1,7 @@
 //! A handler's result, before it becomes an HTTP response or a command's output.
 //!
-//! `create` stores replies for retried requests, but does not store cookies or HTML pages. Handlers that
-//! return those must not use `create`.
+//! `create` stores replies for retried requests, but does not store cookies or HTML pages. Handlers
+//! that return those must not use `create`.
 
 use crate::call::RoomToken;
 use bytes::Bytes;
@@ -53,7 +53,8 @@ impl Reply {
         Self::new(status, Content::Json(text.into()))
     }
 
-    /// Sets the session cookie to `secret`, or deletes the cookie and the browser's cache if it is `None`.
+    /// Sets the session cookie to `secret`, or deletes the cookie and the browser's cache if it is
+    /// `None`.
     pub(crate) fn with_cookie(self, secret: Option<String>) -> Self {
         Self {
             cookie: Some(SessionCookie(secret)),
@@ -72,7 +73,8 @@ impl Reply {
         }
     }
 
-    /// Compresses a large JSON body with `coding`, which is `None` if the client accepts no compression.
+    /// Compresses a large JSON body with `coding`, which is `None` if the client accepts no
+    /// compression.
     ///
     /// # Errors
     /// `Unavailable` if there is not enough memory.
@@ -171,7 +173,8 @@ impl Reply {
         }
         if let Some(cookie) = self.cookie {
             if cookie.0.is_none() {
-                // Browsers cache thumbnails without revalidating them, so they would outlive the session.
+                // Browsers cache thumbnails without revalidating them, so they would outlive the
+                // session.
                 response
                     .headers_mut()
                     .insert("clear-site-data", HeaderValue::from_static("\"cache\""));
@@ -194,7 +197,8 @@ impl Content {
             .headers_mut()
             .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         if is_page {
-            // Extending with a `HeaderMap` replaces the headers set above, rather than appending to them.
+            // Extending with a `HeaderMap` replaces the headers set above, rather than appending to
+            // them.
             response.headers_mut().extend(http::HeaderMap::from_iter(
                 larder_http::pages::PageKind::Reference.headers(),
             ));

@@ -1,5 +1,5 @@
-//! Public information about the server, for clients that have not logged in yet, and its health status, for
-//! admins.
+//! Public information about the server, for clients that have not logged in yet, and its health
+//! status, for admins.
 
 use crate::call::ApiCall;
 use crate::people::identities::PROVIDER_LOGIN_PATH;
@@ -24,8 +24,8 @@ pub(crate) struct ServerDescription {
     first_run: bool,
     /// The server's public URL. Null if none is configured.
     public_url: Option<String>,
-    /// The URL at which other machines on the server's network reach it. Null if they cannot connect, and for
-    /// an anonymous client.
+    /// The URL at which other machines on the server's network reach it. Null if they cannot
+    /// connect, and for an anonymous client.
     network_url: Option<String>,
     /// The user who is logged in. Null for an anonymous client.
     user: Option<String>,
@@ -36,7 +36,8 @@ pub(crate) struct ServerDescription {
 pub(crate) struct Provider {
     /// The display name.
     name: String,
-    /// The URL to open to start a login. Append `?to=` and a path to have the browser return there afterward.
+    /// The URL to open to start a login. Append `?to=` and a path to have the browser return there
+    /// afterward.
     url: String,
 }
 
@@ -47,7 +48,8 @@ pub(crate) struct ServerStatus {
     /// When the process started.
     #[schema(format = DateTime)]
     started_at: String,
-    /// The bytes used by the files of all projects, including deleted files that are still in the history.
+    /// The bytes used by the files of all projects, including deleted files that are still in the
+    /// history.
     used: u64,
     /// The approximate free space on the disk, in bytes.
     available: u64,
@@ -55,15 +57,15 @@ pub(crate) struct ServerStatus {
     space: Option<SpaceUsage>,
     /// False if the drive has no backup.
     has_backup: bool,
-    /// What the server lacks for thumbnails: the packages `ffmpeg` (videos), `heif-thumbnailer` (HEIC) and
-    /// `poppler-utils` (PDF), or the kernel feature `landlock` (all three).
+    /// What the server lacks for thumbnails: the packages `ffmpeg` (videos), `heif-thumbnailer`
+    /// (HEIC) and `poppler-utils` (PDF), or the kernel feature `landlock` (all three).
     missing_decoders: Vec<String>,
     #[schema(schema_with = warnings)]
     warnings: Vec<HealthWarning>,
     /// The last scrub, which verifies all stored data. Null if there has not been one.
     last_scrub: Option<LastScrub>,
-    /// Activity over the last day, or since startup if that is shorter, in 15-minute intervals. The last
-    /// interval is still in progress.
+    /// Activity over the last day, or since startup if that is shorter, in 15-minute intervals. The
+    /// last interval is still in progress.
     activity: Vec<Activity>,
 }
 
@@ -76,7 +78,8 @@ pub(crate) struct LastScrub {
     checked: u64,
     /// The number of damaged files.
     damaged_files: usize,
-    /// Up to 20 of the damaged files, each as `PROJECT/PATH`. Only includes the caller's own projects.
+    /// Up to 20 of the damaged files, each as `PROJECT/PATH`. Only includes the caller's own
+    /// projects.
     damaged: Vec<String>,
 }
 

@@ -27,8 +27,8 @@ pub(crate) struct StreamedCall {
     pub(crate) _reservation: Option<Reservation>,
 }
 
-/// Returns the content that identifies a call for idempotency before its body has arrived: the query and the
-/// `Upload-*` headers.
+/// Returns the content that identifies a call for idempotency before its body has arrived: the
+/// query and the `Upload-*` headers.
 pub(crate) fn idempotency_content(head: &request::Parts) -> Vec<u8> {
     let upload_headers = head
         .headers

@@ -63,16 +63,17 @@ pub struct FileEntry {
     pub kind: FileType,
     /// The size in bytes; 0 for a folder.
     pub size: u64,
-    /// The number of entries in a folder. Null for a file, or if the server does not know the count yet.
+    /// The number of entries in a folder. Null for a file, or if the server does not know the count
+    /// yet.
     pub items: Option<usize>,
-    /// The total size of all files in a folder and its subfolders, in bytes. Only set when you request the
-    /// metadata of a single folder in its current state, and the folder holds at most 20,000 files and
-    /// folders. Null otherwise.
+    /// The total size of all files in a folder and its subfolders, in bytes. Only set when you
+    /// request the metadata of a single folder in its current state, and the folder holds at most
+    /// 20,000 files and folders. Null otherwise.
     pub total_size: Option<u64>,
-    /// The BLAKE3 hash of the content. Null for a folder, or if the server does not know the hash. For files
-    /// above roughly 100 KiB, the hash becomes available a few seconds after a change, or later for large
-    /// files. Files with more than 1 TiB of holes have no hash. For device-hosted content, this is the hash
-    /// that the device reported.
+    /// The BLAKE3 hash of the content. Null for a folder, or if the server does not know the hash.
+    /// For files above roughly 100 KiB, the hash becomes available a few seconds after a change, or
+    /// later for large files. Files with more than 1 TiB of holes have no hash. For device-hosted
+    /// content, this is the hash that the device reported.
     pub hash: Option<String>,
     /// The media type, derived from the file name. Null for a folder.
     pub mime_type: Option<String>,
@@ -85,18 +86,19 @@ pub struct FileEntry {
     pub permissions: Vec<String>,
     /// The user who holds a lock on this entry, or null if it is not locked.
     pub locked_by: Option<String>,
-    /// How much of the content is stored on the server: `available`, `partial` or `online-only`. The rest is
-    /// hosted on a device.
+    /// How much of the content is stored on the server: `available`, `partial` or `online-only`.
+    /// The rest is hosted on a device.
     pub residency: String,
     /// The devices that host the content, if the file was published from a device.
     pub held_by: Vec<HoldingDevice>,
-    /// The caller's devices whose sync rules pin this entry. They may not have downloaded it yet. Omitted if
-    /// there are none, and in events.
+    /// The caller's devices whose sync rules pin this entry. They may not have downloaded it yet.
+    /// Omitted if there are none, and in events.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schema(required = false)]
     pub on_devices: Vec<PinningDevice>,
-    /// The metadata of a photo or video. It becomes available a few seconds after a change, or immediately
-    /// when you sort by `taken_at` or request the metadata of a single file. Omitted otherwise.
+    /// The metadata of a photo or video. It becomes available a few seconds after a change, or
+    /// immediately when you sort by `taken_at` or request the metadata of a single file. Omitted
+    /// otherwise.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schema(required = false)]
     pub media: Option<MediaDetails>,
@@ -105,8 +107,8 @@ pub struct FileEntry {
 /// The metadata of a photo or video. A field is null if the file does not contain it.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct MediaDetails {
-    /// When it was taken, such as `2019-07-11T12:00:00Z`. If the camera recorded no time zone, this is the
-    /// camera's local time, without the `Z`.
+    /// When it was taken, such as `2019-07-11T12:00:00Z`. If the camera recorded no time zone, this
+    /// is the camera's local time, without the `Z`.
     pub taken_at: Option<String>,
     /// The width in pixels, when shown upright.
     pub width: Option<u32>,

@@ -10,8 +10,8 @@ use utoipa::ToSchema;
 pub struct ChangeAuthor {
     /// The user name, or null if unknown.
     pub user: Option<String>,
-    /// The name of the device or app password. Null for a browser, and `server` for a change made on the
-    /// server's machine.
+    /// The name of the device or app password. Null for a browser, and `server` for a change made
+    /// on the server's machine.
     pub device: Option<String>,
 }
 
@@ -28,7 +28,8 @@ impl Display for ChangeAuthor {
 /// One version in the history of a path.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct FileVersion {
-    /// The version number, starting at 1 for the oldest. Numbers may change when old versions are deleted.
+    /// The version number, starting at 1 for the oldest. Numbers may change when old versions are
+    /// deleted.
     pub number: u64,
     /// The type of the entry.
     #[serde(rename = "type")]
@@ -63,8 +64,9 @@ pub struct VersionToRestore {
     pub path: String,
     /// The version number.
     pub number: Option<u64>,
-    /// Restores the version that was current at this time. A folder is restored with the contents it had
-    /// then. If both `number` and `at` are omitted, the most recent earlier version is restored.
+    /// Restores the version that was current at this time. A folder is restored with the contents
+    /// it had then. If both `number` and `at` are omitted, the most recent earlier version is
+    /// restored.
     #[schema(format = DateTime)]
     pub at: Option<String>,
     /// The destination path, to restore to a different location.
@@ -86,7 +88,8 @@ pub struct DeletedFile {
     pub kind: FileType,
     /// The size in bytes; 0 for a folder.
     pub size: u64,
-    /// The number of direct children that a folder had. Null for a file, or if there were more than 10,000.
+    /// The number of direct children that a folder had. Null for a file, or if there were more than
+    /// 10,000.
     pub items: Option<u64>,
     /// When the content was last modified.
     #[schema(format = DateTime)]
@@ -110,13 +113,15 @@ pub struct RestoredFile {
     pub restored: u64,
     /// The number of existing files that got their earlier content, including `file` itself.
     pub reverted: u64,
-    /// The number of files and folders inside it that stay deleted, because they were deleted at other times.
+    /// The number of files and folders inside it that stay deleted, because they were deleted at
+    /// other times.
     pub skipped: u64,
     /// The number of paths inside it that could not be restored.
     pub problem_count: u64,
     /// The first few paths that could not be restored.
     pub problems: Vec<RestoreProblem>,
-    /// When the restore started. To take it back, undo the caller's changes from `started_at` to `finished_at`.
+    /// When the restore started. To take it back, undo the caller's changes from `started_at` to
+    /// `finished_at`.
     #[schema(format = DateTime)]
     pub started_at: String,
     /// When the restore finished.
@@ -162,7 +167,8 @@ pub struct ChangesToUndo {
     pub until: Option<String>,
     /// Only changes by the user with this name.
     pub by: Option<String>,
-    /// Only changes made on the device with this name. An empty name selects changes made in a browser.
+    /// Only changes made on the device with this name. An empty name selects changes made in a
+    /// browser.
     pub device: Option<String>,
     /// Only changes at or under this path.
     pub path: Option<String>,
@@ -171,11 +177,12 @@ pub struct ChangesToUndo {
     pub preview: bool,
 }
 
-/// What an undo has done, or what it would do. A folder that is restored, moved or removed in one step counts
-/// once, whatever it contains.
+/// What an undo has done, or what it would do. A folder that is restored, moved or removed in one
+/// step counts once, whatever it contains.
 #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct UndoResult {
-    /// The start of the period. It is later than requested if the history does not go back that far.
+    /// The start of the period. It is later than requested if the history does not go back that
+    /// far.
     #[schema(format = DateTime)]
     pub since: String,
     /// The number of deleted files and folders that come back.
@@ -188,7 +195,8 @@ pub struct UndoResult {
     pub removed: u64,
     /// Up to 1,000 of these changes.
     pub changes: Vec<UndoneChange>,
-    /// The number of files and folders that are skipped, usually because they have been changed again since.
+    /// The number of files and folders that are skipped, usually because they have been changed
+    /// again since.
     pub problem_count: u64,
     /// Up to 1,000 of the skipped files and folders.
     pub problems: Vec<RestoreProblem>,
@@ -224,7 +232,7 @@ pub enum UndoAction {
 pub struct PurgedVersions {
     /// The number of versions that were deleted.
     pub purged: u64,
-    /// The number of listed versions that remain, because they belong to other files that had this path and
-    /// were deleted or moved.
+    /// The number of listed versions that remain, because they belong to other files that had this
+    /// path and were deleted or moved.
     pub kept: u64,
 }

@@ -1,15 +1,17 @@
 //! Request and response types of the REST API.
 //!
-//! The server, devices and the CLI all share these types, and the OpenAPI document is generated from them and
-//! their doc comments. Types that only the server needs live next to their handlers in `larder-rest-api`.
+//! The server, devices and the CLI all share these types, and the OpenAPI document is generated
+//! from them and their doc comments. Types that only the server needs live next to their handlers
+//! in `larder-rest-api`.
 //!
-//! Start with [`FileEntry`] and [`Project`], the main resources. List endpoints wrap their results in a
-//! [`ListPage`]. Timestamps are RFC 3339 strings, which the [`time`] module formats and parses.
+//! Start with [`FileEntry`] and [`Project`], the main resources. List endpoints wrap their results
+//! in a [`ListPage`]. Timestamps are RFC 3339 strings, which the [`time`] module formats and
+//! parses.
 //!
 //! # Compatibility
-//! Servers and devices are upgraded independently. A newly added field therefore needs a default for
-//! deserialization, and must be omitted from requests that do not use it. Devices must also accept responses
-//! that contain enum values from newer releases; see [`words`].
+//! Servers and devices are upgraded independently. A newly added field therefore needs a default
+//! for deserialization, and must be omitted from requests that do not use it. Devices must also
+//! accept responses that contain enum values from newer releases; see [`words`].
 //!
 //! # Example
 //! ```

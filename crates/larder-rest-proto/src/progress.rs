@@ -1,5 +1,5 @@
-//! File transfer progress, using the field names of earlier APIs. External tools read these fields, both here
-//! and in `larder status --json`, so the names must not change.
+//! File transfer progress, using the field names of earlier APIs. External tools read these fields,
+//! both here and in `larder status --json`, so the names must not change.
 
 use larder_core::ByteSize;
 use larder_policy::transfer::percent_of;

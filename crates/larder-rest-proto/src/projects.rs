@@ -12,13 +12,13 @@ pub struct Project {
     pub id: String,
     /// The project name as the caller sees it.
     pub name: String,
-    /// The caller's role in the project. Null if the caller is an admin who can see the project but is not a
-    /// member.
+    /// The caller's role in the project. Null if the caller is an admin who can see the project but
+    /// is not a member.
     #[serde(default, deserialize_with = "words::known_role")]
     #[schema(schema_with = words::role_or_null)]
     pub role: Option<Role>,
-    /// The user whose quota the project's files also count against. Null for `home`, and for projects
-    /// that were split from it.
+    /// The user whose quota the project's files also count against. Null for `home`, and for
+    /// projects that were split from it.
     pub payer: Option<String>,
     /// The maximum total size of the project's files in bytes, or null if unlimited.
     pub quota: Option<u64>,
@@ -26,8 +26,8 @@ pub struct Project {
     pub used: u64,
     /// How many days of history are kept. Null means the server's default.
     pub history_days: Option<u32>,
-    /// When older history will be purged because `history_days` was lowered. Raising the value before then
-    /// keeps that history. Null if no purge is pending.
+    /// When older history will be purged because `history_days` was lowered. Raising the value
+    /// before then keeps that history. Null if no purge is pending.
     #[schema(format = DateTime)]
     pub history_purged_at: Option<String>,
     /// True if devices of different members may download from each other on a local network.
@@ -35,11 +35,12 @@ pub struct Project {
     pub member_peers: bool,
     /// The number of members.
     pub members: u64,
-    /// True for the project that was created with a user's account, as long as it has no other members.
+    /// True for the project that was created with a user's account, as long as it has no other
+    /// members.
     #[serde(default)]
     pub private: bool,
-    /// True if the project shows a folder on the server in place. Its files are read-only for every role, and
-    /// have no backup or earlier versions.
+    /// True if the project shows a folder on the server in place. Its files are read-only for every
+    /// role, and have no backup or earlier versions.
     #[serde(default)]
     pub in_place: bool,
     /// When a deleted project will be purged. Null if the project has not been deleted.
@@ -78,8 +79,8 @@ pub struct ProjectSplit {
 pub struct ProjectChange {
     /// The new name.
     pub name: Option<String>,
-    /// The maximum total size of the project's files in bytes. Null removes the limit. Only admins can change
-    /// it.
+    /// The maximum total size of the project's files in bytes. Null removes the limit. Only admins
+    /// can change it.
     #[serde(
         default,
         deserialize_with = "words::given",
@@ -87,8 +88,8 @@ pub struct ProjectChange {
     )]
     #[schema(value_type = Option<u64>)]
     pub quota: Option<Option<u64>>,
-    /// How many days of history to keep. Null means the server's default. A lower value takes effect after
-    /// 7 days.
+    /// How many days of history to keep. Null means the server's default. A lower value takes
+    /// effect after 7 days.
     #[serde(
         default,
         deserialize_with = "words::given",
@@ -96,8 +97,9 @@ pub struct ProjectChange {
     )]
     #[schema(value_type = Option<u32>)]
     pub history_days: Option<Option<u32>>,
-    /// Whether devices of different members may download from each other on a local network. Any member can
-    /// then find out which files the others have opened, and the names and addresses of their devices.
+    /// Whether devices of different members may download from each other on a local network. Any
+    /// member can then find out which files the others have opened, and the names and addresses of
+    /// their devices.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member_peers: Option<bool>,
     /// If set, the update is rejected unless the project is at this version.
@@ -163,8 +165,8 @@ pub struct Invite {
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::role)]
     pub role: Role,
-    /// The user who created the invitation, or `(operator)` if it was created by a command on the server's
-    /// machine.
+    /// The user who created the invitation, or `(operator)` if it was created by a command on the
+    /// server's machine.
     pub by: String,
     /// When the invitation was created.
     #[schema(format = DateTime)]
@@ -197,8 +199,8 @@ pub struct CreatedInvite {
     pub invite: Invite,
     /// The secret token. It is only returned in this response.
     pub token: String,
-    /// The page where the invitation can be accepted. This is a URL, or a path if the server does not know
-    /// its public URL. It contains the secret token.
+    /// The page where the invitation can be accepted. This is a URL, or a path if the server does
+    /// not know its public URL. It contains the secret token.
     pub link: String,
 }
 

@@ -1,5 +1,5 @@
-//! Status reports that a device sends for a project it has mounted or published, and the commands it receives
-//! in response. Both sides use these types, so any newly added field needs a default.
+//! Status reports that a device sends for a project it has mounted or published, and the commands
+//! it receives in response. Both sides use these types, so any newly added field needs a default.
 
 use larder_policy::TransferState;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -8,7 +8,8 @@ use utoipa::ToSchema;
 
 /// The maximum length of each list (conflicts and fetches) in a report.
 pub const MAX_REPORTED_FILES: usize = 10;
-/// The maximum length of a string in a report, in bytes. Files with longer paths are counted but not listed.
+/// The maximum length of a string in a report, in bytes. Files with longer paths are counted but
+/// not listed.
 pub const MAX_REPORTED_TEXT_BYTES: usize = 512;
 
 /// The status of a device in one project.
@@ -54,7 +55,8 @@ pub struct ReportedFetch {
     pub id: String,
     /// The path in the project.
     pub path: String,
-    /// The download status, with the same values as for transfers: `in_progress`, `pending` or `paused`.
+    /// The download status, with the same values as for transfers: `in_progress`, `pending` or
+    /// `paused`.
     #[schema(value_type = String)]
     pub status: TransferState,
     /// True if the device is downloading the file because a sync rule pins it.
@@ -67,9 +69,10 @@ pub struct ReportedFetch {
     pub speed_bytes_per_sec: u64,
 }
 
-/// An action that a user can trigger on a device. `pause` and `resume` apply to everything or to the download
-/// of one file, and `cancel` cancels such a download. `free` frees the space used by content that does not
-/// have to stay on the device. `keep_local`, `keep_server` and `keep_both` resolve a conflict.
+/// An action that a user can trigger on a device. `pause` and `resume` apply to everything or to
+/// the download of one file, and `cancel` cancels such a download. `free` frees the space used by
+/// content that does not have to stay on the device. `keep_local`, `keep_server` and `keep_both`
+/// resolve a conflict.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum DeviceAction {
@@ -98,13 +101,15 @@ pub struct DeviceCommand {
     pub file: Option<u64>,
 }
 
-/// The response to a report. If it contains commands, the device executes them and then reports again.
+/// The response to a report. If it contains commands, the device executes them and then reports
+/// again.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct DeviceCommands {
     /// The commands, oldest first. Each command is delivered only once.
     #[serde(deserialize_with = "known_commands")]
     pub commands: Vec<DeviceCommand>,
-    /// Up to 100 files that the device should fetch, most urgent first. Every response lists them again.
+    /// Up to 100 files that the device should fetch, most urgent first. Every response lists them
+    /// again.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub wanted: Vec<WantedFile>,
 }

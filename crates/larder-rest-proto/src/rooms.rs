@@ -13,7 +13,8 @@ use utoipa::openapi::schema::ObjectBuilder;
 pub const ROOM_TOKEN_HEADER: &str = "larder-room";
 /// The default chunk size in bytes, used if the offer does not specify one.
 pub const ROOM_CHUNK_BYTES: u32 = 64 << 10;
-/// The maximum size of a chunk that travels over a WebSocket, in bytes. Any socket may have to buffer one.
+/// The maximum size of a chunk that travels over a WebSocket, in bytes. Any socket may have to
+/// buffer one.
 pub const MAX_SOCKET_CHUNK_BYTES: u32 = 128 << 10;
 /// The maximum size of a request body that carries a part, in bytes. Matches the default
 /// `client_max_body_size` of nginx.
@@ -30,8 +31,8 @@ pub const MAX_ROOM_FOLDERS: usize = 2 * MAX_ROOM_FILES;
 pub struct NewRoom {
     /// The room ID, chosen by the client, such as `4827`: 1 to 64 letters, digits, `-` and `_`.
     pub room_id: String,
-    /// The secret that participants present in order to join: 16 to 128 characters. Larder's clients use 64
-    /// hexadecimal digits derived from the room code.
+    /// The secret that participants present in order to join: 16 to 128 characters. Larder's
+    /// clients use 64 hexadecimal digits derived from the room code.
     pub proof: String,
 }
 
@@ -43,8 +44,8 @@ pub struct OpenedRoom {
     pub expires_at: String,
 }
 
-/// A request to join a room. A client that sends its previous token in the header or cookie rejoins as the
-/// same participant, even after a server restart.
+/// A request to join a room. A client that sends its previous token in the header or cookie rejoins
+/// as the same participant, even after a server restart.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct RoomJoin {
     pub proof: String,
@@ -82,7 +83,8 @@ pub struct RoomEntry {
     /// The ID of the participant who made the request.
     pub participant_id: String,
     pub participants: Vec<RoomParticipant>,
-    /// The offers made to everyone, and the transfers that this participant sends or receives, oldest first.
+    /// The offers made to everyone, and the transfers that this participant sends or receives,
+    /// oldest first.
     pub transfers: Vec<RoomTransfer>,
 }
 
@@ -105,7 +107,8 @@ pub struct RoomFile {
     pub executable: bool,
 }
 
-/// The attributes of a single-file offer. They have their own signature, so that receivers can ignore them.
+/// The attributes of a single-file offer. They have their own signature, so that receivers can
+/// ignore them.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
 pub struct RoomAttributes {
     /// The modification time in milliseconds since the Unix epoch.
@@ -114,8 +117,8 @@ pub struct RoomAttributes {
     pub signature: Option<String>,
 }
 
-/// Returns the number of folders that a receiver has to create for a file list. Note that a single path can
-/// contain thousands of folders.
+/// Returns the number of folders that a receiver has to create for a file list. Note that a single
+/// path can contain thousands of folders.
 pub fn room_folder_count(files: &[RoomFile]) -> usize {
     let mut paths: Vec<&[u8]> = files.iter().map(|file| file.path.as_bytes()).collect();
     paths.sort_unstable();
@@ -136,21 +139,23 @@ pub fn room_folder_count(files: &[RoomFile]) -> usize {
     count
 }
 
-/// The files of a transfer, in the order in which their content is sent. Empty for a single-file transfer.
+/// The files of a transfer, in the order in which their content is sent. Empty for a single-file
+/// transfer.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 pub struct RoomFiles {
     pub files: Vec<RoomFile>,
 }
 
-/// An offer to send files. Repeating an offer with the same `transfer_id` only adds the hash, so the other
-/// fields can then be omitted.
+/// An offer to send files. Repeating an offer with the same `transfer_id` only adds the hash, so
+/// the other fields can then be omitted.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct RoomOffer {
-    /// A UUID, which the server generates if this is omitted. With 32 hexadecimal digits instead, each
-    /// receiver of an offer to everyone gets a transfer with its own ID.
+    /// A UUID, which the server generates if this is omitted. With 32 hexadecimal digits instead,
+    /// each receiver of an offer to everyone gets a transfer with its own ID.
     pub transfer_id: Option<String>,
-    /// The name of the file, or of the offer as a whole if it has several files. Must not contain `/`.
+    /// The name of the file, or of the offer as a whole if it has several files. Must not contain
+    /// `/`.
     pub filename: String,
     /// The size in bytes. If `files` is given, this is the sum of their sizes.
     #[serde(alias = "size")]
@@ -167,7 +172,8 @@ pub struct RoomOffer {
     pub attributes: Option<RoomAttributes>,
     /// The signature over the offer's metadata.
     pub signature: Option<String>,
-    /// The hash of the content. Omit it to keep it from the server: receivers need only `hash_signature`.
+    /// The hash of the content. Omit it to keep it from the server: receivers need only
+    /// `hash_signature`.
     pub file_hash: Option<String>,
     pub hash_signature: Option<String>,
 }
@@ -182,17 +188,18 @@ pub struct RoomAccept {
     pub signature: Option<String>,
     /// True if the receiver will report `verified`, so that the sender can wait for that report.
     pub verifies: bool,
-    /// How the content is delivered. Defaults to `json` if the acceptance is unsigned, and either it or the
-    /// sender's chunks arrive over a WebSocket. Otherwise defaults to `http`.
+    /// How the content is delivered. Defaults to `json` if the acceptance is unsigned, and either
+    /// it or the sender's chunks arrive over a WebSocket. Otherwise defaults to `http`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub delivery: Option<RoomDelivery>,
-    /// The next chunk to deliver over the WebSocket. Repeat the acceptance with it to get lost chunks again.
+    /// The next chunk to deliver over the WebSocket. Repeat the acceptance with it to get lost
+    /// chunks again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chunk_index: Option<u64>,
 }
 
-/// How content reaches a receiver: as a download from `content_url`, or over its WebSocket as chunks in text
-/// frames (`json`) or in `binary` frames.
+/// How content reaches a receiver: as a download from `content_url`, or over its WebSocket as
+/// chunks in text frames (`json`) or in `binary` frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum RoomDelivery {
@@ -217,9 +224,9 @@ pub struct RoomReport {
     pub verified: bool,
     /// The signature for `verified`.
     pub signature: Option<String>,
-    /// The reason for giving up, such as a full disk. This fails the transfer, even if it is already
-    /// `completed`. The sender can also report an error, either for a transfer or for an offer, which fails
-    /// all transfers of that offer.
+    /// The reason for giving up, such as a full disk. This fails the transfer, even if it is
+    /// already `completed`. The sender can also report an error, either for a transfer or for an
+    /// offer, which fails all transfers of that offer.
     pub error: Option<String>,
 }
 
@@ -238,8 +245,8 @@ pub enum RoomStatus {
     Rejected,
 }
 
-/// A transfer in a room, or an offer made to everyone. Each participant who accepts such an offer gets a
-/// separate transfer.
+/// A transfer in a room, or an offer made to everyone. Each participant who accepts such an offer
+/// gets a separate transfer.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct RoomTransfer {
@@ -278,7 +285,8 @@ pub struct RoomTransfer {
     #[serde(deserialize_with = "ErrorCode::deserialize_known")]
     #[schema(value_type = Option<String>)]
     pub error_code: Option<ErrorCode>,
-    /// True if the transfer only stopped because it timed out. It resumes when the sender repeats the offer.
+    /// True if the transfer only stopped because it timed out. It resumes when the sender repeats
+    /// the offer.
     pub timed_out: bool,
     /// The disconnected participant that the transfer is waiting for.
     pub waiting_for: Option<String>,
@@ -300,8 +308,8 @@ pub struct RoomTransfer {
     /// True once the receiver has reported that it has stored and verified all content.
     pub verified: bool,
     pub verified_signature: Option<String>,
-    /// Where the receiver downloads the content after accepting. This is a path that starts with `/api`, so
-    /// prefix it with the server URL, including any base path.
+    /// Where the receiver downloads the content after accepting. This is a path that starts with
+    /// `/api`, so prefix it with the server URL, including any base path.
     pub content_url: Option<String>,
     /// True if both sides are browsers on the same network and the server is outside that network.
     pub direct: bool,
@@ -319,12 +327,13 @@ fn status() -> ObjectBuilder {
     ])
 }
 
-/// A message from the server. A message that carries a transfer replaces the client's previous state for that
-/// transfer.
+/// A message from the server. A message that carries a transfer replaces the client's previous
+/// state for that transfer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "type", rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum RoomMessage {
-    /// The first message on a new connection. It is sent again whenever a participant joins or leaves.
+    /// The first message on a new connection. It is sent again whenever a participant joins or
+    /// leaves.
     RoomState(RoomEntry),
     /// A new offer.
     FileShareOffer {
@@ -337,18 +346,19 @@ pub enum RoomMessage {
         transfer: RoomTransfer,
         reason: Option<String>,
     },
-    /// A progress update, sent at most four times per second. Other changes, such as a pause, a failure or
-    /// the hash, are sent immediately.
+    /// A progress update, sent at most four times per second. Other changes, such as a pause, a
+    /// failure or the hash, are sent immediately.
     FileShareProgress {
         transfer: RoomTransfer,
     },
-    /// All bytes have been written to the receiver's connection. Sent again once the transfer is `verified`.
+    /// All bytes have been written to the receiver's connection. Sent again once the transfer is
+    /// `verified`.
     FileShareComplete {
         transfer: RoomTransfer,
     },
-    /// Requests one part from the sender, who uploads it with `PUT …/chunks/{first_chunk}`. Several parts are
-    /// requested at a time, and missing parts are requested again after a reconnect. Status 409 means that
-    /// the part is no longer needed.
+    /// Requests one part from the sender, who uploads it with `PUT …/chunks/{first_chunk}`. Several
+    /// parts are requested at a time, and missing parts are requested again after a reconnect.
+    /// Status 409 means that the part is no longer needed.
     FileShareRequest {
         transfer_id: String,
         first_chunk: u64,
@@ -365,8 +375,8 @@ pub enum RoomMessage {
         #[serde(flatten)]
         fields: serde_json::Map<String, serde_json::Value>,
     },
-    /// The server rejected a message. `status` is the status code that the equivalent HTTP request would
-    /// return.
+    /// The server rejected a message. `status` is the status code that the equivalent HTTP request
+    /// would return.
     Error {
         status: u16,
         /// The name of the [`ErrorCode`].
@@ -382,7 +392,8 @@ pub enum RoomMessage {
     Unknown,
 }
 
-/// The fields common to all messages from a participant. The remaining fields depend on the message type.
+/// The fields common to all messages from a participant. The remaining fields depend on the message
+/// type.
 ///
 /// | `type` | other fields |
 /// |---|---|
@@ -402,8 +413,9 @@ pub struct ParticipantMessage {
     pub to: Option<String>,
 }
 
-/// Describes how content is split into parts, the units that a sender encrypts and uploads. All parts except
-/// the last have the same length. Encrypted content is the concatenation of the encrypted parts.
+/// Describes how content is split into parts, the units that a sender encrypts and uploads. All
+/// parts except the last have the same length. Encrypted content is the concatenation of the
+/// encrypted parts.
 #[derive(Clone, Copy, Debug)]
 pub struct RoomPieces {
     /// The plaintext length of the content, in bytes.

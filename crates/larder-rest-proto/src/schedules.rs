@@ -94,8 +94,8 @@ pub struct NewSchedule {
     pub sync_deletions: Option<bool>,
     #[schema(schema_with = words::resolution_or_null)]
     pub resolve_conflicts: Option<Resolution>,
-    /// The folder on the device. Defaults to a folder in the home directory with the same name as the remote
-    /// folder.
+    /// The folder on the device. Defaults to a folder in the home directory with the same name as
+    /// the remote folder.
     pub local_path: Option<String>,
     /// The project and a folder in it, such as `photos/2026`. Defaults to `home`.
     pub remote_path: Option<String>,
@@ -150,7 +150,8 @@ pub struct ScheduleEntry {
     pub remote_path: Option<String>,
     /// True if deletions are also synced.
     pub sync_deletions: bool,
-    /// Which content to keep when a file was changed on both sides. Null means the device's default.
+    /// Which content to keep when a file was changed on both sides. Null means the device's
+    /// default.
     #[serde(default, deserialize_with = "words::known")]
     #[schema(schema_with = words::resolution_or_null)]
     pub resolve_conflicts: Option<Resolution>,
@@ -204,8 +205,8 @@ pub struct RunOutcome {
 }
 
 impl RunOutcome {
-    /// Extracts statistics from a command's JSON output: the value of each numeric field and the length of
-    /// each array.
+    /// Extracts statistics from a command's JSON output: the value of each numeric field and the
+    /// length of each array.
     pub fn from_response(response: &Value) -> Self {
         let amount = |value: &Value| {
             value

@@ -36,15 +36,16 @@ pub struct Share {
     pub id: String,
     /// The project ID.
     pub project: String,
-    /// The current path of the shared file or folder. Empty for the whole project, and null if the target was
-    /// deleted.
+    /// The current path of the shared file or folder. Empty for the whole project, and null if the
+    /// target was deleted.
     pub path: Option<String>,
     /// True if the target is a folder.
     pub is_folder: bool,
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::share_kind)]
     pub kind: ShareKind,
-    /// The member who created the link. The link only works while this user has write access to the project.
+    /// The member who created the link. The link only works while this user has write access to the
+    /// project.
     pub by: String,
     /// When the link was created.
     #[schema(format = DateTime)]
@@ -58,11 +59,12 @@ pub struct Share {
     pub downloads: Option<u64>,
     /// The total number of files that visitors can upload, or null if uploads are not allowed.
     pub files: Option<u64>,
-    /// The total size of the files that visitors can upload in bytes, or null if uploads are not allowed.
+    /// The total size of the files that visitors can upload in bytes, or null if uploads are not
+    /// allowed.
     pub upload_bytes: Option<u64>,
-    /// The link as a URL, or as a path if the server does not know its public URL. Because it contains the
-    /// secret token, it is only returned to its creator. Null for other users, and for links created by an
-    /// older release.
+    /// The link as a URL, or as a path if the server does not know its public URL. Because it
+    /// contains the secret token, it is only returned to its creator. Null for other users, and for
+    /// links created by an older release.
     pub link: Option<String>,
     /// How many times the link has been opened.
     pub opened: u64,
@@ -91,8 +93,8 @@ pub struct NewShare {
     /// The total size of the files that visitors can upload in bytes. Defaults to 10 GiB.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub upload_bytes: Option<u64>,
-    /// If true, creates a one-time link to a file. The file is deleted after one download or at `expires`,
-    /// which defaults to one hour from now.
+    /// If true, creates a one-time link to a file. The file is deleted after one download or at
+    /// `expires`, which defaults to one hour from now.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub parcel: Option<bool>,
 }

@@ -3,8 +3,9 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A server's disk usage after deduplication and compression. Shared data counts once, in the first of the
-/// five categories that needs it. Together they equal the size of the data directory plus `offloaded_bytes`.
+/// A server's disk usage after deduplication and compression. Shared data counts once, in the first
+/// of the five categories that needs it. Together they equal the size of the data directory plus
+/// `offloaded_bytes`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct SpaceUsage {
     /// When the usage was measured. On a large drive, this can be some time ago.
@@ -22,8 +23,8 @@ pub struct SpaceUsage {
     pub other_bytes: u64,
     /// How much of the total is only in the backup.
     pub offloaded_bytes: u64,
-    /// Up to 10 files whose old versions take the most space, largest first. Only includes the caller's own
-    /// projects.
+    /// Up to 10 files whose old versions take the most space, largest first. Only includes the
+    /// caller's own projects.
     pub largest_histories: Vec<LargeHistory>,
 }
 

@@ -11,7 +11,8 @@ use utoipa::ToSchema;
 pub enum TokenKind {
     /// A device, which mirrors a project.
     Device,
-    /// An application that only supports a user name and password. The token serves as an app password.
+    /// An application that only supports a user name and password. The token serves as an app
+    /// password.
     #[default]
     App,
 }
@@ -25,7 +26,8 @@ pub enum Scopes {
     Read,
     /// Read and write files.
     Write,
-    /// Everything the user can do with their password, except creating tokens and changing the password.
+    /// Everything the user can do with their password, except creating tokens and changing the
+    /// password.
     Admin,
 }
 
@@ -45,7 +47,8 @@ pub struct TokenEntry {
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = words::scopes)]
     pub scopes: Scopes,
-    /// The ID of the project that the token is restricted to, or null for all of the user's projects.
+    /// The ID of the project that the token is restricted to, or null for all of the user's
+    /// projects.
     pub project: Option<String>,
     /// When the token was created.
     #[schema(format = DateTime)]

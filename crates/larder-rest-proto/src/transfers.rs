@@ -49,7 +49,8 @@ pub struct TransferEntry {
     pub percent_complete: u64,
     /// The speed over the last ten seconds, in megabits per second.
     pub speed_mbps: f64,
-    /// The device that sends the file. Null if the server sends it, or while no device is reachable.
+    /// The device that sends the file. Null if the server sends it, or while no device is
+    /// reachable.
     pub source_device: Option<String>,
     /// Why the transfer failed.
     pub error_message: Option<String>,
@@ -57,7 +58,8 @@ pub struct TransferEntry {
     #[serde(default, deserialize_with = "ErrorCode::deserialize_known")]
     #[schema(value_type = Option<String>)]
     pub error_code: Option<ErrorCode>,
-    /// The priority from 1 to 10, where 10 is the most urgent. Null if the request did not specify one.
+    /// The priority from 1 to 10, where 10 is the most urgent. Null if the request did not specify
+    /// one.
     pub priority: Option<u8>,
     /// When the transfer was requested.
     #[schema(format = DateTime)]
@@ -92,29 +94,31 @@ pub enum TransferAction {
     Fail,
 }
 
-/// A request to update a transfer, by giving either an `action` or a new `status`. The other fields apply to
-/// the `progress` action, and `error_message` also applies to `fail`.
+/// A request to update a transfer, by giving either an `action` or a new `status`. The other fields
+/// apply to the `progress` action, and `error_message` also applies to `fail`.
 #[derive(Default, Serialize, Deserialize, ToSchema)]
 pub struct TransferChange {
     /// The action to apply.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = action_or_null)]
     pub action: Option<TransferAction>,
-    /// The desired status, as an alternative to `action`. `completed` means that the receiver has all bytes.
+    /// The desired status, as an alternative to `action`. `completed` means that the receiver has
+    /// all bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(schema_with = status_or_null)]
     pub status: Option<TransferState>,
     /// How many bytes of the file the receiver has. Reporting the full size completes the transfer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bytes_transferred: Option<u64>,
-    /// The BLAKE3 or SHA-256 hash of the received content. It is only checked once all bytes have been
-    /// received. On a mismatch, another source sends the file again, or the transfer fails if there is no
-    /// other source. Status 503 means that the server is still computing the file's hash; retry the report.
+    /// The BLAKE3 or SHA-256 hash of the received content. It is only checked once all bytes have
+    /// been received. On a mismatch, another source sends the file again, or the transfer fails if
+    /// there is no other source. Status 503 means that the server is still computing the file's
+    /// hash; retry the report.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_hash: Option<String>,
-    /// With `progress`, the reason why the current source cannot deliver the correct content. Another source
-    /// then takes over, or the transfer fails. With `fail`, the reason why the receiver is giving up, such as
-    /// a full disk.
+    /// With `progress`, the reason why the current source cannot deliver the correct content.
+    /// Another source then takes over, or the transfer fails. With `fail`, the reason why the
+    /// receiver is giving up, such as a full disk.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error_message: Option<String>,
 }
@@ -167,8 +171,8 @@ pub struct NewDownload {
     /// The `id` of the file, as an alternative to `file_path`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_id: Option<String>,
-    /// The expected BLAKE3 or SHA-256 hash of the file, as 64 hexadecimal digits. If the server does not know
-    /// the file's hash yet, it checks the hash when the transfer finishes.
+    /// The expected BLAKE3 or SHA-256 hash of the file, as 64 hexadecimal digits. If the server
+    /// does not know the file's hash yet, it checks the hash when the transfer finishes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_hash: Option<String>,
     /// `full` (the default), or `delta` if the device downloads only the chunks that it is missing.
@@ -178,13 +182,13 @@ pub struct NewDownload {
     /// The name or ID of the receiving device. Defaults to the device making the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device_id: Option<String>,
-    /// The priority from 1 to 10, where 10 is the most urgent. With a priority, the receiving device's mount
-    /// fetches the file and reports the progress.
+    /// The priority from 1 to 10, where 10 is the most urgent. With a priority, the receiving
+    /// device's mount fetches the file and reports the progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(minimum = 1, maximum = 10)]
     pub priority: Option<u8>,
-    /// A timeout in milliseconds, after which the transfer fails even if it is making progress. If 0 or null,
-    /// the transfer only fails after 7 days without progress.
+    /// A timeout in milliseconds, after which the transfer fails even if it is making progress. If
+    /// 0 or null, the transfer only fails after 7 days without progress.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
 }
@@ -211,8 +215,8 @@ pub struct RequestedFile {
     pub path: String,
     /// The size in bytes.
     pub size: u64,
-    /// The `file_hash` of the request, or else the BLAKE3 hash. Null if the server does not know that yet,
-    /// because the file was just written.
+    /// The `file_hash` of the request, or else the BLAKE3 hash. Null if the server does not know
+    /// that yet, because the file was just written.
     pub hash: Option<String>,
     /// The media type, derived from the file name.
     pub mime_type: String,
@@ -221,18 +225,20 @@ pub struct RequestedFile {
 /// How to download a requested file.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub struct TransferInfo {
-    /// `http` if the file comes from the server or from a device on the same network. `relay` if it comes
-    /// from a device through the server.
+    /// `http` if the file comes from the server or from a device on the same network. `relay` if it
+    /// comes from a device through the server.
     #[serde(deserialize_with = "words::known")]
     #[schema(schema_with = protocol)]
     pub protocol: TransferProtocol,
-    /// The device that hosts the file. Null if the server has the file, or while no device is reachable.
+    /// The device that hosts the file. Null if the server has the file, or while no device is
+    /// reachable.
     pub source_device_id: Option<String>,
     /// When the transfer will fail unless it makes progress first.
     #[schema(format = DateTime)]
     pub expires_at: String,
-    /// The location of the content, relative to the server URL. For `full`, this is a file that supports
-    /// range requests. For `delta`, it is the device protocol endpoint that returns chunks.
+    /// The location of the content, relative to the server URL. For `full`, this is a file that
+    /// supports range requests. For `delta`, it is the device protocol endpoint that returns
+    /// chunks.
     pub url: String,
 }
 

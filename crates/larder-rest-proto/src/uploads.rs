@@ -13,8 +13,9 @@ pub struct NewUpload {
     /// The project ID or name. Defaults to `home`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub project: Option<String>,
-    /// The destination folder. If it does not exist, it is created when the file is published. This can also
-    /// be the full path of the file, ending in `file_name`. A trailing slash always denotes a folder.
+    /// The destination folder. If it does not exist, it is created when the file is published. This
+    /// can also be the full path of the file, ending in `file_name`. A trailing slash always
+    /// denotes a folder.
     #[serde(default)]
     pub file_path: String,
     /// The file name.
@@ -24,19 +25,20 @@ pub struct NewUpload {
     /// The size of every chunk except the last, in bytes. Chosen by the server if omitted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub chunk_size: Option<u64>,
-    /// The SHA-256 or BLAKE3 hash of the file, as 64 hexadecimal digits. The file is only published if its
-    /// hash matches.
+    /// The SHA-256 or BLAKE3 hash of the file, as 64 hexadecimal digits. The file is only published
+    /// if its hash matches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file_hash: Option<String>,
-    /// The version of the file that the upload replaces, or 0 to require that the file does not exist.
+    /// The version of the file that the upload replaces, or 0 to require that the file does not
+    /// exist.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub if_version: Option<u64>,
     /// The modification time of the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(format = DateTime)]
     pub modified_at: Option<String>,
-    /// Set to false to publish the content later, by passing its `upload_id` in a file change request. By
-    /// default, the file appears as soon as all chunks have been received.
+    /// Set to false to publish the content later, by passing its `upload_id` in a file change
+    /// request. By default, the file appears as soon as all chunks have been received.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub publish: Option<bool>,
 }
@@ -83,8 +85,8 @@ pub struct UploadProgress {
     pub expires_at: String,
     /// True once the content has been published.
     pub completed: bool,
-    /// The published file. Null until the file is published, or if the content was published by a separate
-    /// request.
+    /// The published file. Null until the file is published, or if the content was published by a
+    /// separate request.
     pub file: Option<PublishedFile>,
 }
 
@@ -95,8 +97,8 @@ pub struct PublishedFile {
     pub path: String,
     /// The version to pass as `if_version`.
     pub version: u64,
-    /// The hash that was passed as `file_hash`, or null if none was. The file's metadata includes its BLAKE3
-    /// hash as soon as the server knows it.
+    /// The hash that was passed as `file_hash`, or null if none was. The file's metadata includes
+    /// its BLAKE3 hash as soon as the server knows it.
     pub hash: Option<String>,
 }
 
@@ -130,7 +132,8 @@ pub struct OpenUpload {
     pub upload_id: String,
     /// The project ID.
     pub project: Option<String>,
-    /// The path in the project. Empty for a partial upload that will be concatenated with others later.
+    /// The path in the project. Empty for a partial upload that will be concatenated with others
+    /// later.
     pub path: String,
     /// The file size in bytes.
     pub total_size: u64,

@@ -28,7 +28,8 @@ pub enum AccountState {
     Active,
     /// An admin has disabled the account.
     Disabled,
-    /// The account is being deleted. Its name becomes available again once all of its data has been removed.
+    /// The account is being deleted. Its name becomes available again once all of its data has been
+    /// removed.
     #[serde(rename = "leaving")]
     BeingRemoved,
 }
@@ -50,8 +51,8 @@ pub struct User {
     pub role: Option<Role>,
     /// The email address.
     pub email: Option<String>,
-    /// The maximum total size in bytes of the projects that count against this user's quota, or null if
-    /// unlimited.
+    /// The maximum total size in bytes of the projects that count against this user's quota, or
+    /// null if unlimited.
     pub quota: Option<u64>,
     /// The total size of those projects in bytes.
     pub used: u64,
@@ -67,7 +68,8 @@ pub struct User {
     /// The number of linked OpenID identities.
     #[serde(default)]
     pub identities: usize,
-    /// The version to pass as `if_version`. Omitted from lists and from the response to a create request.
+    /// The version to pass as `if_version`. Omitted from lists and from the response to a create
+    /// request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub version: Option<u64>,
 }
@@ -121,8 +123,8 @@ pub struct UserChange {
     )]
     #[schema(value_type = Option<String>)]
     pub email: Option<Option<String>>,
-    /// The maximum total size in bytes of the projects that count against this user's quota. Null removes the
-    /// limit.
+    /// The maximum total size in bytes of the projects that count against this user's quota. Null
+    /// removes the limit.
     #[serde(
         default,
         deserialize_with = "words::given",
@@ -134,8 +136,8 @@ pub struct UserChange {
     pub disabled: Option<bool>,
     /// The new password.
     pub password: Option<String>,
-    /// If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their identity
-    /// provider accounts.
+    /// If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their
+    /// identity provider accounts.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revoke_tokens: bool,
     /// If true, removes the user's authenticator app, so that they can log in after losing it.
@@ -199,11 +201,12 @@ pub struct Event {
     pub time: String,
     /// The request ID, as returned in the `X-Request-Id` response header.
     pub request_id: Option<String>,
-    /// The user who performed the action. Special values are `(operator)` for a command on the server's
-    /// machine, `(server)` for the server itself, and `(stranger)` for an unauthenticated client.
+    /// The user who performed the action. Special values are `(operator)` for a command on the
+    /// server's machine, `(server)` for the server itself, and `(stranger)` for an unauthenticated
+    /// client.
     pub actor: String,
-    /// The ID of the device, app password or session that the user authenticated with. Null if they used
-    /// their password.
+    /// The ID of the device, app password or session that the user authenticated with. Null if they
+    /// used their password.
     pub token_id: Option<String>,
     /// The client's IP address. Null for a command on the server's machine.
     #[schema(value_type = Option<String>)]
@@ -215,7 +218,8 @@ pub struct Event {
     #[serde(default)]
     #[schema(schema_with = outcome, required)]
     pub outcome: String,
-    /// Why a login failed, such as `wrong-password`. For a failed scheduled run, see `result` instead.
+    /// Why a login failed, such as `wrong-password`. For a failed scheduled run, see `result`
+    /// instead.
     pub reason: Option<String>,
     /// The ID of the affected project.
     pub project: Option<String>,
@@ -223,15 +227,15 @@ pub struct Event {
     pub object: String,
     /// The names of the changed settings, such as `quota`. Empty for other kinds of event.
     pub settings: Vec<String>,
-    /// When the change becomes permanent. It can be undone until then. Null for changes that do not delete
-    /// files.
+    /// When the change becomes permanent. It can be undone until then. Null for changes that do not
+    /// delete files.
     #[schema(format = DateTime)]
     pub purged_at: Option<String>,
     /// The result of a scheduled run. Null for other kinds of event.
     pub result: Option<RunResult>,
-    /// The number of earlier events of the same kind and by the same user that this entry also represents.
-    /// Once a non-admin user has caused 200 events in an hour, further events no longer get individual
-    /// entries.
+    /// The number of earlier events of the same kind and by the same user that this entry also
+    /// represents. Once a non-admin user has caused 200 events in an hour, further events no longer
+    /// get individual entries.
     #[serde(default)]
     pub others: u64,
 }

@@ -1,5 +1,5 @@
-//! OpenAPI schemas and serde helpers for the string enums of the API. The helpers let devices parse responses
-//! that contain values added by a newer release.
+//! OpenAPI schemas and serde helpers for the string enums of the API. The helpers let devices parse
+//! responses that contain values added by a newer release.
 
 use larder_core::Role;
 use serde::de::DeserializeOwned;
@@ -7,8 +7,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 use utoipa::openapi::schema::{ObjectBuilder, SchemaType, Type};
 
-/// Deserializes an enum value in a response, falling back to the default if this release does not know the
-/// value.
+/// Deserializes an enum value in a response, falling back to the default if this release does not
+/// know the value.
 pub fn known<'de, D, T>(deserializer: D) -> Result<T, D::Error>
 where
     D: Deserializer<'de>,
@@ -94,7 +94,8 @@ pub fn schedule_type() -> ObjectBuilder {
     one_of(&["daily", "weekly", "monthly", "on_change"])
 }
 
-/// The schema of the rule for months that are too short for a schedule's day, or `null` for the last day.
+/// The schema of the rule for months that are too short for a schedule's day, or `null` for the
+/// last day.
 pub fn short_month_or_null() -> ObjectBuilder {
     one_of_or_null(&["last_day", "skip"])
 }

@@ -1,13 +1,15 @@
-//! Limits the total memory used by parts in flight across all rooms. When memory gets short, new transfers
-//! buffer fewer parts, which makes them slower. When it runs out, new downloads are rejected.
+//! Limits the total memory used by parts in flight across all rooms. When memory gets short, new
+//! transfers buffer fewer parts, which makes them slower. When it runs out, new downloads are
+//! rejected.
 //!
-//! Memory is counted in parts, each of at most 1 MiB. It is charged to the room's creator, because guests can
-//! join under any number of identities.
+//! Memory is counted in parts, each of at most 1 MiB. It is charged to the room's creator, because
+//! guests can join under any number of identities.
 
 use std::sync::{Arc, Weak};
 
-/// The maximum number of parts in memory per transfer, including the part that each reader's connection is
-/// still sending. Seven parts in flight sustain 350 MB/s at a round-trip time of 20 ms.
+/// The maximum number of parts in memory per transfer, including the part that each reader's
+/// connection is still sending. Seven parts in flight sustain 350 MB/s at a round-trip time of
+/// 20 ms.
 const MAX_PARTS_PER_TRANSFER: u64 = 8;
 /// A reader needs the part that its connection is sending, and the next one.
 const MIN_PARTS_PER_READER: u64 = 2;
@@ -28,7 +30,8 @@ const HARD_LIMIT: Limit = Limit {
     total: 320,
 };
 
-/// The number of parts that a transfer may buffer. They count toward the limits until this is dropped.
+/// The number of parts that a transfer may buffer. They count toward the limits until this is
+/// dropped.
 pub(crate) type Window = Arc<u64>;
 
 /// The windows of all transfers, each with the creator of its room.
@@ -36,8 +39,8 @@ pub(crate) type Window = Arc<u64>;
 pub(crate) struct BufferMemory(Vec<(Weak<u64>, String)>);
 
 impl BufferMemory {
-    /// Returns a window for a transfer with this many readers, to replace its `current` one. Returns `None`
-    /// if there is not enough memory.
+    /// Returns a window for a transfer with this many readers, to replace its `current` one.
+    /// Returns `None` if there is not enough memory.
     pub(crate) fn reserve(
         &mut self,
         creator: &str,

@@ -1,7 +1,7 @@
 //! Moves content over participants' sockets, one chunk at a time.
 //!
-//! Pushed chunks fill the same relay as uploaded parts, and a [`ChunkFeed`] is an ordinary reader. All limits
-//! therefore apply, and either side of a transfer can use HTTP instead.
+//! Pushed chunks fill the same relay as uploaded parts, and a [`ChunkFeed`] is an ordinary reader.
+//! All limits therefore apply, and either side of a transfer can use HTTP instead.
 
 use crate::content::{ContentReader, Step, retry_corrupt, store_part};
 use crate::participant::{Connection, Participant, require_accepted, unfit_for_socket_error};
@@ -37,7 +37,8 @@ pub struct DeliveredChunk {
     pub is_binary: bool,
 }
 
-/// The chunks for one socket. Only a participant's newest socket gets any, because older ones may be dead.
+/// The chunks for one socket. Only a participant's newest socket gets any, because older ones may
+/// be dead.
 pub struct ChunkFeed {
     receiver: Participant,
     socket_number: u64,
@@ -54,12 +55,13 @@ struct ChunkReader {
 }
 
 impl Participant {
-    /// Relays a chunk to all receivers of the transfer, as its sender. Waits until they have space for it,
-    /// unless that starves another transfer of this sender. A chunk without space is requested again later.
+    /// Relays a chunk to all receivers of the transfer, as its sender. Waits until they have space
+    /// for it, unless that starves another transfer of this sender. A chunk without space is
+    /// requested again later.
     ///
     /// # Errors
-    /// `Invalid` for a corrupted chunk, which is requested again, or one that does not fit the offer;
-    /// `Unsupported` for a disallowed file type, which fails the transfer.
+    /// `Invalid` for a corrupted chunk, which is requested again, or one that does not fit the
+    /// offer; `Unsupported` for a disallowed file type, which fails the transfer.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -124,7 +126,8 @@ impl Participant {
         result.map(|()| true)
     }
 
-    /// Returns the transfers that take the chunks with this ID, after switching them from parts to chunks.
+    /// Returns the transfers that take the chunks with this ID, after switching them from parts to
+    /// chunks.
     fn push_targets(&self, room: &mut Room, transfer_id: &str) -> Vec<usize> {
         let now = room.now();
         let mut targets = room.find_all(&self.id, transfer_id);
@@ -144,8 +147,8 @@ impl Participant {
         targets
     }
 
-    /// Delivers an accepted transfer over this receiver's socket, if that is possible and nothing else has
-    /// been chosen.
+    /// Delivers an accepted transfer over this receiver's socket, if that is possible and nothing
+    /// else has been chosen.
     pub fn prefer_socket(&self, transfer_id: &str) -> Result<()> {
         let mut room = self.room.lock();
         let index = self.find_as_receiver(&room, transfer_id)?;

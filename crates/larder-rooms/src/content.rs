@@ -1,5 +1,5 @@
-//! The data path of a transfer: how the receiver reads content, and how the sender's parts arrive. A part is
-//! only passed to a reader once it is complete and has passed its checks.
+//! The data path of a transfer: how the receiver reads content, and how the sender's parts arrive.
+//! A part is only passed to a reader once it is complete and has passed its checks.
 
 use crate::participant::require_accepted;
 use crate::relay::{Checksums, Slot};
@@ -16,16 +16,16 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::Notify;
 
-/// The maximum number of bytes returned per read. It is small enough that even a slow connection accepts it
-/// before the transfer times out.
+/// The maximum number of bytes returned per read. It is small enough that even a slow connection
+/// accepts it before the transfer times out.
 const MAX_READ_BYTES: u64 = 128 << 10;
 /// How many times a corrupted part is requested again.
 const MAX_RETRIES: u8 = 3;
 /// The number of leading bytes needed to detect a file's type.
 const SNIFF_BYTES: u64 = 16;
 
-/// A reader for a range of a transfer's content, in its wire format. The receiver counts as present until the
-/// reader is dropped.
+/// A reader for a range of a transfer's content, in its wire format. The receiver counts as present
+/// until the reader is dropped.
 pub struct ContentReader {
     receiver: Participant,
     pub(crate) transfer_id: String,
@@ -41,7 +41,8 @@ pub(crate) enum Step {
     Sleep(Duration),
 }
 
-/// A part that the sender is uploading. If it is dropped before it is complete, the part is requested again.
+/// A part that the sender is uploading. If it is dropped before it is complete, the part is
+/// requested again.
 pub struct PartUpload {
     sender: Participant,
     transfer_id: String,
@@ -51,12 +52,12 @@ pub struct PartUpload {
 }
 
 impl Participant {
-    /// Starts reading a range of the content as the receiver. The range is clamped to the end of the content.
-    /// This stops any delivery over the receiver's socket.
+    /// Starts reading a range of the content as the receiver. The range is clamped to the end of
+    /// the content. This stops any delivery over the receiver's socket.
     ///
     /// # Errors
-    /// `RateLimited` if the transfer was not running and too many others are, or if there is no memory for
-    /// it.
+    /// `RateLimited` if the transfer was not running and too many others are, or if there is no
+    /// memory for it.
     pub fn read(&self, transfer_id: &str, range: Range<u64>) -> Result<ContentReader> {
         let mut room = self.room.lock();
         let index = self.readable_index(&room, transfer_id)?;
@@ -141,7 +142,8 @@ impl Participant {
         let layout = room.transfers[index].entry.part_layout();
         let part = first_chunk / layout.chunks_per_part();
         let is_aligned = first_chunk.is_multiple_of(layout.chunks_per_part());
-        // Transfers that share an ID each request the part, so prefer one to which it is not being uploaded.
+        // Transfers that share an ID each request the part, so prefer one to which it is not being
+        // uploaded.
         let needing = room
             .find_all(&self.id, transfer_id)
             .into_iter()
@@ -178,11 +180,12 @@ impl Participant {
 }
 
 impl ContentReader {
-    /// Returns the next bytes, or `None` at the end of the range. Waits while the transfer is paused or its
-    /// sender is disconnected.
+    /// Returns the next bytes, or `None` at the end of the range. Waits while the transfer is
+    /// paused or its sender is disconnected.
     ///
     /// # Errors
-    /// `Conflict` or `NotFound` if the transfer has been terminated, or newer readers have replaced this one.
+    /// `Conflict` or `NotFound` if the transfer has been terminated, or newer readers have replaced
+    /// this one.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -270,12 +273,12 @@ impl PartUpload {
         Ok(())
     }
 
-    /// Completes the part, and passes it to the readers. `checksum_matches` is false if the part does not
-    /// match the checksum that the sender gave.
+    /// Completes the part, and passes it to the readers. `checksum_matches` is false if the part
+    /// does not match the checksum that the sender gave.
     ///
     /// # Errors
-    /// `Invalid` for a corrupted part, which is requested again; `Unsupported` for a disallowed file type,
-    /// which fails the transfer; `Conflict` if the part is no longer needed.
+    /// `Invalid` for a corrupted part, which is requested again; `Unsupported` for a disallowed
+    /// file type, which fails the transfer; `Conflict` if the part is no longer needed.
     pub fn finish(self, checksum_matches: bool) -> Result<()> {
         let mut room = self.sender.room.lock();
         let (index, slot) = self.slot(&mut room)?;
@@ -306,8 +309,8 @@ impl PartUpload {
         Ok((index, slot.ok_or_else(part_not_needed_error)?))
     }
 
-    /// Requests the part again, or fails the transfer after too many attempts. Returns the error for the
-    /// sender.
+    /// Requests the part again, or fails the transfer after too many attempts. Returns the error
+    /// for the sender.
     fn reject_corrupt(&self, room: &mut Room, reason: &str) -> Error {
         if let Ok((index, _)) = self.slot(room) {
             retry_corrupt(&mut room.transfers[index], self.part, reason);
@@ -348,8 +351,8 @@ pub(crate) fn retry_corrupt(transfer: &mut Transfer, part: u64, reason: &str) {
     }
 }
 
-/// Hands a complete part to the readers, unless a file of a disallowed type starts in it. `offset` is the
-/// position of the part in the plaintext.
+/// Hands a complete part to the readers, unless a file of a disallowed type starts in it. `offset`
+/// is the position of the part in the plaintext.
 pub(crate) fn store_part(
     room: &mut Room,
     index: usize,

@@ -1,11 +1,13 @@
 //! Rooms, in which people send files to each other through the server.
 //!
-//! Transfers are driven by the receiver: as it reads content, the room requests the next parts from the
-//! sender. Everything is kept in memory. This crate never touches the disk and is independent of HTTP.
+//! Transfers are driven by the receiver: as it reads content, the room requests the next parts from
+//! the sender. Everything is kept in memory. This crate never touches the disk and is independent
+//! of HTTP.
 //!
-//! Start with [`Rooms`], which creates rooms and authenticates their participants. All other operations are
-//! methods of [`Participant`]. A participant receives messages through a [`Connection`], reads a transfer
-//! through [`ContentReader`], and uploads parts through [`PartUpload`].
+//! Start with [`Rooms`], which creates rooms and authenticates their participants. All other
+//! operations are methods of [`Participant`]. A participant receives messages through a
+//! [`Connection`], reads a transfer through [`ContentReader`], and uploads parts through
+//! [`PartUpload`].
 //!
 //! The internal modules are:
 //!
@@ -77,14 +79,15 @@ use std::time::Duration;
 pub const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of open rooms per user.
 const MAX_ROOMS_PER_USER: usize = 10;
-/// A room that has been empty for this long can be evicted in favor of a new room by the same creator. A page
-/// reload takes less time than this.
+/// A room that has been empty for this long can be evicted in favor of a new room by the same
+/// creator. A page reload takes less time than this.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// The limits that an operator can set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoomLimits {
-    /// The maximum number of concurrent transfers sent by one user across all rooms, or by one guest.
+    /// The maximum number of concurrent transfers sent by one user across all rooms, or by one
+    /// guest.
     pub user_transfers: usize,
     /// The maximum number of concurrent transfers in one room.
     pub room_transfers: usize,
@@ -137,8 +140,8 @@ pub struct RoomDeps {
 pub struct RoomUser {
     /// The name of the account.
     pub name: String,
-    /// Checks that the user still has access. Once this fails, the user's rooms are closed and the user is
-    /// removed from other rooms.
+    /// Checks that the user still has access. Once this fails, the user's rooms are closed and the
+    /// user is removed from other rooms.
     pub check: AccountCheck,
 }
 
@@ -164,8 +167,8 @@ pub struct Rooms {
 
 struct OpenRoom {
     creator: String,
-    /// The hash of the room's proof, which is the secret that clients present in order to join. Hashes are
-    /// compared because that takes constant time.
+    /// The hash of the room's proof, which is the secret that clients present in order to join.
+    /// Hashes are compared because that takes constant time.
     proof_hash: blake3::Hash,
     room: Arc<Mutex<Room>>,
 }
@@ -173,8 +176,8 @@ struct OpenRoom {
 /// The state shared by all rooms.
 struct SharedState {
     deps: RoomDeps,
-    /// For each room, the names of the users who are sending, with one entry per running transfer. No other
-    /// lock is taken while this one is held.
+    /// For each room, the names of the users who are sending, with one entry per running transfer.
+    /// No other lock is taken while this one is held.
     senders: Mutex<HashMap<String, Vec<String>>>,
     /// The memory used by file lists. No other lock is taken while this one is held.
     lists: Mutex<ListMemory>,
@@ -220,8 +223,8 @@ impl Rooms {
         }
     }
 
-    /// Creates a room. If the same user already has this room open with the same proof, extends its lifetime
-    /// to another day from now.
+    /// Creates a room. If the same user already has this room open with the same proof, extends its
+    /// lifetime to another day from now.
     ///
     /// # Errors
     /// `Exists` if another room has the ID; `RateLimited` if the user has too many rooms.
@@ -244,8 +247,8 @@ impl Rooms {
         }
         let mut rooms = self.rooms.lock();
         let room = match rooms.get(&request.room_id) {
-            // Check the creator as well as the proof. Other users must not learn whether their proof matches,
-            // because failed attempts are not counted on this path.
+            // Check the creator as well as the proof. Other users must not learn whether their
+            // proof matches, because failed attempts are not counted on this path.
             Some(open) if open.creator == creator.name && open.proof_hash == proof_hash => {
                 open.room.clone()
             }
@@ -315,12 +318,12 @@ impl Rooms {
             .map(|open| open.creator.clone())
     }
 
-    /// Admits a client that presents the correct proof. A client that passes its earlier `token` rejoins as
-    /// the same participant, even if the server has forgotten that token.
+    /// Admits a client that presents the correct proof. A client that passes its earlier `token`
+    /// rejoins as the same participant, even if the server has forgotten that token.
     ///
     /// # Errors
-    /// `NotFound` for a wrong proof or a room that is not open, which are indistinguishable; `RateLimited` if
-    /// the room is full.
+    /// `NotFound` for a wrong proof or a room that is not open, which are indistinguishable;
+    /// `RateLimited` if the room is full.
     pub fn join(
         &self,
         room_id: &str,
@@ -372,7 +375,8 @@ impl Rooms {
         }
     }
 
-    /// Applies timeouts, and removes users who have lost access. Returns true if any room is still open.
+    /// Applies timeouts, and removes users who have lost access. Returns true if any room is still
+    /// open.
     pub fn sweep(&self) -> bool {
         for room in self.all_rooms() {
             // A check may read the catalog, so do not hold the room's lock while checking.
@@ -425,7 +429,8 @@ impl Rooms {
     }
 }
 
-/// Returns the error for a client that has not joined a room. It does not reveal whether the room is open.
+/// Returns the error for a client that has not joined a room. It does not reveal whether the room
+/// is open.
 pub fn not_joined() -> Error {
     Error::not_found("the room is not open, or you have not joined it")
         .with_hint("join it with its code")

@@ -1,5 +1,5 @@
-//! Limits the total memory used by file lists across all rooms. A list counts until its last reference is
-//! dropped, which may be held by a download that outlives its transfer.
+//! Limits the total memory used by file lists across all rooms. A list counts until its last
+//! reference is dropped, which may be held by a download that outlives its transfer.
 
 use crate::transfer::Transfer;
 use larder_rest_proto::RoomFile;
@@ -9,8 +9,8 @@ use std::sync::{Arc, Weak};
 pub(crate) const MAX_BYTES_PER_ROOM: usize = 24 << 20;
 /// The memory limit for all rooms created by one user.
 const MAX_BYTES_PER_CREATOR: usize = 2 * MAX_BYTES_PER_ROOM;
-/// The memory limit for the whole server. One user gets at most a quarter of it, which is the same share as
-/// for threads and request bodies.
+/// The memory limit for the whole server. One user gets at most a quarter of it, which is the same
+/// share as for threads and request bodies.
 const MAX_TOTAL_BYTES: usize = 4 * MAX_BYTES_PER_CREATOR;
 
 /// The lists of all rooms.
@@ -25,8 +25,8 @@ struct CountedList {
 }
 
 impl ListMemory {
-    /// Accounts for the file list of a transfer in a room created by `creator`. Returns false if it does not
-    /// fit.
+    /// Accounts for the file list of a transfer in a room created by `creator`. Returns false if it
+    /// does not fit.
     pub(crate) fn try_add(&mut self, creator: &str, transfer: &Transfer) -> bool {
         self.0.retain(|list| list.files.strong_count() > 0);
         let files = Arc::downgrade(&transfer.files);

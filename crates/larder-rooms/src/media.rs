@@ -1,5 +1,5 @@
-//! Restricts which media types may be sent, based on a file's name and leading bytes. This only guards
-//! against honest mistakes, since two cooperating users can always wrap or encrypt a file.
+//! Restricts which media types may be sent, based on a file's name and leading bytes. This only
+//! guards against honest mistakes, since two cooperating users can always wrap or encrypt a file.
 
 use larder_core::{Error, ErrorKind, Result};
 use std::fmt;
@@ -14,8 +14,8 @@ const ZIP_BASED_TYPES: [&str; 5] = [
     "java-archive",
     "android.package",
 ];
-/// Magic bytes, with their offset and the type they indicate. Sources: WHATWG MIME Sniffing § 6, and
-/// magic(5).
+/// Magic bytes, with their offset and the type they indicate. Sources: WHATWG MIME Sniffing § 6,
+/// and magic(5).
 const MAGIC: [(usize, &[u8], &str); 16] = [
     (0, b"\x89PNG\r\n\x1a\n", "image/png"),
     (0, b"\xff\xd8\xff", "image/jpeg"),
@@ -35,9 +35,9 @@ const MAGIC: [(usize, &[u8], &str); 16] = [
     (0, b"\0asm", "application/wasm"),
 ];
 
-/// A media type filter, such as `image/*,application/pdf,!image/gif`. A type is rejected if it matches an
-/// entry that starts with `!`, or if there are entries without `!` and it matches none of them. The default
-/// allows everything.
+/// A media type filter, such as `image/*,application/pdf,!image/gif`. A type is rejected if it
+/// matches an entry that starts with `!`, or if there are entries without `!` and it matches none
+/// of them. The default allows everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MediaTypes(Vec<String>);
 
@@ -70,8 +70,8 @@ impl MediaTypes {
         match by_magic.map(|(.., media)| *media) {
             Some(ZIP) if ZIP_BASED_TYPES.iter().any(|part| by_name.contains(part)) => Ok(()),
             Some(media) => self.check(name, media),
-            // The name implies a type with known magic bytes, but the content lacks them, so treat the type
-            // as unknown. Scripts are exempt, because they do not need a shebang line.
+            // The name implies a type with known magic bytes, but the content lacks them, so treat
+            // the type as unknown. Scripts are exempt, because they do not need a shebang line.
             None if by_name != "application/x-sh"
                 && MAGIC.iter().any(|(.., media)| *media == by_name) =>
             {

@@ -1,5 +1,5 @@
-//! The message queue of a participant's socket. A room never blocks on a socket. It drops a socket that falls
-//! too far behind, and the participant receives the full room state after reconnecting.
+//! The message queue of a participant's socket. A room never blocks on a socket. It drops a socket
+//! that falls too far behind, and the participant receives the full room state after reconnecting.
 
 use serde::Serialize;
 use std::net::IpAddr;
@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// The maximum number of bytes queued for one socket. The state of a full room takes a quarter of this.
+/// The maximum number of bytes queued for one socket. The state of a full room takes a quarter of
+/// this.
 const MAX_QUEUED_BYTES: usize = 1 << 20;
 
 /// The sending end of a socket's queue, held by the room.
@@ -52,8 +53,8 @@ impl Outbox {
             && self.messages.send(text.to_owned()).is_ok()
     }
 
-    /// Returns true if the queue is so full that signals from other participants should be rejected, to leave
-    /// space for the room's own messages.
+    /// Returns true if the queue is so full that signals from other participants should be
+    /// rejected, to leave space for the room's own messages.
     pub(crate) fn is_congested(&self) -> bool {
         self.queued_bytes.load(Ordering::Relaxed) > MAX_QUEUED_BYTES / 4
     }

@@ -1,5 +1,5 @@
-//! The operations of a room's participants, and their permission checks. To a participant, a transfer between
-//! two other participants appears not to exist.
+//! The operations of a room's participants, and their permission checks. To a participant, a
+//! transfer between two other participants appears not to exist.
 
 use crate::offer::{self, validate_field};
 use crate::outbox::{Inbox, Outbox, serialize};
@@ -19,9 +19,9 @@ use std::time::Duration;
 
 /// A participant in a room.
 ///
-/// Methods fail with `NotFound` if the participant is no longer in the room or is not involved in the
-/// transfer, with `Denied` for operations reserved for the other side, and with `Conflict` if the transfer's
-/// state does not allow the call.
+/// Methods fail with `NotFound` if the participant is no longer in the room or is not involved in
+/// the transfer, with `Denied` for operations reserved for the other side, and with `Conflict` if
+/// the transfer's state does not allow the call.
 #[derive(Clone)]
 pub struct Participant {
     pub(crate) room: Arc<Mutex<Room>>,
@@ -93,15 +93,15 @@ impl Participant {
         self.guest_of.is_none().then_some(&self.account.name)
     }
 
-    /// Returns the account whose limits apply, and its access check. All guests in a room share one account,
-    /// whose access depends on the room's creator.
+    /// Returns the account whose limits apply, and its access check. All guests in a room share one
+    /// account, whose access depends on the room's creator.
     pub fn account(&self) -> (&str, &AccountCheck) {
         (&self.account.name, &self.account.check)
     }
 
-    /// Returns the name of the per-user queue through which this participant's requests get threads and
-    /// memory. The guests in all of a user's rooms share one queue. With a queue per room, the guests of four
-    /// rooms could exhaust the thread pool.
+    /// Returns the name of the per-user queue through which this participant's requests get threads
+    /// and memory. The guests in all of a user's rooms share one queue. With a queue per room, the
+    /// guests of four rooms could exhaust the thread pool.
     pub fn queue_name(&self) -> String {
         self.guest_of.as_ref().map_or_else(
             || self.account.name.clone(),
@@ -114,8 +114,8 @@ impl Participant {
         self.room.lock().view_for(&self.id)
     }
 
-    /// Starts queuing messages for a new socket. `browser_address` is the client's IP address if the client
-    /// is a browser.
+    /// Starts queuing messages for a new socket. `browser_address` is the client's IP address if
+    /// the client is a browser.
     pub fn connect(&self, browser_address: Option<IpAddr>) -> Connection {
         let mut room = self.room.lock();
         room.socket_count += 1;
@@ -173,7 +173,8 @@ impl Participant {
         let hash_signature = validate_field("hash_signature", &offer.hash_signature)?;
         let has_hash = hash.is_some() || hash_signature.is_some();
         let has_metadata = offer.transfer_id.is_none() || !offer.filename.is_empty();
-        // Validating a long list takes a few milliseconds, so do it without holding the room's lock.
+        // Validating a long list takes a few milliseconds, so do it without holding the room's
+        // lock.
         let entry = has_metadata
             .then(|| offer::validate(&offer, &shared.deps.limits))
             .transpose()?;
@@ -218,9 +219,10 @@ impl Participant {
 
     fn add_offer(&self, room: &mut Room, transfer: Transfer) -> Result<usize> {
         room.person(&self.id).ok_or_else(not_joined)?;
-        // Reject an ID that another sender's transfers still use as their offer ID. Transfers can outlive
-        // their offer, and operations on the new offer would affect them. The same goes for this sender's own
-        // transfers if they are known by the offer's ID, because they would get the new offer's chunks.
+        // Reject an ID that another sender's transfers still use as their offer ID. Transfers can
+        // outlive their offer, and operations on the new offer would affect them. The same goes for
+        // this sender's own transfers if they are known by the offer's ID, because they would get
+        // the new offer's chunks.
         let id = transfer.entry.offer_id.as_str();
         let mut survivors = room.transfers.iter().filter(|old| old.entry.offer_id == id);
         if survivors.any(|old| old.entry.sender_id != self.id || old.public_id() == id) {
@@ -237,8 +239,8 @@ impl Participant {
         room.add(transfer)
     }
 
-    /// Handles an offer that is sent again. Revives the offer and any of its transfers that have timed out,
-    /// for example while the sender's machine was asleep.
+    /// Handles an offer that is sent again. Revives the offer and any of its transfers that have
+    /// timed out, for example while the sender's machine was asleep.
     fn repeat_offer(&self, room: &mut Room, index: usize, repeated: &RoomTransfer) -> Result<()> {
         let now = room.now().tick;
         let old = &room.transfers[index].entry;
@@ -267,7 +269,8 @@ impl Participant {
         Ok(())
     }
 
-    /// Accepts an offer. For an offer made to everyone, returns a separate transfer for this participant.
+    /// Accepts an offer. For an offer made to everyone, returns a separate transfer for this
+    /// participant.
     ///
     /// # Errors
     /// `RateLimited` if too many transfers are running; `Invalid` if the delivery is not possible.
@@ -324,9 +327,9 @@ impl Participant {
         Ok(update_and_describe(&mut room, index))
     }
 
-    /// Returns the transfer through which this participant receives an offer. For an offer made to everyone,
-    /// the transfer is created if necessary. If `is_accepting` is set, it also replaces an earlier transfer
-    /// that failed.
+    /// Returns the transfer through which this participant receives an offer. For an offer made to
+    /// everyone, the transfer is created if necessary. If `is_accepting` is set, it also replaces
+    /// an earlier transfer that failed.
     fn find_or_create_receiving_transfer(
         &self,
         room: &mut Room,
@@ -344,7 +347,8 @@ impl Participant {
         let Some(offer) = offer.filter(|offer| offer.entry.receiver_id.is_none()) else {
             return Ok(index);
         };
-        // Derive the ID deterministically, so that a download URL stays valid after a server restart.
+        // Derive the ID deterministically, so that a download URL stays valid after a server
+        // restart.
         let key = room.person(&self.id).ok_or_else(not_joined)?.token_hash;
         let id = blake3::keyed_hash(key.as_bytes(), offer.entry.offer_id.as_bytes()).to_hex()[..32]
             .to_owned();
@@ -398,8 +402,8 @@ impl Participant {
         Ok(update_and_describe(&mut room, index))
     }
 
-    /// Cancels a transfer. The sender can also cancel an offer made to everyone, which cancels all of its
-    /// transfers.
+    /// Cancels a transfer. The sender can also cancel an offer made to everyone, which cancels all
+    /// of its transfers.
     pub fn cancel(&self, transfer_id: &str) -> Result<()> {
         let mut room = self.room.lock();
         let index = room.find(&self.id, transfer_id)?;
@@ -421,7 +425,8 @@ impl Participant {
     /// Handles a report from the receiver, or an error from the sender.
     ///
     /// # Errors
-    /// `RateLimited` if the report would resume a transfer that was not running, and too many others are.
+    /// `RateLimited` if the report would resume a transfer that was not running, and too many
+    /// others are.
     pub fn report(&self, transfer_id: &str, report: &RoomReport) -> Result<RoomTransfer> {
         let signature = validate_field("signature", &report.signature)?;
         let mut room = self.room.lock();
@@ -435,8 +440,9 @@ impl Participant {
         let transfer = &room.transfers[index];
         if let Some(message) = &report.error {
             let is_sender = transfer.entry.sender_id == self.id;
-            // An error from the sender does not fail a transfer that has already ended, unless the receiver
-            // verifies the content. A download that a browser has completed therefore stays completed.
+            // An error from the sender does not fail a transfer that has already ended, unless the
+            // receiver verifies the content. A download that a browser has completed therefore
+            // stays completed.
             let unfinished = transfer_and_children(&mut room, index, &self.id)
                 .filter(|t| !is_sender || !t.has_ended() || t.entry.verifies);
             unfinished.for_each(|transfer| {
@@ -515,8 +521,8 @@ pub(crate) fn unfit_for_socket_error() -> Error {
     ))
 }
 
-/// Returns the transfer at `index`. If `participant` is its sender and knows it by the ID of an offer,
-/// returns that offer and all transfers that were created from it.
+/// Returns the transfer at `index`. If `participant` is its sender and knows it by the ID of an
+/// offer, returns that offer and all transfers that were created from it.
 fn transfer_and_children<'a>(
     room: &'a mut Room,
     index: usize,

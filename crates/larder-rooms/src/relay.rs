@@ -1,5 +1,5 @@
-//! Buffers the parts of one transfer between sender and receiver. Only the parts that a reader needs next are
-//! held, so a slow receiver neither fills memory nor stalls the sender's requests.
+//! Buffers the parts of one transfer between sender and receiver. Only the parts that a reader
+//! needs next are held, so a slow receiver neither fills memory nor stalls the sender's requests.
 
 use crate::buffers::Window;
 use bytes::Bytes;
@@ -10,14 +10,14 @@ use std::ops::Range;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The maximum number of readers per transfer, beyond which the oldest is evicted. Chromium on Android reads
-/// three ranges at a time, and a broken connection lingers for a while.
+/// The maximum number of readers per transfer, beyond which the oldest is evicted. Chromium on
+/// Android reads three ranges at a time, and a broken connection lingers for a while.
 const MAX_READERS: usize = 4;
 /// The maximum number of disjoint ranges tracked as delivered.
 const MAX_RANGES: usize = 64;
 
-/// Checksums of the content relayed so far, shared between the requests of a receiver who downloads it as an
-/// archive.
+/// Checksums of the content relayed so far, shared between the requests of a receiver who downloads
+/// it as an archive.
 #[derive(Default)]
 pub struct Checksums {
     /// The length of the content prefix that the checksums cover.
@@ -26,8 +26,8 @@ pub struct Checksums {
     pub per_file: Vec<u32>,
 }
 
-/// The readers of a transfer, and the parts buffered for them. Positions are offsets into the content in its
-/// wire format.
+/// The readers of a transfer, and the parts buffered for them. Positions are offsets into the
+/// content in its wire format.
 #[derive(Default)]
 pub(crate) struct Relay {
     readers: Vec<Reader>,
@@ -36,18 +36,20 @@ pub(crate) struct Relay {
     pub(crate) slots: BTreeMap<u64, Slot>,
     /// The ranges delivered to the receiver, sorted.
     delivered: Vec<Range<u64>>,
-    /// True if the receiver has everything before its position, including data that did not pass through the
-    /// relay.
+    /// True if the receiver has everything before its position, including data that did not pass
+    /// through the relay.
     pub(crate) is_in_order: bool,
     pub(crate) checksums: Arc<Mutex<Checksums>>,
-    /// Set once the sender pushes chunks over its socket. Each slot then holds a chunk instead of a part.
+    /// Set once the sender pushes chunks over its socket. Each slot then holds a chunk instead of a
+    /// part.
     pub(crate) push: Option<Push>,
 }
 
 /// The position of a sender who pushes chunks without waiting for requests.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Push {
-    /// The index after the highest one so far. Chunks from here on will arrive without being requested.
+    /// The index after the highest one so far. Chunks from here on will arrive without being
+    /// requested.
     next_chunk: u64,
     /// True if there was no slot for the highest chunk.
     is_ahead: bool,
@@ -70,7 +72,8 @@ impl Drop for Reader {
 #[derive(Default)]
 pub(crate) struct Slot {
     pub(crate) is_requested: bool,
-    /// The sequence number of the HTTP request that is uploading the part. A later request supersedes it.
+    /// The sequence number of the HTTP request that is uploading the part. A later request
+    /// supersedes it.
     pub(crate) upload_number: u64,
     /// The bytes that this request has sent so far.
     pub(crate) buffer: Vec<u8>,
@@ -83,9 +86,9 @@ impl Relay {
     /// Adds a reader for a non-empty range.
     pub(crate) fn add_reader(&mut self, range: Range<u64>, wake: Arc<Notify>) {
         if self.readers.is_empty() && (self.delivered.is_empty() || self.is_in_order) {
-            // If the first reader starts in the middle, assume that the receiver got the earlier bytes before
-            // a server restart. That cannot be assumed for a later reader, which may be reading the last of
-            // several ranges.
+            // If the first reader starts in the middle, assume that the receiver got the earlier
+            // bytes before a server restart. That cannot be assumed for a later reader, which may
+            // be reading the last of several ranges.
             self.record_delivered(0..range.start);
         } else if self.readers.len() >= MAX_READERS {
             self.readers.remove(0);
@@ -137,15 +140,17 @@ impl Relay {
         }
     }
 
-    /// Returns true if a pushed chunk has to wait for the receiver to make space. It never waits while an
-    /// earlier chunk is missing, because that chunk can only arrive behind it on the same socket.
+    /// Returns true if a pushed chunk has to wait for the receiver to make space. It never waits
+    /// while an earlier chunk is missing, because that chunk can only arrive behind it on the same
+    /// socket.
     pub(crate) fn is_too_early(&self, chunk: u64) -> bool {
         self.push
             .is_some_and(|push| chunk >= push.next_chunk && !push.is_ahead)
             && self.slots.values().all(|slot| slot.complete.is_some())
     }
 
-    /// Records that the sender has pushed `chunk`, so that the chunks which it skipped are requested.
+    /// Records that the sender has pushed `chunk`, so that the chunks which it skipped are
+    /// requested.
     pub(crate) fn record_pushed(&mut self, chunk: u64) {
         let Some(push) = self.push.filter(|push| chunk >= push.next_chunk) else {
             return;
@@ -159,7 +164,8 @@ impl Relay {
         });
     }
 
-    /// Returns true if the transfer is waiting on the receiver, because every reader has bytes available.
+    /// Returns true if the transfer is waiting on the receiver, because every reader has bytes
+    /// available.
     pub(crate) fn is_waiting_on_readers(&self, layout: RoomPieces) -> bool {
         self.has_readers()
             && self
@@ -205,7 +211,8 @@ impl Relay {
         self.delivered.truncate(MAX_RANGES);
     }
 
-    /// Creates a slot for each part that a reader needs next, drops all other slots, and wakes the readers.
+    /// Creates a slot for each part that a reader needs next, drops all other slots, and wakes the
+    /// readers.
     pub(crate) fn update_slots(&mut self, layout: RoomPieces) {
         if self.readers.is_empty() {
             self.window = None;

@@ -1,7 +1,7 @@
 //! A single room: its participants, transfers and limits.
 //!
-//! After each change, `update` applies timeouts, requests parts and sends any pending messages. Messages
-//! about a transfer only go to the participants involved in it.
+//! After each change, `update` applies timeouts, requests parts and sends any pending messages.
+//! Messages about a transfer only go to the participants involved in it.
 
 use crate::outbox::{Outbox, serialize};
 use crate::transfer::{Presence, SENDER_LEFT, Transfer};
@@ -18,11 +18,13 @@ use tokio::sync::Notify;
 const LIFETIME: Duration = Duration::from_secs(24 * 3600);
 /// A room closes early if it stays empty for this long.
 const EMPTY_TIMEOUT: Duration = Duration::from_secs(600);
-/// The maximum number of participants. A participant who has left is evicted to make room for a new one.
+/// The maximum number of participants. A participant who has left is evicted to make room for a new
+/// one.
 const MAX_PARTICIPANTS: usize = 20;
 /// The maximum number of sockets per participant, beyond which the oldest is dropped.
 const MAX_SOCKETS: usize = 4;
-/// The maximum number of offers and transfers in a room, beyond which the oldest finished one is evicted.
+/// The maximum number of offers and transfers in a room, beyond which the oldest finished one is
+/// evicted.
 const MAX_TRANSFERS: usize = 100;
 /// The maximum length of a participant's name, in characters.
 const MAX_NAME_CHARS: usize = 64;
@@ -63,8 +65,8 @@ impl Person {
     }
 
     pub(crate) fn send(&mut self, text: &str) {
-        // Keep a closed socket in the list, so that `drop_closed_sockets` removes it and announces the
-        // disconnect.
+        // Keep a closed socket in the list, so that `drop_closed_sockets` removes it and announces
+        // the disconnect.
         self.sockets
             .retain(|socket| socket.is_closed() || socket.send(text));
     }
@@ -126,7 +128,8 @@ impl Room {
             .is_some_and(|person| !person.sockets.is_empty())
     }
 
-    /// Adds a participant, unless one with this token hash already exists. Returns the participant's ID.
+    /// Adds a participant, unless one with this token hash already exists. Returns the
+    /// participant's ID.
     pub(crate) fn join(
         &mut self,
         token_hash: blake3::Hash,
@@ -173,7 +176,8 @@ impl Room {
         Ok(id)
     }
 
-    /// If the room is full, evicts a participant who has left, preferring one without unfinished transfers.
+    /// If the room is full, evicts a participant who has left, preferring one without unfinished
+    /// transfers.
     fn evict_participant_if_full(&mut self) -> Result<()> {
         if self.people.len() < MAX_PARTICIPANTS {
             return Ok(());
@@ -213,8 +217,8 @@ impl Room {
             }
         }
         self.update_all();
-        // Forget the participant's transfers, because the next participant with this ID may be a different
-        // client.
+        // Forget the participant's transfers, because the next participant with this ID may be a
+        // different client.
         self.transfers.retain(|transfer| !is_party_to(transfer, id));
     }
 
@@ -276,8 +280,8 @@ impl Room {
         }
     }
 
-    /// Returns the index of a transfer that the participant is involved in. If several have this ID, prefers
-    /// a transfer to its offer, and then the oldest unfinished transfer.
+    /// Returns the index of a transfer that the participant is involved in. If several have this
+    /// ID, prefers a transfer to its offer, and then the oldest unfinished transfer.
     ///
     /// # Errors
     /// `NotFound`, including for other participants' transfers.
@@ -297,8 +301,8 @@ impl Room {
         found.ok_or_else(|| Error::not_found("the transfer does not exist"))
     }
 
-    /// Returns the indexes of all offers and transfers that the participant knows by this ID. A receiver can
-    /// always use the ID of the offer.
+    /// Returns the indexes of all offers and transfers that the participant knows by this ID. A
+    /// receiver can always use the ID of the offer.
     pub(crate) fn find_all(&self, participant: &str, transfer_id: &str) -> Vec<usize> {
         let mut found = Vec::new();
         for (index, transfer) in self.transfers.iter().enumerate() {
@@ -481,7 +485,8 @@ impl Room {
         }
     }
 
-    /// Returns the creator's account check, and the ID and check of each participant who has an account.
+    /// Returns the creator's account check, and the ID and check of each participant who has an
+    /// account.
     pub(crate) fn access_checks(&self) -> (AccountCheck, Vec<(String, AccountCheck)>) {
         let users = self
             .people
@@ -490,8 +495,8 @@ impl Room {
         (self.creator.check.clone(), users.collect())
     }
 
-    /// Removes the participants in `revoked`, whose access has been revoked, and applies timeouts. Returns
-    /// false if the room has expired.
+    /// Removes the participants in `revoked`, whose access has been revoked, and applies timeouts.
+    /// Returns false if the room has expired.
     pub(crate) fn sweep(&mut self, revoked: &[(String, AccountCheck)]) -> bool {
         let now = self.now().tick;
         for (id, _) in revoked {
@@ -546,8 +551,9 @@ impl Room {
     }
 }
 
-/// Returns true if the participant `id` is told about `transfer`. A transfer that has the same ID as its
-/// offer replaces the offer for its sender and its receiver, but the sender still learns when the offer ends.
+/// Returns true if the participant `id` is told about `transfer`. A transfer that has the same ID
+/// as its offer replaces the offer for its sender and its receiver, but the sender still learns
+/// when the offer ends.
 fn is_shown(all: &[Transfer], transfer: &Transfer, id: &str) -> bool {
     if transfer.entry.receiver_id.is_some()
         || (transfer.entry.sender_id == id && transfer.has_ended())
@@ -570,8 +576,8 @@ fn is_party_to(transfer: &Transfer, id: &str) -> bool {
     transfer.entry.sender_id == id || transfer.entry.receiver_id.as_deref() == Some(id)
 }
 
-/// Returns true if a room can hold the new transfer in addition to `others`. All transfers of one offer share
-/// its file list, which counts only once.
+/// Returns true if a room can hold the new transfer in addition to `others`. All transfers of one
+/// offer share its file list, which counts only once.
 fn fits<'a>(others: impl Iterator<Item = &'a Transfer>, new_transfer: &'a Transfer) -> bool {
     let mut lists: Vec<_> = others
         .chain([new_transfer])

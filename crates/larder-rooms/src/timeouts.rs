@@ -5,8 +5,8 @@ use std::time::Duration;
 /// How long a room waits for a participant that has stalled or disconnected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RoomTimeouts {
-    /// A transfer is canceled after this time without activity, if both sides are connected and neither has
-    /// paused. The default is 30 s.
+    /// A transfer is canceled after this time without activity, if both sides are connected and
+    /// neither has paused. The default is 30 s.
     pub stall: Duration,
 }
 
@@ -21,8 +21,8 @@ impl Default for RoomTimeouts {
 impl RoomTimeouts {
     /// Returns the time after which a silent socket is closed.
     ///
-    /// A machine that goes to sleep does not close its sockets. This time is shorter than the stall timeout,
-    /// so that such a machine counts as disconnected and its transfers wait for it.
+    /// A machine that goes to sleep does not close its sockets. This time is shorter than the stall
+    /// timeout, so that such a machine counts as disconnected and its transfers wait for it.
     pub fn socket_silence(self) -> Duration {
         self.stall * 4 / 5
     }
@@ -32,7 +32,8 @@ impl RoomTimeouts {
         self.stall * 4
     }
 
-    /// Returns how long one transfer may hold up the other transfers that share its sender's socket.
+    /// Returns how long one transfer may hold up the other transfers that share its sender's
+    /// socket.
     pub(crate) fn starvation(self) -> Duration {
         self.stall / 6
     }

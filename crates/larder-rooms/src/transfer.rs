@@ -1,7 +1,7 @@
 //! The state machine of a single room transfer, or of an offer to everyone, including its timeouts.
 //!
-//! [`State`] lists the states. Transitions come from participants' requests, from their presence, and from
-//! the clock. Permissions are checked in `participant`, not here.
+//! [`State`] lists the states. Transitions come from participants' requests, from their presence,
+//! and from the clock. Permissions are checked in `participant`, not here.
 
 use crate::outbox::serialize;
 use crate::relay::Relay;
@@ -23,8 +23,8 @@ const PERSON_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The error message of a transfer whose sender has left, or has been absent for too long.
 pub(crate) const SENDER_LEFT: &str = "the sender has left";
 
-/// A message about a transfer, with the fields that clients of the earlier specification expect at the top
-/// level. Source: `docs/guide/compatibility.md`.
+/// A message about a transfer, with the fields that clients of the earlier specification expect at
+/// the top level. Source: `docs/guide/compatibility.md`.
 #[derive(Serialize)]
 struct Announcement<'a> {
     #[serde(flatten)]
@@ -39,8 +39,8 @@ struct Announcement<'a> {
 
 /// A transfer, or an offer to everyone.
 pub(crate) struct Transfer {
-    /// The metadata that the sender and the receiver have agreed on. [`Transfer::snapshot`] adds the state
-    /// and the progress.
+    /// The metadata that the sender and the receiver have agreed on. [`Transfer::snapshot`] adds
+    /// the state and the progress.
     pub(crate) entry: RoomTransfer,
     /// The list of files, which is empty for a single file.
     pub(crate) files: Arc<Vec<RoomFile>>,
@@ -59,13 +59,14 @@ pub(crate) struct Transfer {
     done_bytes: u64,
     meter: TransferMeter,
     timeouts: RoomTimeouts,
-    /// True once the receiver has requested content. From then on, an open socket no longer counts as
-    /// presence, because the page can stay open after its download has been interrupted.
+    /// True once the receiver has requested content. From then on, an open socket no longer counts
+    /// as presence, because the page can stay open after its download has been interrupted.
     has_read: bool,
     sender_left_at: Option<Tick>,
     receiver_left_at: Option<Tick>,
     wait: Wait,
-    /// When the current timeout started: the time of the last activity, or of the last change of `wait`.
+    /// When the current timeout started: the time of the last activity, or of the last change of
+    /// `wait`.
     timer_started_at: Tick,
     parts_requested_at: Tick,
     /// What the last message reported: the status, whether the sender was absent, and the progress.
@@ -74,15 +75,18 @@ pub(crate) struct Transfer {
 
 /// The state of a transfer.
 enum State {
-    /// Not accepted yet. An offer to everyone stays in this state, because each receiver gets a new transfer.
+    /// Not accepted yet. An offer to everyone stays in this state, because each receiver gets a new
+    /// transfer.
     Offered,
-    /// Accepted, but no bytes have arrived since the transfer was accepted, was resumed, or lost its sender.
+    /// Accepted, but no bytes have arrived since the transfer was accepted, was resumed, or lost
+    /// its sender.
     Waiting,
     /// Bytes are arriving.
     Running,
     /// No content is relayed until every cause of the pause is gone.
     Paused(PausedBy),
-    /// The receiver has all bytes. Until the receiver has verified them, the transfer can still fail.
+    /// The receiver has all bytes. Until the receiver has verified them, the transfer can still
+    /// fail.
     Completed { verified: bool },
     /// Stopped by a timeout. The sender can restart the transfer by repeating the offer.
     TimedOut(Timeout),
@@ -140,8 +144,8 @@ enum Wait {
     Other,
 }
 
-/// Which side of a transfer has an open socket. The receiver's socket counts only if the room's limits allow
-/// the transfer to run.
+/// Which side of a transfer has an open socket. The receiver's socket counts only if the room's
+/// limits allow the transfer to run.
 #[derive(Clone, Copy)]
 pub(crate) struct Presence {
     pub(crate) sender: bool,
@@ -204,8 +208,9 @@ impl Transfer {
         }
     }
 
-    /// Returns the ID that participants see. All transfers of an offer share its UUID, unless the offer is
-    /// sealed: its sender has to tell the receivers apart, because only some may get encrypted parts.
+    /// Returns the ID that participants see. All transfers of an offer share its UUID, unless the
+    /// offer is sealed: its sender has to tell the receivers apart, because only some may get
+    /// encrypted parts.
     pub(crate) fn public_id(&self) -> &str {
         let RoomTransfer {
             offer_id,
@@ -264,13 +269,14 @@ impl Transfer {
         )
     }
 
-    /// Returns true if a timeout has stopped the transfer, so that [`Transfer::revive`] can restart it.
+    /// Returns true if a timeout has stopped the transfer, so that [`Transfer::revive`] can restart
+    /// it.
     pub(crate) fn has_timed_out(&self) -> bool {
         matches!(self.state, State::TimedOut(_))
     }
 
-    /// Returns true if the transfer counts toward the limits. A transfer whose receiver is absent does not,
-    /// because it uses no resources.
+    /// Returns true if the transfer counts toward the limits. A transfer whose receiver is absent
+    /// does not, because it uses no resources.
     pub(crate) fn is_running(&self) -> bool {
         self.relay.has_readers()
             || (self.entry.receiver_id.is_some() && !self.has_ended() && !self.is_receiver_absent())
@@ -286,8 +292,8 @@ impl Transfer {
                 .is_none_or(|receiver| receiver == id)
     }
 
-    /// Fails if the transfer has been stopped. A completed transfer passes, because the last bytes may have
-    /// been lost in transit and the receiver may need them again.
+    /// Fails if the transfer has been stopped. A completed transfer passes, because the last bytes
+    /// may have been lost in transit and the receiver may need them again.
     pub(crate) fn require_not_stopped(&self) -> Result<()> {
         if self.has_ended() && self.status() != RoomStatus::Completed {
             Err(self.ended_error())
@@ -443,7 +449,8 @@ impl Transfer {
         if self.has_ended() {
             return Err(self.ended_error());
         }
-        // Always send a message: the status does not change if the receiver's absence had already paused it.
+        // Always send a message: the status does not change if the receiver's absence had already
+        // paused it.
         self.notification.get_or_insert(Notification::Change);
         self.on_receiver_activity(now);
         if is_paused {
@@ -454,8 +461,8 @@ impl Transfer {
         Ok(())
     }
 
-    /// Cancels the transfer unless it has ended, and disconnects its readers in either case. A transfer that
-    /// has timed out keeps its status and its error, but can no longer be restarted.
+    /// Cancels the transfer unless it has ended, and disconnects its readers in either case. A
+    /// transfer that has timed out keeps its status and its error, but can no longer be restarted.
     pub(crate) fn cancel(&mut self, code: ErrorCode, message: &str) {
         self.relay.clear();
         if let State::TimedOut(timeout) = self.state {
@@ -471,8 +478,8 @@ impl Transfer {
         }
     }
 
-    /// Cancels the transfer at a participant's request. Unlike [`Transfer::cancel`], this also replaces the
-    /// error of a timeout.
+    /// Cancels the transfer at a participant's request. Unlike [`Transfer::cancel`], this also
+    /// replaces the error of a timeout.
     pub(crate) fn cancel_on_request(&mut self, message: String) {
         self.relay.clear();
         if self.has_timed_out() {
@@ -495,8 +502,8 @@ impl Transfer {
         }
     }
 
-    /// Marks the transfer as failed. This also applies after a timeout, and to a completed transfer that has
-    /// not been verified.
+    /// Marks the transfer as failed. This also applies after a timeout, and to a completed transfer
+    /// that has not been verified.
     pub(crate) fn fail(&mut self, code: ErrorCode, message: String) {
         self.relay.clear();
         if matches!(
@@ -510,8 +517,8 @@ impl Transfer {
         self.state = State::Failed(Reason { code, message });
     }
 
-    /// Restarts a transfer that has timed out. A receiver who had accepted it does not have to accept again,
-    /// and only needs to request the content.
+    /// Restarts a transfer that has timed out. A receiver who had accepted it does not have to
+    /// accept again, and only needs to request the content.
     pub(crate) fn revive(&mut self, now: Tick) {
         self.entry.completed_at = None;
         self.sender_left_at = None;
@@ -525,7 +532,8 @@ impl Transfer {
         }
     }
 
-    /// Applies the presence of both sides and the timeouts. Returns the parts to request from the sender.
+    /// Applies the presence of both sides and the timeouts. Returns the parts to request from the
+    /// sender.
     pub(crate) fn update(&mut self, present: Presence, now: Now) -> Vec<u64> {
         self.track_sender(present.sender, now.tick);
         self.track_receiver(present.receiver, now.tick);
@@ -586,11 +594,13 @@ impl Transfer {
 
     fn apply_timeouts(&mut self, now: Tick) {
         let is_finished = self.has_ended() && !self.relay.has_readers();
-        // A receiver that stops reading does not stall the transfer: the server closes its connection, which
-        // pauses the transfer instead. That way, a download that is paused in the browser is not lost.
+        // A receiver that stops reading does not stall the transfer: the server closes its
+        // connection, which pauses the transfer instead. That way, a download that is paused in the
+        // browser is not lost.
         let is_receivers_turn = self.relay.is_waiting_on_readers(self.entry.part_layout());
-        // In a direct transfer, where the content goes from browser to browser without the server, the
-        // receiver reports the last byte only after it has checked the hash, which can take minutes.
+        // In a direct transfer, where the content goes from browser to browser without the server,
+        // the receiver reports the last byte only after it has checked the hash, which can take
+        // minutes.
         let awaits_check =
             self.entry.direct && !self.has_read && self.done_bytes + 1 == self.entry.file_size;
         let wait = if is_finished {

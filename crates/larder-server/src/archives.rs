@@ -1,4 +1,5 @@
-//! Forwards REST API requests for zip archives to the WebDAV service, as `file_content` does for files.
+//! Forwards REST API requests for zip archives to the WebDAV service, as `file_content` does for
+//! files.
 
 use http::uri::PathAndQuery;
 use http::{Method, Request, Uri};
@@ -10,8 +11,8 @@ use larder_rest_api::{ArchiveSelection, Rest};
 /// The query parameter that requests a folder as an archive.
 const ZIP: &str = "zip";
 
-/// Rewrites a request for an archive of a folder or of selected files into a WebDAV request. Returns false
-/// for any other request.
+/// Rewrites a request for an archive of a folder or of selected files into a WebDAV request.
+/// Returns false for any other request.
 pub(crate) fn rewrite_request<B>(request: &mut Request<B>, rest: &Rest) -> bool {
     let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
     let Some((url, archive)) =
@@ -24,8 +25,8 @@ pub(crate) fn rewrite_request<B>(request: &mut Request<B>, rest: &Rest) -> bool 
     true
 }
 
-/// Returns the WebDAV URL of the folder to archive, and the files to include. `find` looks up the selected
-/// files by archive ID.
+/// Returns the WebDAV URL of the folder to archive, and the files to include. `find` looks up the
+/// selected files by archive ID.
 fn parse_archive_request(
     uri: &Uri,
     find: impl FnOnce(&str) -> Option<ArchiveSelection>,

@@ -1,9 +1,9 @@
-//! Serves the requests on one connection and closes it gracefully. `listener` accepts the connection, and
-//! `router` handles the requests. Each reason for closing has its own grace period, during which a response
-//! can still be sent.
+//! Serves the requests on one connection and closes it gracefully. `listener` accepts the
+//! connection, and `router` handles the requests. Each reason for closing has its own grace period,
+//! during which a response can still be sent.
 //!
-//! A client that half-closes the connection is treated as gone: hyper drops its request, which cancels the
-//! work. Such a client could still be reading, but only tools such as `nc` do that.
+//! A client that half-closes the connection is treated as gone: hyper drops its request, which
+//! cancels the work. Such a client could still be reading, but only tools such as `nc` do that.
 
 use super::connection_access::ConnectionAccess;
 use super::connection_account::ConnectionAccount;
@@ -44,13 +44,14 @@ use tokio_rustls::server::TlsStream;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a request head, matching the limit in `framing`.
 const MAX_HEADER_BYTES: usize = super::framing::MAX_HEAD_BYTES;
-/// The grace period for finishing a response on a connection that is being closed to make room for a new one.
+/// The grace period for finishing a response on a connection that is being closed to make room for
+/// a new one.
 const REPLACED_GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// The grace period for finishing a response after the client has lost access. It ensures that all transfers
-/// of a removed device stop within a second. It also applies to downloads at shutdown.
+/// The grace period for finishing a response after the client has lost access. It ensures that all
+/// transfers of a removed device stop within a second. It also applies to downloads at shutdown.
 const RESPONSE_GRACE_PERIOD: Duration = Duration::from_millis(500);
-/// How long after it was opened a connection may still send its first request during shutdown. Browsers keep
-/// spare connections, on which no request may ever arrive.
+/// How long after it was opened a connection may still send its first request during shutdown.
+/// Browsers keep spare connections, on which no request may ever arrive.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why the server closes a connection that the client has kept open.
@@ -159,16 +160,16 @@ impl Connection {
                 .serve_connection(stream, service)
                 .with_upgrades()
         );
-        // The `select!` below is polled for every request. Wrapping `close_reason` in `FuturesUnordered`
-        // means that it is polled only when it was woken itself. This matters because polling it takes
-        // several locks, some of which are shared by all connections.
+        // The `select!` below is polled for every request. Wrapping `close_reason` in
+        // `FuturesUnordered` means that it is polled only when it was woken itself. This matters
+        // because polling it takes several locks, some of which are shared by all connections.
         let mut reasons =
             FuturesUnordered::from_iter([close_reason(&self.slot, access_lost, self.stop)]);
         let closing = async {
             let reason = reasons.next().await;
             if matches!(reason, Some(CloseReason::Shutdown)) {
-                // A new connection may be about to send its first request, and hyper would close it without
-                // reading.
+                // A new connection may be about to send its first request, and hyper would close it
+                // without reading.
                 let _ =
                     tokio::time::timeout_at(first_request_deadline, request_received.notified())
                         .await;
@@ -196,10 +197,11 @@ impl Connection {
                 return;
             }
         }
-        // The end of a paused download may still be in the send queue, which the kernel discards a few
-        // minutes after the socket is closed.
+        // The end of a paused download may still be in the send queue, which the kernel discards a
+        // few minutes after the socket is closed.
         if account.may_pause() && !reasons.is_empty() && !self.open_socket.is_upgraded() {
-            // SAFETY: without an upgrade, hyper's connection owns the socket until this function returns.
+            // SAFETY: without an upgrade, hyper's connection owns the socket until this function
+            // returns.
             let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
             tokio::select! {
                 () = send_queue::drain(socket) => {}
@@ -210,8 +212,8 @@ impl Connection {
     }
 }
 
-/// Performs the TLS handshake. Returns `None` if nothing is left to serve, because the client used plain
-/// HTTP and was redirected, or because it was an ACME CA validating a challenge certificate.
+/// Performs the TLS handshake. Returns `None` if nothing is left to serve, because the client used
+/// plain HTTP and was redirected, or because it was an ACME CA validating a challenge certificate.
 async fn handshake(
     socket: TcpStream,
     acceptor: TlsAcceptor,
@@ -247,16 +249,16 @@ async fn close_reason(
     }
 }
 
-/// Waits for a connection to finish after it was told to close to make room for a new one. Returns `None` on
-/// timeout.
+/// Waits for a connection to finish after it was told to close to make room for a new one. Returns
+/// `None` on timeout.
 async fn finish_replaced<C: Future>(
     mut connection: Pin<&mut C>,
     slot: &ConnectionSlot,
     socket: &OpenSocket,
 ) -> Option<C::Output> {
     loop {
-        // A single poll closes an idle connection. A partial request head is not worth waiting for, because
-        // the rest may never arrive.
+        // A single poll closes an idle connection. A partial request head is not worth waiting for,
+        // because the rest may never arrive.
         let is_busy = slot.is_busy() || socket.is_writing();
         let wait = if is_busy {
             REPLACED_GRACE_PERIOD
@@ -279,8 +281,8 @@ async fn finish_response<C: Future>(
     socket: &OpenSocket,
 ) -> Option<C::Output> {
     loop {
-        // A fully received request still gets its response, because it may be the request that revoked the
-        // access.
+        // A fully received request still gets its response, because it may be the request that
+        // revoked the access.
         let is_responding = is_awaiting_response.load(Ordering::Relaxed) && !socket.is_receiving();
         match tokio::time::timeout(RESPONSE_GRACE_PERIOD, connection.as_mut()).await {
             Ok(result) => return Some(result),
@@ -296,14 +298,14 @@ fn http_builder(header_timeout: Duration) -> http1::Builder {
     builder
         .timer(TokioTimer::new())
         .header_read_timeout(header_timeout)
-        // hyper accepts up to 100 header fields. It is slower if the maximum is set, even to the same number.
-        // Source: the documentation of `Builder::max_headers`.
+        // hyper accepts up to 100 header fields. It is slower if the maximum is set, even to the
+        // same number. Source: the documentation of `Builder::max_headers`.
         .max_header_size(MAX_HEADER_BYTES);
     builder
 }
 
-/// Drains the part of a request body that the service did not read. Returns false if the connection must be
-/// closed after the response.
+/// Drains the part of a request body that the service did not read. Returns false if the connection
+/// must be closed after the response.
 async fn drain_body(
     unread: Option<UnreadBody>,
     slot: &ConnectionSlot,
@@ -312,15 +314,15 @@ async fn drain_body(
     let rest = unread.and_then(|unread| unread.take_remainder());
     let is_anonymous = access.anonymous_address().is_some();
     if rest.is_some() || is_anonymous {
-        // Mark the connection as idle, so that it can be closed to make room. Clients that send slowly must
-        // not keep others from connecting.
+        // Mark the connection as idle, so that it can be closed to make room. Clients that send
+        // slowly must not keep others from connecting.
         slot.idle();
     }
     let Some(rest) = rest else { return true };
     let is_drained = rest.drain().await;
     if !is_anonymous {
-        // An anonymous client's connection stays idle, so that reading the response slowly cannot keep others
-        // from connecting either.
+        // An anonymous client's connection stays idle, so that reading the response slowly cannot
+        // keep others from connecting either.
         slot.busy();
     }
     is_drained

@@ -1,6 +1,6 @@
-//! Detects that the client of a connection has lost access, for example because its token or its user was
-//! removed, or the password was changed. A request for a project also depends on the user's permissions
-//! there.
+//! Detects that the client of a connection has lost access, for example because its token or its
+//! user was removed, or the password was changed. A request for a project also depends on the
+//! user's permissions there.
 
 use larder_core::AccountCheck;
 use larder_services::{Caller, Services};
@@ -17,10 +17,12 @@ pub(crate) struct ConnectionAccess {
     recheck_needed: Notify,
 }
 
-/// The client of the most recent request. Behind a proxy, each request may come from a different client.
+/// The client of the most recent request. Behind a proxy, each request may come from a different
+/// client.
 #[derive(Default)]
 struct LastClient {
-    /// Checks the access that the client needs. `None` before authentication and for anonymous clients.
+    /// Checks the access that the client needs. `None` before authentication and for anonymous
+    /// clients.
     check: Option<AccountCheck>,
     address: Option<IpAddr>,
     /// The counter of changes to access rights, as read before the client was authenticated.
@@ -37,7 +39,8 @@ impl ConnectionAccess {
         }
     }
 
-    /// Resets the state for a new request from `address`. Must be called before the client is authenticated.
+    /// Resets the state for a new request from `address`. Must be called before the client is
+    /// authenticated.
     pub(crate) fn begin_request(&self, address: IpAddr) {
         let access_version = self.services.records().access_version();
         *self.last_client.lock() = LastClient {
@@ -53,8 +56,8 @@ impl ConnectionAccess {
         last_client.address.filter(|_| last_client.check.is_none())
     }
 
-    /// Makes the connection depend on `check`, which must pass for as long as the client has access. The
-    /// connection is closed once it fails.
+    /// Makes the connection depend on `check`, which must pass for as long as the client has
+    /// access. The connection is closed once it fails.
     pub(crate) fn depend_on(&self, check: AccountCheck) {
         let mut last_client = self.last_client.lock();
         last_client.check = Some(check);
@@ -72,8 +75,8 @@ impl ConnectionAccess {
         }));
     }
 
-    /// Resolves once the client has lost access. Changes are observed from the time of this call, even before
-    /// the future is first polled.
+    /// Resolves once the client has lost access. Changes are observed from the time of this call,
+    /// even before the future is first polled.
     pub(crate) fn lost(&self) -> impl Future<Output = ()> + Send + '_ {
         let mut changes = self.services.records().access_changes();
         async move {

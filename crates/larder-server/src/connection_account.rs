@@ -1,5 +1,5 @@
-//! Charges a connection's traffic to the user or device that sends requests on it. `router` sets the user
-//! after authentication. Until then, only the server-wide limits apply.
+//! Charges a connection's traffic to the user or device that sends requests on it. `router` sets
+//! the user after authentication. Until then, only the server-wide limits apply.
 
 use super::auth::password_events::PasswordUse;
 use super::auth::rejection::Rejection;
@@ -24,8 +24,8 @@ pub(crate) struct ConnectionAccount {
 
 struct AccountState {
     charged_to: Option<(String, Option<String>)>,
-    /// The user's limits. Holding them here keeps the user's account alive while traffic is charged to one of
-    /// the user's devices.
+    /// The user's limits. Holding them here keeps the user's account alive while traffic is charged
+    /// to one of the user's devices.
     user_limits: Option<Arc<LimitPair>>,
     limits: Arc<LimitPair>,
     /// The last use of the user's password.
@@ -92,14 +92,15 @@ impl ConnectionAccount {
         Ok(())
     }
 
-    /// Returns true if it may be time to record another audit event for the use of the user's password by the
-    /// client at `address`.
+    /// Returns true if it may be time to record another audit event for the use of the user's
+    /// password by the client at `address`.
     pub(crate) fn is_password_event_due(&self, address: Option<IpAddr>) -> bool {
         self.state.lock().password_use.is_due(address, tick())
     }
 
-    /// Marks the connection as idle while an anonymous client sends the rest of its request. Returns `None`
-    /// for authenticated clients, and `Some(false)` if too many such requests come from the same address.
+    /// Marks the connection as idle while an anonymous client sends the rest of its request.
+    /// Returns `None` for authenticated clients, and `Some(false)` if too many such requests come
+    /// from the same address.
     pub(crate) fn begin_anonymous_wait(&self) -> Option<bool> {
         let address = self.access.anonymous_address()?;
         // Behind a proxy, another client may have logged in on this connection before.
@@ -122,13 +123,15 @@ impl ConnectionAccount {
         self.state.lock().pause_kind.is_some()
     }
 
-    /// Counts the current request as paused. Returns `None` if the connection must be closed instead.
+    /// Counts the current request as paused. Returns `None` if the connection must be closed
+    /// instead.
     pub(crate) fn begin_pause(&self) -> Option<Pause> {
         let kind = self.state.lock().pause_kind?;
         self.slot.begin_pause(kind)
     }
 
-    /// Waits for `delay`. Meanwhile the connection counts as idle, so it may be closed for a new one.
+    /// Waits for `delay`. Meanwhile the connection counts as idle, so it may be closed for a new
+    /// one.
     pub(crate) async fn idle_during<T>(&self, delay: impl Future<Output = T>) -> T {
         self.slot.idle();
         let output = delay.await;
@@ -136,8 +139,8 @@ impl ConnectionAccount {
         output
     }
 
-    /// Returns the limits that apply, if the account changed since version `seen_version`, and updates
-    /// `seen_version`.
+    /// Returns the limits that apply, if the account changed since version `seen_version`, and
+    /// updates `seen_version`.
     pub(crate) fn limits_if_changed(&self, seen_version: &mut usize) -> Option<Arc<LimitPair>> {
         let version = self.version.load(Ordering::Acquire);
         (std::mem::replace(seen_version, version) != version)

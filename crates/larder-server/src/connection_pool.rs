@@ -1,14 +1,14 @@
-//! Limits the number of connections in total, per address and per user, and chooses which connection to close
-//! to make room for a new one.
+//! Limits the number of connections in total, per address and per user, and chooses which
+//! connection to close to make room for a new one.
 //!
-//! A connection counts against its address until a user logs in on it, and against that user afterward. When
-//! there is no room, the connection that has been idle the longest is closed, with anonymous connections
-//! going first.
+//! A connection counts against its address until a user logs in on it, and against that user
+//! afterward. When there is no room, the connection that has been idle the longest is closed, with
+//! anonymous connections going first.
 //!
-//! A connection with a request in progress is never closed, unless the server is waiting for an anonymous
-//! client. Without that exception, a few unfinished form submissions could lock out everyone else at the same
-//! address. Behind a proxy, such a wait counts against the client's own address. WebSockets stay open for
-//! days, so they have their own slots.
+//! A connection with a request in progress is never closed, unless the server is waiting for an
+//! anonymous client. Without that exception, a few unfinished form submissions could lock out
+//! everyone else at the same address. Behind a proxy, such a wait counts against the client's own
+//! address. WebSockets stay open for days, so they have their own slots.
 
 use super::auth::login_limiter::{network, site};
 use larder_http::USER_SHARE_DIVISOR;
@@ -19,15 +19,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
-/// Maximum number of connections that are being closed. Once it is reached, no new connections are accepted.
+/// Maximum number of connections that are being closed. Once it is reached, no new connections are
+/// accepted.
 const MAX_CLOSING: usize = 128;
 /// The limits for one address.
 const PER_ADDRESS: SourceLimits = SourceLimits {
     anonymous: 64,
     closing: 16,
 };
-/// The limits for all networks of an IPv6 site (a /48). They are a quarter of the default connection limit
-/// and a quarter of [`MAX_CLOSING`].
+/// The limits for all networks of an IPv6 site (a /48). They are a quarter of the default
+/// connection limit and a quarter of [`MAX_CLOSING`].
 const PER_SITE: SourceLimits = SourceLimits {
     anonymous: 256,
     closing: 32,
@@ -36,8 +37,8 @@ const PER_SITE: SourceLimits = SourceLimits {
 const MAX_PAUSES: usize = 32;
 /// The maximum number of paused transfers of one user or share link.
 const MAX_PAUSES_PER_USER: usize = MAX_PAUSES / USER_SHARE_DIVISOR;
-/// The maximum number of paused transfers of all share links together, because one user can create many
-/// links.
+/// The maximum number of paused transfers of all share links together, because one user can create
+/// many links.
 const MAX_GUEST_PAUSES: usize = MAX_PAUSES / 2;
 
 /// The kind of client that may pause a transfer.
@@ -72,7 +73,8 @@ pub(crate) struct ConnectionPool {
     max_connections: usize,
     /// The number of slots dedicated to WebSockets.
     max_websockets: usize,
-    /// A logical clock that assigns connection IDs and orders the moments at which connections became idle.
+    /// A logical clock that assigns connection IDs and orders the moments at which connections
+    /// became idle.
     clock: AtomicU64,
     state: Mutex<PooledConnections>,
 }
@@ -88,8 +90,8 @@ struct PooledConnections {
 }
 
 struct ConnectionState {
-    /// The client's address. Behind a trusted proxy, which carries many clients, it is the address of the
-    /// last anonymous client that the server had to wait for.
+    /// The client's address. Behind a trusted proxy, which carries many clients, it is the address
+    /// of the last anonymous client that the server had to wait for.
     address: Option<IpAddr>,
     /// The user who most recently logged in on this connection.
     user: Option<Box<str>>,
@@ -102,8 +104,8 @@ struct ConnectionState {
     close: Arc<Notify>,
 }
 
-/// The logical time at which a connection became idle, or [`BUSY`] while a request is in progress. It changes
-/// twice per request, so it is kept outside the pool's lock.
+/// The logical time at which a connection became idle, or [`BUSY`] while a request is in progress.
+/// It changes twice per request, so it is kept outside the pool's lock.
 type IdleSince = Arc<AtomicU64>;
 const BUSY: u64 = u64::MAX;
 
@@ -126,8 +128,9 @@ impl ConnectionPool {
         })
     }
 
-    /// Returns a slot for a new connection from `address`, or `None` if no room can be made. Pass no address
-    /// for a trusted proxy, which carries many clients and is exempt from the per-address limits.
+    /// Returns a slot for a new connection from `address`, or `None` if no room can be made. Pass
+    /// no address for a trusted proxy, which carries many clients and is exempt from the
+    /// per-address limits.
     pub(crate) fn admit(self: &Arc<Self>, address: Option<IpAddr>) -> Option<ConnectionSlot> {
         let address = address.map(network);
         let mut state = self.state.lock();
@@ -191,7 +194,8 @@ impl PooledConnections {
     }
 
     /// Returns true if `limits` allow another connection from the source whose addresses match
-    /// `matches_source`. If necessary, makes room by closing one of the source's idle anonymous connections.
+    /// `matches_source`. If necessary, makes room by closing one of the source's idle anonymous
+    /// connections.
     fn has_room(&mut self, matches_source: impl Fn(IpAddr) -> bool, limits: &SourceLimits) -> bool {
         let is_from_source =
             |connection: &ConnectionState| connection.address.is_some_and(&matches_source);
@@ -203,7 +207,8 @@ impl PooledConnections {
             && (self.count(is_anonymous) < limits.anonymous || self.close_idle(is_anonymous))
     }
 
-    /// Closes the matching connection that has been idle for longest. Returns false if there is none.
+    /// Closes the matching connection that has been idle for longest. Returns false if there is
+    /// none.
     fn close_idle(&mut self, may_close: impl Fn(&ConnectionState) -> bool) -> bool {
         let idle = self
             .connections
@@ -240,8 +245,9 @@ impl ConnectionSlot {
         self.idle.store(self.pool.next_tick(), Ordering::Release);
     }
 
-    /// Marks the connection as idle while an anonymous client sends the rest of its request, and counts the
-    /// connection against that client. Returns false if the client has too many connections.
+    /// Marks the connection as idle while an anonymous client sends the rest of its request, and
+    /// counts the connection against that client. Returns false if the client has too many
+    /// connections.
     pub(crate) fn begin_anonymous_wait(&self, client: IpAddr) -> bool {
         let client = network(client);
         let mut state = self.pool.state.lock();
@@ -272,7 +278,8 @@ impl ConnectionSlot {
         state.websockets += usize::from(has_websocket_slot);
     }
 
-    /// Counts the connection's transfer as paused. Returns `None` if there are too many paused transfers.
+    /// Counts the connection's transfer as paused. Returns `None` if there are too many paused
+    /// transfers.
     pub(crate) fn begin_pause(&self, kind: PauseKind) -> Option<Pause> {
         let mut state = self.pool.state.lock();
         let user = state.connections.get(&self.id)?.user.clone()?;
@@ -305,8 +312,8 @@ impl ConnectionSlot {
         self.idle.load(Ordering::Acquire) == BUSY
     }
 
-    /// Counts the connection towards `user`, who logged in on it. Returns false if the user already has a
-    /// quarter of all connections and all of them are busy.
+    /// Counts the connection towards `user`, who logged in on it. Returns false if the user already
+    /// has a quarter of all connections and all of them are busy.
     pub(crate) fn assign_to(&self, user: &str) -> bool {
         let mut state = self.pool.state.lock();
         let belongs_to_user = |connection: &ConnectionState| {

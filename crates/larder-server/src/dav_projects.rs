@@ -1,5 +1,5 @@
-//! Looks up the projects for a WebDAV request: either the projects that it names, or the project that
-//! contains the file it names. Only projects visible to the caller are considered.
+//! Looks up the projects for a WebDAV request: either the projects that it names, or the project
+//! that contains the file it names. Only projects visible to the caller are considered.
 
 use super::auth::selective_sync::SelectiveSyncCache;
 use larder_api_common::Api;
@@ -22,8 +22,8 @@ pub struct DavProjects {
     /// The service for requests that need no project.
     no_project_service: DavService,
     selective_sync: SelectiveSyncCache,
-    /// The data fingerprint that is reported to Nextcloud clients. It changes after a restore from a backup.
-    /// See [`larder_dav::Dialect`].
+    /// The data fingerprint that is reported to Nextcloud clients. It changes after a restore from
+    /// a backup. See [`larder_dav::Dialect`].
     fingerprint: String,
 }
 
@@ -37,7 +37,8 @@ pub(crate) struct DavHandler {
 }
 
 impl DavProjects {
-    /// Serves the projects that `api` opens. `home_service` is the service for the server's first project.
+    /// Serves the projects that `api` opens. `home_service` is the service for the server's first
+    /// project.
     pub fn new(
         services: Arc<Services>,
         api: Api,
@@ -81,7 +82,8 @@ impl DavProjects {
     /// Returns the service for a request of `caller` that names `requested_projects`.
     ///
     /// # Errors
-    /// `NotFound` for a project that the caller cannot see, whether it exists or not; errors of the store.
+    /// `NotFound` for a project that the caller cannot see, whether it exists or not; errors of the
+    /// store.
     pub(crate) async fn handler(
         &self,
         caller: Caller,
@@ -278,8 +280,9 @@ impl DavProjects {
         }
     }
 
-    /// Opens the destination project of a COPY or MOVE. Returns `None` if the caller cannot see a project
-    /// with this name, in which case the service responds as if the destination were on another server.
+    /// Opens the destination project of a COPY or MOVE. Returns `None` if the caller cannot see a
+    /// project with this name, in which case the service responds as if the destination were on
+    /// another server.
     async fn open_destination(
         &self,
         caller: &Caller,
@@ -292,7 +295,8 @@ impl DavProjects {
         }
     }
 
-    /// Opens the project that the caller sees under `name`, or under another Unicode normalization of it.
+    /// Opens the project that the caller sees under `name`, or under another Unicode normalization
+    /// of it.
     async fn open_project(&self, caller: &Caller, name: &str) -> Result<ProjectHandle> {
         let not_found = match self.api.enter(caller, name, ProjectAction::Read).await {
             Err(error) if error.kind() == ErrorKind::NotFound && !name.is_ascii() => error,
@@ -315,7 +319,8 @@ impl DavProjects {
         Err(not_found)
     }
 
-    /// Returns the name of the caller's private project, unless the caller has a project called `name`.
+    /// Returns the name of the caller's private project, unless the caller has a project called
+    /// `name`.
     pub(crate) async fn fallback_project(
         &self,
         caller: &Caller,
@@ -332,8 +337,8 @@ impl DavProjects {
             .map(|project| project.name.to_string_lossy().into_owned()))
     }
 
-    /// Returns the drive of a project. If the caller is a device with selective sync rules, the drive shows
-    /// only the files that the rules include.
+    /// Returns the drive of a project. If the caller is a device with selective sync rules, the
+    /// drive shows only the files that the rules include.
     fn visible_drive(&self, caller: &Caller, project: &ProjectHandle) -> Result<Arc<Drive>> {
         caller.token().map_or_else(
             || Ok(project.drive.clone()),
@@ -351,14 +356,14 @@ fn dav_user(caller: &Caller, role: Role) -> User {
     }
 }
 
-/// Returns the offset that is added to a project's node IDs to make them unique on this server. It is a hash,
-/// so it does not reveal how many projects exist.
+/// Returns the offset that is added to a project's node IDs to make them unique on this server. It
+/// is a hash, so it does not reveal how many projects exist.
 pub(crate) fn id_offset(project: &ProjectHandle) -> u64 {
     larder_services::id_offset(project.number, &project.id)
 }
 
-/// Returns the action that a request performs on a project. Writes by viewers are rejected by the service
-/// itself.
+/// Returns the action that a request performs on a project. Writes by viewers are rejected by the
+/// service itself.
 fn action(role: Role, is_write: bool) -> ProjectAction {
     if is_write && role != Role::Viewer {
         ProjectAction::Write

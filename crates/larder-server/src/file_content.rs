@@ -1,6 +1,7 @@
-//! Forwards REST API requests for file content to the WebDAV service, which supports ranges and preconditions
-//! and sets the headers that keep active content out of this server's origin. `router` tries this rewrite
-//! before any other route. File metadata is served under the same paths by `larder-rest-api`.
+//! Forwards REST API requests for file content to the WebDAV service, which supports ranges and
+//! preconditions and sets the headers that keep active content out of this server's origin.
+//! `router` tries this rewrite before any other route. File metadata is served under the same paths
+//! by `larder-rest-api`.
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
@@ -20,11 +21,12 @@ const THUMB: &str = "thumb=";
 const JSON: &str = "application/json";
 /// The media type of error responses. Source: RFC 9457 § 3.
 pub(crate) const PROBLEM_JSON: &str = "application/problem+json";
-/// A relative reference to a folder's metadata: the same path with a different query. See RFC 3986 § 5.2.2.
+/// A relative reference to a folder's metadata: the same path with a different query. See RFC 3986
+/// § 5.2.2.
 const METADATA_LOCATION: HeaderValue = HeaderValue::from_static("?meta");
 
-/// Rewrites a request for file content into a WebDAV request. Returns false for any other request, and for a
-/// request with invalid parameters, which the REST API then rejects.
+/// Rewrites a request for file content into a WebDAV request. Returns false for any other request,
+/// and for a request with invalid parameters, which the REST API then rejects.
 pub(crate) fn rewrite_request<B>(request: &mut Request<B>) -> bool {
     let Some(url) = dav_url(request) else {
         return false;
@@ -51,7 +53,8 @@ fn dav_url<B>(request: &Request<B>) -> Option<Uri> {
     if !is_read || wants_metadata || project.contains('/') {
         return None;
     }
-    // Some clients percent-encode slashes. This is unambiguous, because names cannot contain slashes.
+    // Some clients percent-encode slashes. This is unambiguous, because names cannot contain
+    // slashes.
     let file = file.replace("%2F", "/").replace("%2f", "/");
     // The query is relevant only for thumbnails.
     let query = request
@@ -84,10 +87,11 @@ pub(crate) fn accepts(headers: &HeaderMap, media_type: &str) -> bool {
         .any(|value| media(value).eq_ignore_ascii_case(media_type))
 }
 
-/// Adapts a WebDAV response to the REST API. Errors become problem documents. A folder has no content, so its
-/// response becomes a redirect to the metadata.
+/// Adapts a WebDAV response to the REST API. Errors become problem documents. A folder has no
+/// content, so its response becomes a redirect to the metadata.
 pub(crate) fn adapt_response(response: Response) -> Response {
-    // Only a file's response has an Accept-Ranges header, so a response without one is for a folder.
+    // Only a file's response has an Accept-Ranges header, so a response without one is for a
+    // folder.
     if response.status() == StatusCode::OK
         && !response.headers().contains_key(header::ACCEPT_RANGES)
     {
@@ -100,8 +104,8 @@ pub(crate) fn adapt_response(response: Response) -> Response {
     error_as_problem(response)
 }
 
-/// Replaces an error's body with a problem document. The headers are kept, because they say how to log in or
-/// when to retry. Other responses are returned unchanged.
+/// Replaces an error's body with a problem document. The headers are kept, because they say how to
+/// log in or when to retry. Other responses are returned unchanged.
 pub(crate) fn error_as_problem(response: Response) -> Response {
     if response.status() < StatusCode::BAD_REQUEST {
         return response;
@@ -120,7 +124,8 @@ pub(crate) fn error_as_problem(response: Response) -> Response {
         500..=599 => (ErrorKind::Internal, "the file cannot be read"),
         _ => (ErrorKind::Invalid, "invalid request"),
     };
-    // If the file is only on a host device, the reason names the device and says when it was last seen.
+    // If the file is only on a host device, the reason names the device and says when it was last
+    // seen.
     let reason = parts
         .extensions
         .get::<Reason>()

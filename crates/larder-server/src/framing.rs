@@ -1,9 +1,10 @@
 //! Tracks HTTP/1 message boundaries independently of hyper.
 //!
-//! If a message has both Content-Length and Transfer-Encoding, hyper reads it as chunked and drops the length
-//! before a service can see it. RFC 9112 § 6.3 allows that, but an upstream proxy may have read the message
-//! the other way, which enables request smuggling. This module rejects such messages, and any other ambiguous
-//! length, before anything acts on them. It also rejects request targets that contain a fragment.
+//! If a message has both Content-Length and Transfer-Encoding, hyper reads it as chunked and drops
+//! the length before a service can see it. RFC 9112 § 6.3 allows that, but an upstream proxy may
+//! have read the message the other way, which enables request smuggling. This module rejects such
+//! messages, and any other ambiguous length, before anything acts on them. It also rejects request
+//! targets that contain a fragment.
 
 use memchr::memchr;
 
@@ -46,8 +47,8 @@ impl Framing {
     /// Processes the next bytes.
     ///
     /// # Errors
-    /// If a message is rejected, returns the number of bytes before the offending byte. `feed` must not be
-    /// called again afterward.
+    /// If a message is rejected, returns the number of bytes before the offending byte. `feed` must
+    /// not be called again afterward.
     pub(crate) fn feed(&mut self, bytes: &[u8]) -> Result<(), usize> {
         let mut at = 0;
         while at < bytes.len() {
@@ -105,7 +106,8 @@ impl Framing {
         }
     }
 
-    /// Processes the bytes of a request head up to the next line ending, and returns how many were consumed.
+    /// Processes the bytes of a request head up to the next line ending, and returns how many were
+    /// consumed.
     ///
     /// # Errors
     /// If the message is rejected, returns the number of bytes before the offending byte.
@@ -164,8 +166,8 @@ fn lines(head: &[u8]) -> impl Iterator<Item = &[u8]> {
 fn value(head: &[u8]) -> Option<MessagePart> {
     let mut lines = lines(head);
     let request_line = lines.next().unwrap_or_default();
-    // hyper removes a fragment from the target before a service sees it, so DELETE /d/#x would delete /d/. A
-    // request target has no fragment. Source: RFC 9112 § 3.2.
+    // hyper removes a fragment from the target before a service sees it, so DELETE /d/#x would
+    // delete /d/. A request target has no fragment. Source: RFC 9112 § 3.2.
     if request_line.contains(&b'#') {
         return None;
     }
@@ -186,8 +188,8 @@ fn value(head: &[u8]) -> Option<MessagePart> {
             hosts += 1;
         }
     }
-    // An HTTP/1.1 request must have a Host header, and no request may have more than one. Source: RFC 9112
-    // § 3.2.
+    // An HTTP/1.1 request must have a Host header, and no request may have more than one. Source:
+    // RFC 9112 § 3.2.
     if hosts > 1 || (hosts == 0 && request_line.trim_ascii_end().ends_with(b" HTTP/1.1")) {
         return None;
     }

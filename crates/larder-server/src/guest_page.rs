@@ -1,7 +1,7 @@
 //! Chooses between the web app and the plain page for share links and invitations.
 //!
-//! Handlers always produce the plain page, so that both forms have the same status. A browser gets the app in
-//! its place, and the app's HTML sends browsers without scripts back to the plain page.
+//! Handlers always produce the plain page, so that both forms have the same status. A browser gets
+//! the app in its place, and the app's HTML sends browsers without scripts back to the plain page.
 
 use crate::file_content::{PROBLEM_JSON, accepts, error_as_problem};
 use crate::proxy::base_path::BasePath;
@@ -20,7 +20,8 @@ pub(crate) enum GuestPage {
         base_path: String,
     },
     Plain,
-    /// The app is fetching a file, and needs errors as problem documents in order to translate them.
+    /// The app is fetching a file, and needs errors as problem documents in order to translate
+    /// them.
     Content,
 }
 
@@ -45,7 +46,8 @@ impl GuestPage {
         }
     }
 
-    /// Converts a plain page to this form. Other responses, including shared HTML files, are left unchanged.
+    /// Converts a plain page to this form. Other responses, including shared HTML files, are left
+    /// unchanged.
     pub(crate) fn render(self, mut response: Response) -> Response {
         if let Self::Content = self {
             return error_as_problem(response);

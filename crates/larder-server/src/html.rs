@@ -1,5 +1,5 @@
-//! Simple pages of text and forms, and parsing of submitted forms. Their styling and headers come from
-//! `larder_http::pages`.
+//! Simple pages of text and forms, and parsing of submitted forms. Their styling and headers come
+//! from `larder_http::pages`.
 
 use axum::body::{Body, to_bytes};
 use axum::http::StatusCode;
@@ -7,10 +7,12 @@ use axum::response::{IntoResponse, Response};
 use larder_device_proto::unescape_bytes;
 use larder_http::pages::{PageKind, page_start};
 
-/// The maximum size of a submitted form in bytes. It is enough for a percent-encoded name, password and code.
+/// The maximum size of a submitted form in bytes. It is enough for a percent-encoded name, password
+/// and code.
 const MAX_FORM_BYTES: usize = 8 << 10;
 
-/// Returns a page. Untrusted text in `content` must be escaped with [`larder_http::pages::escape_html`].
+/// Returns a page. Untrusted text in `content` must be escaped with
+/// [`larder_http::pages::escape_html`].
 pub(crate) fn page(status: StatusCode, content: &str) -> Response {
     let start = page_start("Larder", "narrow");
     (

@@ -1,8 +1,8 @@
-//! The invitation page. It describes the invitation, lets people sign up or join with an existing account,
-//! and then redirects them to the project in the web app.
+//! The invitation page. It describes the invitation, lets people sign up or join with an existing
+//! account, and then redirects them to the project in the web app.
 //!
-//! Browsers that run scripts get the web app instead. In both cases, the REST API makes all decisions.
-//! [`super::request_guard`] rejects cross-site submissions of its forms.
+//! Browsers that run scripts get the web app instead. In both cases, the REST API makes all
+//! decisions. [`super::request_guard`] rejects cross-site submissions of its forms.
 
 use super::auth::basic::Auth;
 use super::auth::rejection::rejection_response;
@@ -52,8 +52,9 @@ async fn show(State(pages): State<InvitePages>, request: Request<Body>) -> Respo
     page.render(render(&pages.invitation(&parts.uri).await, None))
 }
 
-/// Accepts an invitation. If the form has a `name` field, a new user is created. Otherwise the user whose
-/// credentials are in the form joins. Either way, the user is then logged in and redirected to the project.
+/// Accepts an invitation. If the form has a `name` field, a new user is created. Otherwise the user
+/// whose credentials are in the form joins. Either way, the user is then logged in and redirected
+/// to the project.
 async fn accept(
     State(pages): State<InvitePages>,
     Extension(client): Extension<Client>,
@@ -191,8 +192,8 @@ struct ApiResponse {
 }
 
 impl ApiResponse {
-    /// Returns the response for wrong credentials. It uses 403, because a 401 would make the browser show its
-    /// own password prompt.
+    /// Returns the response for wrong credentials. It uses 403, because a 401 would make the
+    /// browser show its own password prompt.
     fn rejected(message: &str) -> Self {
         Self {
             status: StatusCode::FORBIDDEN,

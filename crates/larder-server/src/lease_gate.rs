@@ -1,13 +1,13 @@
-//! Holds back responses until they are known to survive a failover. Only a cluster of several servers needs
-//! this.
+//! Holds back responses until they are known to survive a failover. Only a cluster of several
+//! servers needs this.
 //!
-//! A response is checked after it has been produced. First, every commit that it might reflect must be stored
-//! where the next primary will find it. Then the lease must still be valid. Together, these guarantee that
-//! the response was true at some moment during its request.
+//! A response is checked after it has been produced. First, every commit that it might reflect must
+//! be stored where the next primary will find it. Then the lease must still be valid. Together,
+//! these guarantee that the response was true at some moment during its request.
 //!
-//! WebSockets, event streams and listings keep producing data after their headers, so each of their writes is
-//! checked too, and they are closed when the lease expires. A file's content is fixed before its headers are
-//! sent, so it is not held back.
+//! WebSockets, event streams and listings keep producing data after their headers, so each of their
+//! writes is checked too, and they are closed when the lease expires. A file's content is fixed
+//! before its headers are sent, so it is not held back.
 
 use axum::body::{Body, HttpBody};
 use axum::response::{IntoResponse, Response};
@@ -30,8 +30,8 @@ const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The primary's lease, which gives it the right to respond to requests.
 pub trait Lease: Send + Sync {
-    /// Returns how much longer no other server can become primary, or zero if there is no lease. Never
-    /// blocks.
+    /// Returns how much longer no other server can become primary, or zero if there is no lease.
+    /// Never blocks.
     fn remaining(&self) -> Duration;
 
     /// Returns true if the next primary would have every commit made so far. Never blocks.
@@ -47,8 +47,8 @@ pub trait Lease: Send + Sync {
 /// The check that all of a server's responses must pass.
 pub struct LeaseGate {
     lease: Arc<dyn Lease>,
-    /// The number of calls to `wait_stored` that have been started. Only one such wait runs at a time, and it
-    /// covers all responses produced before it started.
+    /// The number of calls to `wait_stored` that have been started. Only one such wait runs at a
+    /// time, and it covers all responses produced before it started.
     waits_started: AtomicU64,
     /// The sequence number of the last successful wait.
     last_successful_wait: Arc<tokio::sync::Mutex<u64>>,
@@ -64,9 +64,9 @@ impl LeaseGate {
         }
     }
 
-    /// Runs `pending` to produce a response while the lease is valid, and releases the response once it
-    /// passes the check. A request that is waiting for the database fails when the lease expires, so that its
-    /// client can move on to the next primary.
+    /// Runs `pending` to produce a response while the lease is valid, and releases the response
+    /// once it passes the check. A request that is waiting for the database fails when the lease
+    /// expires, so that its client can move on to the next primary.
     pub(crate) async fn guard_response(
         &self,
         pending: impl Future<Output = Response>,
@@ -84,8 +84,8 @@ impl LeaseGate {
         }
     }
 
-    /// Waits until everything produced before this call may be sent to clients. Returns false if it must not
-    /// be sent.
+    /// Waits until everything produced before this call may be sent to clients. Returns false if it
+    /// must not be sent.
     pub async fn wait_for_release(&self) -> bool {
         let is_stored = self.lease.is_stored()
             || tokio::select! {
@@ -120,8 +120,8 @@ impl LeaseGate {
     }
 }
 
-/// Returns the response that replaces one that failed the check. The requested change may still have been
-/// applied.
+/// Returns the response that replaces one that failed the check. The requested change may still
+/// have been applied.
 fn no_lease_response(is_api: bool) -> Response {
     let status = StatusCode::SERVICE_UNAVAILABLE;
     let mut response = if is_api {
@@ -142,7 +142,8 @@ fn no_lease_response(is_api: bool) -> Response {
 /// The lease check for one connection.
 pub(crate) struct ConnectionGate {
     gate: Arc<LeaseGate>,
-    /// True if the most recent response is live, meaning that it is still being produced while it is sent.
+    /// True if the most recent response is live, meaning that it is still being produced while it
+    /// is sent.
     is_live: AtomicBool,
 }
 
@@ -154,9 +155,9 @@ impl ConnectionGate {
         })
     }
 
-    /// Records whether the response that will be sent next is live. Only a successful response clears the
-    /// flag, because it has passed the check, and that check also covers any unsent bytes of earlier
-    /// responses.
+    /// Records whether the response that will be sent next is live. Only a successful response
+    /// clears the flag, because it has passed the check, and that check also covers any unsent
+    /// bytes of earlier responses.
     pub(crate) fn record_response(&self, response: &Response) {
         let has_length = response.body().size_hint().exact().is_some()
             || response.headers().contains_key(header::CONTENT_LENGTH);
@@ -177,8 +178,9 @@ struct PendingWrite {
 /// The socket of a connection.
 enum GatedSocket<S> {
     Plain(S),
-    /// A socket that a separate task closes when the lease expires. A separate task is needed because the
-    /// task that uses the socket may be waiting for the store instead of polling the socket.
+    /// A socket that a separate task closes when the lease expires. A separate task is needed
+    /// because the task that uses the socket may be waiting for the store instead of polling the
+    /// socket.
     Watched(Arc<Mutex<WatchedSocket<S>>>, AbortHandle),
 }
 
@@ -237,8 +239,8 @@ async fn close_on_lease_expiry<S>(
     watched.waker.wake_by_ref();
 }
 
-/// A connection whose live responses must pass the lease check. The writer must keep offering the same bytes
-/// until they are accepted.
+/// A connection whose live responses must pass the lease check. The writer must keep offering the
+/// same bytes until they are accepted.
 pub(crate) struct GatedStream<S> {
     socket_state: GatedSocket<S>,
     gate: Option<Arc<ConnectionGate>>,
@@ -383,8 +385,8 @@ mod tests {
     use std::sync::mpsc;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-    /// A drive that always has a commit in flight. Each message on the channel lets one call to `wait_stored`
-    /// succeed.
+    /// A drive that always has a commit in flight. Each message on the channel lets one call to
+    /// `wait_stored` succeed.
     struct BusyDrive {
         has_lease: AtomicBool,
         stores: Mutex<mpsc::Receiver<()>>,

@@ -1,26 +1,30 @@
-//! Larder's HTTP server. It covers everything from accepting a connection to calling the service that handles
-//! a request.
+//! Larder's HTTP server. It covers everything from accepting a connection to calling the service
+//! that handles a request.
 //!
-//! This crate reads neither settings nor the environment. The binary assembles a `router::HttpService` from the
-//! individual services, puts it in a `listener::HttpListener`, and spawns that. Those two types are the best
-//! place to start reading.
+//! This crate reads neither settings nor the environment. The binary assembles a
+//! `router::HttpService` from the individual services, puts it in a `listener::HttpListener`, and
+//! spawns that. Those two types are the best place to start reading.
 //!
 //! # Connections
 //!
-//! - `listener` accepts connections, `connection` serves one, and `connection_pool` limits how many are open.
-//! - `request_body` keeps a connection usable when a request is rejected before its body has been read, and
-//!   `connection_access` detects that a client has lost access.
-//! - `stream` carries a connection's bytes. `framing` validates message boundaries, `connection_account`
-//!   selects the bandwidth limits, and `tls` provides encryption.
+//! - `listener` accepts connections, `connection` serves one, and `connection_pool` limits how many
+//!   are open.
+//! - `request_body` keeps a connection usable when a request is rejected before its body has been
+//!   read, and `connection_access` detects that a client has lost access.
+//! - `stream` carries a connection's bytes. `framing` validates message boundaries,
+//!   `connection_account` selects the bandwidth limits, and `tls` provides encryption.
 //!
 //! # Requests
 //!
 //! - `router` dispatches requests to WebDAV, the device API and `pages`.
-//! - `proxy` determines the client behind a reverse proxy, and `request_guard` rejects cross-site requests.
-//! - `auth` authenticates users and devices, and `openid` implements login through an identity provider.
-//! - `dav_projects` looks up the projects for a WebDAV request. `file_content` and `archives` rewrite REST
-//!   API requests into WebDAV requests.
-//! - `shares` serves share links to visitors without an account, and `nextcloud` serves Nextcloud clients.
+//! - `proxy` determines the client behind a reverse proxy, and `request_guard` rejects cross-site
+//!   requests.
+//! - `auth` authenticates users and devices, and `openid` implements login through an identity
+//!   provider.
+//! - `dav_projects` looks up the projects for a WebDAV request. `file_content` and `archives`
+//!   rewrite REST API requests into WebDAV requests.
+//! - `shares` serves share links to visitors without an account, and `nextcloud` serves Nextcloud
+//!   clients.
 //! - `invite_page` is the invitation page, and `html` has the helpers that pages share.
 //! - `lease_gate` holds back the responses of a server that may no longer be the primary.
 //!

@@ -1,6 +1,6 @@
-//! Accepts connections up to a limit, and drains them at shutdown. `connection_pool` chooses which connection
-//! to close to make room for a new one. At shutdown, event streams are closed first, because they would
-//! otherwise stay open for as long as their clients do.
+//! Accepts connections up to a limit, and drains them at shutdown. `connection_pool` chooses which
+//! connection to close to make room for a new one. At shutdown, event streams are closed first,
+//! because they would otherwise stay open for as long as their clients do.
 //!
 //! See `docs/design/http.md`.
 
@@ -31,8 +31,8 @@ const RESERVED_FILES: u64 = 512;
 const MIN_CONNECTIONS: usize = 64;
 /// Maximum time at shutdown for running requests to finish.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// The shorter drain timeout used when another server takes over, because all clients have to wait until the
-/// drain is complete.
+/// The shorter drain timeout used when another server takes over, because all clients have to wait
+/// until the drain is complete.
 const FAILOVER_DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A listening socket and the services behind it.
@@ -43,8 +43,8 @@ pub struct HttpListener {
     pub tls: Option<Arc<Tls>>,
     /// Handles the requests.
     pub http_service: HttpService,
-    /// How long a client may take to send a request's headers, or may stall in the middle of a message. An
-    /// idle connection is also closed after this time.
+    /// How long a client may take to send a request's headers, or may stall in the middle of a
+    /// message. An idle connection is also closed after this time.
     pub client_timeout: Duration,
     /// Accounts that transferred bytes are charged to.
     pub accounts: Arc<AccountTree>,
@@ -54,8 +54,8 @@ pub struct HttpListener {
 
 impl HttpListener {
     /// Starts a task that serves until `stop` is set, and then lets running requests finish.
-    // Not inlined, because a future is compiled in the crate that spawns it, and the binary crate is
-    // optimized for size.
+    // Not inlined, because a future is compiled in the crate that spawns it, and the binary crate
+    // is optimized for size.
     #[inline(never)]
     pub fn spawn(self, stop: watch::Receiver<bool>) -> JoinHandle<()> {
         tokio::spawn(self.run(stop))
@@ -104,8 +104,8 @@ impl HttpListener {
                 _ = stop.wait_for(|stop| *stop) => break,
             }
         }
-        // Close the event streams first. They last for as long as their devices stay connected, so their
-        // connections would never finish draining.
+        // Close the event streams first. They last for as long as their devices stay connected, so
+        // their connections would never finish draining.
         api.streams().shut_down();
         let backlog: Vec<std::net::TcpStream> = accept::close(listener);
         for socket in backlog
@@ -129,8 +129,8 @@ impl HttpListener {
     }
 }
 
-/// Returns the maximum number of regular connections and the maximum number of WebSockets. They are chosen to
-/// leave enough file descriptors for the rest of the process.
+/// Returns the maximum number of regular connections and the maximum number of WebSockets. They are
+/// chosen to leave enough file descriptors for the rest of the process.
 fn connection_limits() -> [usize; 2] {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let available = usize::try_from(files.saturating_sub(RESERVED_FILES)).unwrap_or(usize::MAX);

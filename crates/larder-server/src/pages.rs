@@ -24,8 +24,8 @@ use tokio::sync::Mutex;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for which the result of a health check is reused.
 const PROBE_CACHE_TTL: Duration = Duration::from_secs(1);
-/// The DAV compliance classes that are reported for OPTIONS on `/`. Windows sends that request before it
-/// accesses `/dav/`.
+/// The DAV compliance classes that are reported for OPTIONS on `/`. Windows sends that request
+/// before it accesses `/dav/`.
 const DAV_COMPLIANCE_CLASSES: &str = "1, 2, 3";
 /// The methods allowed on paths outside `/dav/`. PROPFIND is handled by the WebDAV service.
 const ALLOWED_METHODS: &str = "GET, HEAD, OPTIONS, PROPFIND";
@@ -52,8 +52,8 @@ impl PagesState {
         }
     }
 
-    /// Queries the first project's drive. Returns `None` on an error or a timeout, for example if the disk
-    /// hangs.
+    /// Queries the first project's drive. Returns `None` on an error or a timeout, for example if
+    /// the disk hangs.
     async fn query_drive<T: Send + 'static>(&self, query: fn(&Drive) -> Result<T>) -> Option<T> {
         let drive = self.auth.services().home().clone();
         let task = tokio::task::spawn_blocking(move || query(&drive));
@@ -80,7 +80,8 @@ impl PagesState {
         is_alive
     }
 
-    /// Checks that the client may see metrics. Any local client may, while remote clients must be admins.
+    /// Checks that the client may see metrics. Any local client may, while remote clients must be
+    /// admins.
     async fn authorize_metrics(&self, client: Client, headers: &HeaderMap) -> Result<(), Response> {
         if client.is_local {
             return Ok(());

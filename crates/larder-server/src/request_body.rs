@@ -1,11 +1,11 @@
 //! Reads request bodies, and drains whatever a service leaves unread.
 //!
-//! An anonymous client can make the server wait for a body, but cannot crowd out other clients that way. The
-//! connection counts as idle, and the wait is limited to a few seconds.
+//! An anonymous client can make the server wait for a body, but cannot crowd out other clients that
+//! way. The connection counts as idle, and the wait is limited to a few seconds.
 //!
-//! Many clients send the whole body before they read the response, even when an upload is rejected. Closing
-//! the connection with unread data would reset it, and the response would be lost. See RFC 9112 § 9.3 and
-//! § 9.6.
+//! Many clients send the whole body before they read the response, even when an upload is rejected.
+//! Closing the connection with unread data would reset it, and the response would be lost. See
+//! RFC 9112 § 9.3 and § 9.6.
 
 use super::connection_account::ConnectionAccount;
 use http::{HeaderMap, Request, header};
@@ -30,7 +30,8 @@ const ANONYMOUS_BODY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct RequestBody {
     /// `None` once the body has ended or failed.
     body: Option<Incoming>,
-    /// False while the client is waiting for 100 Continue, which is sent when the body is first polled.
+    /// False while the client is waiting for 100 Continue, which is sent when the body is first
+    /// polled.
     is_client_sending: bool,
     /// `None` for a request without a body.
     unread: Option<UnreadBody>,
@@ -59,8 +60,8 @@ pub(crate) struct Remainder {
     is_client_sending: bool,
 }
 
-/// Wraps a request's body so that any unread remainder can be drained once the response is ready. The second
-/// value is `None` if the request has no body.
+/// Wraps a request's body so that any unread remainder can be drained once the response is ready.
+/// The second value is `None` if the request has no body.
 pub(crate) fn wrap(
     request: Request<Incoming>,
     account: &Arc<ConnectionAccount>,
@@ -77,7 +78,8 @@ pub(crate) fn wrap(
     (request.map(wrap_body), unread)
 }
 
-/// Returns true if the client waits for 100 Continue before it sends the body. Source: RFC 9110 § 10.1.1.
+/// Returns true if the client waits for 100 Continue before it sends the body. Source: RFC 9110
+/// § 10.1.1.
 fn expects_continue(headers: &HeaderMap) -> bool {
     headers
         .get(header::EXPECT)
@@ -92,8 +94,8 @@ impl UnreadBody {
 }
 
 impl Remainder {
-    /// Drains the remainder. Returns false if the connection must be closed after the response, because the
-    /// remainder is too long, too slow, or will never be sent.
+    /// Drains the remainder. Returns false if the connection must be closed after the response,
+    /// because the remainder is too long, too slow, or will never be sent.
     pub(crate) async fn drain(self) -> bool {
         let Self {
             mut body,
@@ -117,7 +119,8 @@ impl Remainder {
 }
 
 impl RequestBody {
-    /// Waits for more data. Fails if an anonymous client takes too long or has too many requests waiting.
+    /// Waits for more data. Fails if an anonymous client takes too long or has too many requests
+    /// waiting.
     fn poll_wait(&mut self, context: &mut Context<'_>) -> Poll<BodyError> {
         if let BodyWait::NotYet = self.wait {
             self.wait = match self.account.begin_anonymous_wait() {

@@ -1,9 +1,10 @@
 //! Protects against cross-site request forgery (CSRF) and DNS rebinding.
 //!
-//! A browser attaches saved credentials even to requests that are triggered by another site's page. Such a
-//! request identifies the originating site in Origin (RFC 6454) or Sec-Fetch-Site (W3C Fetch Metadata), while
-//! non-browser clients send neither header. An attacker can also point their own domain at this machine so
-//! that their page appears to be same-origin, which the Host check prevents.
+//! A browser attaches saved credentials even to requests that are triggered by another site's page.
+//! Such a request identifies the originating site in Origin (RFC 6454) or Sec-Fetch-Site (W3C Fetch
+//! Metadata), while non-browser clients send neither header. An attacker can also point their own
+//! domain at this machine so that their page appears to be same-origin, which the Host check
+//! prevents.
 
 use super::proxy::base_path::BasePath;
 use super::proxy::public_url::{PublicUrl, origin_matches_host};
@@ -21,13 +22,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 const READ_ONLY_METHODS: [&str; 7] = [
     "GET", "HEAD", "OPTIONS", "PROPFIND", "REPORT", "SEARCH", "TRACE",
 ];
-/// The header in which a browser reports how the originating site relates to this one. See W3C Fetch Metadata
-/// Request Headers § 2.3.
+/// The header in which a browser reports how the originating site relates to this one. See W3C
+/// Fetch Metadata Request Headers § 2.3.
 const FETCH_SITE: &str = "sec-fetch-site";
 /// The header with which a page proves that it was served by this server.
 pub(crate) const CSRF_TOKEN: &str = "x-csrf-token";
-/// The header in which a browser reports the request mode, which is `navigate` if the user opened the URL.
-/// See W3C Fetch Metadata Request Headers § 2.2.
+/// The header in which a browser reports the request mode, which is `navigate` if the user opened
+/// the URL. See W3C Fetch Metadata Request Headers § 2.2.
 const FETCH_MODE: &str = "sec-fetch-mode";
 
 /// The host names that a request may contain.
@@ -55,24 +56,25 @@ pub struct RequestGuard {
 }
 
 impl RequestGuard {
-    /// Returns the address that a connection is counted under, or `None` for a trusted proxy, which carries
-    /// many clients.
+    /// Returns the address that a connection is counted under, or `None` for a trusted proxy, which
+    /// carries many clients.
     pub(crate) fn counted_address(&self, peer: IpAddr) -> Option<IpAddr> {
         (!self.proxies.contains(peer)).then_some(peer)
     }
 
-    /// Returns the client of a request that came from `peer`, and removes the base path from its URLs.
+    /// Returns the client of a request that came from `peer`, and removes the base path from its
+    /// URLs.
     pub(crate) fn prepare_request<B>(&self, request: &mut Request<B>, peer: IpAddr) -> Client {
         let mut client = self.proxies.client(peer, request.headers());
-        // A client counts as local only if its request has no forwarding headers, so there is no need to look
-        // for them again.
+        // A client counts as local only if its request has no forwarding headers, so there is no
+        // need to look for them again.
         let may_be_forwarded = !client.is_proxied() && !client.is_local;
         if may_be_forwarded && forwarded::has_client_address(request.headers()) {
             self.warn_about_untrusted_proxy(peer);
         }
         let public_url = self.hosts.public_url.as_ref();
-        // A request for a different host is not local. It came either through a proxy that added no headers,
-        // or from a page that uses DNS rebinding.
+        // A request for a different host is not local. It came either through a proxy that added no
+        // headers, or from a page that uses DNS rebinding.
         let targets_this_machine = || {
             (public_url.is_none() && host_is_ipv4(request))
                 || host(request, 0).is_none_or(|host| self.hosts.is_local_name(host.host()))
@@ -85,9 +87,9 @@ impl RequestGuard {
         client
     }
 
-    /// Returns the base path that applies to a request. The request URL may not start with the base path,
-    /// either because the proxy stripped it, or because the client bypassed the proxy. Such a client may even
-    /// run on the same machine as the proxy.
+    /// Returns the base path that applies to a request. The request URL may not start with the base
+    /// path, either because the proxy stripped it, or because the client bypassed the proxy. Such a
+    /// client may even run on the same machine as the proxy.
     fn base<B>(&self, request: &Request<B>, client: Client) -> Option<BasePath> {
         let Some(public_url) = &self.hosts.public_url else {
             let headers = client.is_proxied().then_some(request.headers())?;
@@ -98,8 +100,8 @@ impl RequestGuard {
         (is_forwarded || base.strip_from(request.uri().path()).is_some()).then_some(base)
     }
 
-    /// Warns that forwarding headers are being ignored. This is logged only once, because any client can send
-    /// such headers and must not be able to flood the log.
+    /// Warns that forwarding headers are being ignored. This is logged only once, because any
+    /// client can send such headers and must not be able to flood the log.
     fn warn_about_untrusted_proxy(&self, peer: IpAddr) {
         if !self.has_warned.load(Ordering::Relaxed)
             && !self.has_warned.swap(true, Ordering::Relaxed)
@@ -121,8 +123,8 @@ impl RequestGuard {
         self.has_tls || (client.is_proxied() && is_https())
     }
 
-    /// Returns this server's URL without a trailing slash. This is the public URL if one is configured, and
-    /// otherwise the URL that the client used.
+    /// Returns this server's URL without a trailing slash. This is the public URL if one is
+    /// configured, and otherwise the URL that the client used.
     pub(crate) fn server_url<B>(&self, request: &Request<B>, client: Client) -> String {
         if let Some(server_url) = &self.hosts.public_url {
             return server_url.to_string();
@@ -156,16 +158,16 @@ pub(crate) fn is_read_only(method: &Method) -> bool {
     READ_ONLY_METHODS.contains(&method.as_str())
 }
 
-/// Returns true if the request was sent by a page, for example from a script, rather than by user navigation.
-/// Browsers omit the request mode over plain HTTP, so the presence of a CSRF token also counts as a sign of a
-/// script.
+/// Returns true if the request was sent by a page, for example from a script, rather than by user
+/// navigation. Browsers omit the request mode over plain HTTP, so the presence of a CSRF token also
+/// counts as a sign of a script.
 pub(crate) fn is_from_page(headers: &HeaderMap) -> bool {
     let mode = headers.get(FETCH_MODE);
     mode.is_some_and(|mode| mode != "navigate") || headers.contains_key(CSRF_TOKEN)
 }
 
-/// Rejects a request that was triggered by another site's page. `proxy_count` is the number of trusted
-/// proxies that the request came through.
+/// Rejects a request that was triggered by another site's page. `proxy_count` is the number of
+/// trusted proxies that the request came through.
 ///
 /// # Errors
 /// The status and message to respond with.
@@ -202,15 +204,15 @@ pub(crate) fn check<B>(
     Ok(())
 }
 
-/// Returns the response for a request that [`check`] rejected. API requests get a problem document, as for
-/// all API errors.
+/// Returns the response for a request that [`check`] rejected. API requests get a problem document,
+/// as for all API errors.
 pub(crate) fn rejection_response(error: GuardError, is_api: bool) -> Response {
     let (status, reason) = error;
     if !is_api {
         return (status, format!("{reason}\n")).into_response();
     }
-    // Report a misdirected request as a transient error, so that a device keeps its changes and retries. The
-    // request itself is fine; only its route to the server is wrong.
+    // Report a misdirected request as a transient error, so that a device keeps its changes and
+    // retries. The request itself is fine; only its route to the server is wrong.
     let is_misdirected = status == StatusCode::MISDIRECTED_REQUEST;
     let kind = if is_misdirected {
         ErrorKind::Unavailable
@@ -226,14 +228,14 @@ impl AllowedHosts {
         self.is_own(host) || self.is_public(host)
     }
 
-    /// Returns true if `host` is a name by which local applications reach this server, and not the public
-    /// name that clients of a proxy use.
+    /// Returns true if `host` is a name by which local applications reach this server, and not the
+    /// public name that clients of a proxy use.
     fn is_local_name(&self, host: &str) -> bool {
         self.is_own(host) && !self.is_public(host)
     }
 
-    /// Returns true for this machine's own names and for IP addresses, neither of which can be used for DNS
-    /// rebinding.
+    /// Returns true for this machine's own names and for IP addresses, neither of which can be used
+    /// for DNS rebinding.
     fn is_own(&self, host: &str) -> bool {
         let name = host.trim_end_matches('.').to_ascii_lowercase();
         let literal = name.trim_start_matches('[').trim_end_matches(']');
@@ -251,8 +253,8 @@ impl AllowedHosts {
     }
 }
 
-/// Returns true if the Host header is an IPv4 address and port, as it is for most local applications. This is
-/// cheaper than parsing the host in full.
+/// Returns true if the Host header is an IPv4 address and port, as it is for most local
+/// applications. This is cheaper than parsing the host in full.
 fn host_is_ipv4<B>(request: &Request<B>) -> bool {
     let host = request
         .headers()
@@ -479,7 +481,8 @@ mod tests {
                 "{own}"
             );
         }
-        // DNS rebinding, a proxy that adds no headers, and a proxy whose public URL is an IP address.
+        // DNS rebinding, a proxy that adds no headers, and a proxy whose public URL is an IP
+        // address.
         assert!(!is_local(None, "rebound.evil.example:4918"));
         assert!(!is_local(Some("https://drive.example"), "Drive.example"));
         assert!(!is_local(Some("https://192.0.2.1"), "192.0.2.1:443"));

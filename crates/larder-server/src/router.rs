@@ -1,5 +1,5 @@
-//! Authenticates each request and routes it to WebDAV, the REST or device API, share links, or the other
-//! pages.
+//! Authenticates each request and routes it to WebDAV, the REST or device API, share links, or the
+//! other pages.
 
 use super::archives;
 use super::auth::basic::Auth;
@@ -43,8 +43,8 @@ use std::time::Instant;
 use tower_service::Service;
 use tracing::{Instrument, Level, Span};
 
-/// The challenge sent to web pages, which handle login themselves. It uses a scheme that browsers do not
-/// know, because a known scheme would make them show their own password prompt.
+/// The challenge sent to web pages, which handle login themselves. It uses a scheme that browsers
+/// do not know, because a known scheme would make them show their own password prompt.
 const PAGE_CHALLENGE: HeaderValue = HeaderValue::from_static("Session realm=\"Larder\"");
 /// The endpoint that takes credentials in its body.
 const LOGIN_PATH: &str = "/api/auth/login";
@@ -103,8 +103,8 @@ impl HttpService {
         let path = request.uri().path();
         let is_file_request = is_under(path, "/dav") || is_under(path, "/remote.php");
         let is_api = is_under(path, "/api");
-        // Browsers omit the request mode over plain HTTP, so there the session cookie is the only sign that a
-        // page is loading an image or opening a WebSocket.
+        // Browsers omit the request mode over plain HTTP, so there the session cookie is the only
+        // sign that a page is loading an image or opening a WebSocket.
         let is_from_page = request_guard::is_from_page(request.headers())
             || (is_api && cookie::secret(request.headers(), false).is_some());
         let span = {
@@ -115,8 +115,8 @@ impl HttpService {
         let mut handle = match request_guard::check(&request, client.proxy_count, &self.guard.hosts)
         {
             Ok(()) => {
-                // Pinned in place, because the future is about 3 KB and `instrument` and `await` would each
-                // copy it.
+                // Pinned in place, because the future is about 3 KB and `instrument` and `await`
+                // would each copy it.
                 let pending = pin!(self.dispatch(request, client, connection));
                 let pending = pending.instrument(span.clone());
                 match &self.gate {
@@ -131,12 +131,12 @@ impl HttpService {
         };
         let is_rejection = handle.status().is_client_error() || handle.status().is_server_error();
         if is_file_request && is_rejection {
-            // Needed if this layer rejected the request. Otherwise the WebDAV service has already set these
-            // headers.
+            // Needed if this layer rejected the request. Otherwise the WebDAV service has already
+            // set these headers.
             larder_http::pages::harden_file(handle.headers_mut());
         }
-        // Successful file responses keep their own security headers, which allow a browser to display the
-        // file.
+        // Successful file responses keep their own security headers, which allow a browser to
+        // display the file.
         if !is_file_request || is_rejection {
             larder_http::pages::harden(handle.headers_mut());
         }
@@ -266,7 +266,8 @@ impl HttpService {
         files: Option<FilesRoot>,
     ) -> Response {
         let address = client.address;
-        // Sessions are accepted only for reads. Pages link to files, but make changes through the API.
+        // Sessions are accepted only for reads. Pages link to files, but make changes through the
+        // API.
         let is_read = request_guard::is_read_only(request.method());
         let session = if is_read {
             self.session(&request, client)
@@ -325,7 +326,8 @@ impl HttpService {
                 account_check,
             }) => {
                 connection.access.depend_on(account_check.clone());
-                // An upload of unknown length may come from a pipe, which can be silent for a long time.
+                // An upload of unknown length may come from a pipe, which can be silent for a long
+                // time.
                 let is_streamed_put = request.method() == Method::PUT
                     && request.headers().contains_key(header::TRANSFER_ENCODING);
                 if is_streamed_put {
@@ -410,8 +412,8 @@ impl HttpService {
             None => self.api(request, client, connection).await,
         };
         if let Some(attempt) = attempt {
-            // Never finish the attempt as a success, because only a real login may mark an address as known.
-            // `Busy` refunds the attempt without doing that.
+            // Never finish the attempt as a success, because only a real login may mark an address
+            // as known. `Busy` refunds the attempt without doing that.
             let is_wrong = response.status() == StatusCode::NOT_FOUND;
             self.auth.finish_attempt::<()>(
                 attempt,
@@ -431,8 +433,8 @@ impl HttpService {
         response
     }
 
-    /// Forwards a request whose only credential is a participant's token. It is rate limited like a user
-    /// rather than an anonymous client.
+    /// Forwards a request whose only credential is a participant's token. It is rate limited like a
+    /// user rather than an anonymous client.
     async fn call_in_room(
         &self,
         mut request: Request<RequestBody>,
@@ -581,8 +583,8 @@ impl HttpService {
         response
     }
 
-    /// Admits a file request and returns its caller, without the client description filled in. Waits if the
-    /// caller is over the rate limit.
+    /// Admits a file request and returns its caller, without the client description filled in.
+    /// Waits if the caller is over the rate limit.
     async fn admit_to_files(
         &self,
         caller: Result<Caller, Rejection>,
@@ -606,7 +608,8 @@ impl HttpService {
             .map(|()| caller)
     }
 
-    /// Charges the connection's traffic to the caller, and records the use of the caller's credentials.
+    /// Charges the connection's traffic to the caller, and records the use of the caller's
+    /// credentials.
     fn admit(
         &self,
         caller: &Caller,
@@ -618,8 +621,8 @@ impl HttpService {
             Span::current().record("user", caller.user.as_str());
         }
         connection.charge_to(&caller.user, caller.token().map(|token| token.id.as_str()))?;
-        // Only credentials in a header are recorded here, because a login through the request body records
-        // its own event.
+        // Only credentials in a header are recorded here, because a login through the request body
+        // records its own event.
         let has_credentials = headers.contains_key(header::AUTHORIZATION);
         // Built lazily, because most requests do not record an event.
         let with_client = || Caller {

@@ -1,9 +1,9 @@
-//! The byte stream between a client and hyper. It applies bandwidth limits, validates message framing, counts
-//! bytes and closes stalled connections.
+//! The byte stream between a client and hyper. It applies bandwidth limits, validates message
+//! framing, counts bytes and closes stalled connections.
 //!
-//! "Up" means from the client, and "down" means to the client. A message with an ambiguous length is replaced
-//! by a few bytes that hyper rejects, so the client gets a 400 and the connection closes before anything acts
-//! on the message.
+//! "Up" means from the client, and "down" means to the client. A message with an ambiguous length
+//! is replaced by a few bytes that hyper rejects, so the client gets a 400 and the connection
+//! closes before anything acts on the message.
 
 use super::connection_account::ConnectionAccount;
 use super::connection_pool::{ConnectionSlot, Pause};
@@ -21,23 +21,24 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// The minimum number of bytes that a peer must send per timeout period while it is in the middle of a
-/// message. A slower peer is treated as stalled.
+/// The minimum number of bytes that a peer must send per timeout period while it is in the middle
+/// of a message. A slower peer is treated as stalled.
 const MIN_PROGRESS_BYTES: usize = 1024;
 /// How long a paused transfer is kept open. See `docs/decisions/0707-paused-transfers.md`.
 const MAX_PAUSE: Duration = Duration::from_secs(3600);
 
-/// How long to keep draining a rejected message. Closing a socket with unread data resets the connection, and
-/// the peer may never see the response. See RFC 9112 § 9.6. Apache and nginx also use 30 s.
+/// How long to keep draining a rejected message. Closing a socket with unread data resets the
+/// connection, and the peer may never see the response. See RFC 9112 § 9.6. Apache and nginx also
+/// use 30 s.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the peer may stay silent while its message is being drained, as in Apache.
 const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size of the buffer used for draining.
 const LINGER_BUFFER_BYTES: usize = 16 << 10;
 
-/// The bytes that hyper receives in place of the rest of an ambiguous message. A NUL is invalid anywhere in a
-/// request head. The empty line terminates the head, because hyper validates a head that arrives in several
-/// reads only once it is complete.
+/// The bytes that hyper receives in place of the rest of an ambiguous message. A NUL is invalid
+/// anywhere in a request head. The empty line terminates the head, because hyper validates a head
+/// that arrives in several reads only once it is complete.
 const POISON: &[u8] = b"\0\r\n\r\n";
 
 /// Holds a connection's slot until its socket is closed, and counts the connection as open.
@@ -114,8 +115,8 @@ pub(crate) struct LimitedStream<S> {
 /// The steps of closing a connection.
 enum CloseStep {
     Open,
-    /// Draining the rest of a rejected body while the client is still sending it. KDE's WebDAV client (KIO)
-    /// gives up without reading the response if our side closes first.
+    /// Draining the rest of a rejected body while the client is still sending it. KDE's WebDAV
+    /// client (KIO) gives up without reading the response if our side closes first.
     DrainingBody(Box<[u8]>),
     Closing,
     /// Draining the bytes that follow an ambiguous message.
@@ -123,8 +124,8 @@ enum CloseStep {
 }
 
 impl<S> LimitedStream<S> {
-    /// Wraps `inner`, which carries HTTP/1 until [`OpenSocket::mark_upgraded`] is called. Reads and writes
-    /// fail if the peer stalls for `timeout`.
+    /// Wraps `inner`, which carries HTTP/1 until [`OpenSocket::mark_upgraded`] is called. Reads and
+    /// writes fail if the peer stalls for `timeout`.
     pub(crate) fn new(
         inner: S,
         account: Arc<ConnectionAccount>,
@@ -160,7 +161,8 @@ impl<S> LimitedStream<S> {
     }
 }
 
-/// Waits for as long as a client may stall: for `timeout`, and then for a pause if `account` allows one.
+/// Waits for as long as a client may stall: for `timeout`, and then for a pause if `account` allows
+/// one.
 pub(crate) async fn stall_limit(account: &ConnectionAccount, timeout: Duration) {
     let mut timer = StallTimer::new(timeout);
     let _timed_out = std::future::poll_fn(|context| timer.poll::<()>(account, context)).await;
@@ -228,8 +230,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
             this.framing = None;
         }
         let inside_body = this.framing.as_ref().is_some_and(Framing::is_inside_body);
-        // Bandwidth for a body is requested before it is read, but a request head is charged afterward,
-        // because a connection that is only waiting for a request must not queue for bandwidth.
+        // Bandwidth for a body is requested before it is read, but a request head is charged
+        // afterward, because a connection that is only waiting for a request must not queue for
+        // bandwidth.
         let wanted = if inside_body { buffer.remaining() } else { 0 };
         this.update_account();
         let Poll::Ready(allowed) = this.up.poll_allowed(context, StreamClass::Bulk, wanted) else {
@@ -285,7 +288,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
     }
 }
 
-/// Copies as much of `poison` as fits into `buffer`. Once it is used up, reads report the end of the stream.
+/// Copies as much of `poison` as fits into `buffer`. Once it is used up, reads report the end of
+/// the stream.
 fn put_poison(poison: &mut &'static [u8], buffer: &mut ReadBuf<'_>) {
     let (now, later) = poison.split_at(poison.len().min(buffer.remaining()));
     buffer.put_slice(now);
@@ -331,8 +335,8 @@ impl<S: AsyncWrite + Unpin> LimitedStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> LimitedStream<S> {
-    /// Returns a scratch buffer, and starts both timers for [`LimitedStream::poll_linger`]. The stall timers
-    /// can be reused because nothing else is read or written at this point.
+    /// Returns a scratch buffer, and starts both timers for [`LimitedStream::poll_linger`]. The
+    /// stall timers can be reused because nothing else is read or written at this point.
     fn start_linger(&mut self) -> Box<[u8]> {
         self.read_stall
             .timer

@@ -1,5 +1,5 @@
-//! The embedded files of the web app, as built from `web/` by `npm run build`. Building Larder itself does
-//! not require Node. The app's content security policies are in `larder_http::pages`.
+//! The embedded files of the web app, as built from `web/` by `npm run build`. Building Larder
+//! itself does not require Node. The app's content security policies are in `larder_http::pages`.
 //!
 //! See `docs/decisions/0480-minimal-web-app.md`.
 
@@ -22,7 +22,8 @@ pub(crate) struct Asset {
     pub gzip: &'static [u8],
     /// The media type.
     pub media_type: &'static str,
-    /// True if the file's name changes with its content, so that browsers can cache it indefinitely.
+    /// True if the file's name changes with its content, so that browsers can cache it
+    /// indefinitely.
     pub is_immutable: bool,
 }
 

@@ -1,5 +1,6 @@
-//! Queries the audit log, and records purges and changes to server settings. All other events are written by
-//! the commit that makes the change; see [`RecordChanges::audit`](crate::RecordChanges::audit).
+//! Queries the audit log, and records purges and changes to server settings. All other events are
+//! written by the commit that makes the change; see
+//! [`RecordChanges::audit`](crate::RecordChanges::audit).
 
 use crate::SharedDeps;
 use crate::access::{Access, ProjectAction, ProjectHandle, authorize};
@@ -43,16 +44,18 @@ impl AuditLog {
         })
     }
 
-    /// Returns the operations that write an audit event. The caller adds them to its own commit in `home`.
+    /// Returns the operations that write an audit event. The caller adds them to its own commit in
+    /// `home`.
     pub fn event_ops(&self, caller: &Caller, event: &'static str, object: &str) -> Vec<Op> {
         let mut changes = RecordChanges::default();
         changes.audit(caller.audit_event(event, object));
         self.records.commit_parts(changes).1
     }
 
-    /// Records that the caller has permanently deleted versions or deleted files of a project. The event has no
-    /// path, because admins read the log without being members. Errors are only logged, because the deletion
-    /// is already committed, and may have been the way out of a full disk.
+    /// Records that the caller has permanently deleted versions or deleted files of a project. The
+    /// event has no path, because admins read the log without being members. Errors are only
+    /// logged, because the deletion is already committed, and may have been the way out of a full
+    /// disk.
     pub fn record_purge(&self, caller: &Caller, project: &ProjectHandle) {
         let mut changes = RecordChanges::default();
         let event = caller.audit_event("history-purged", &project.id);
@@ -65,8 +68,8 @@ impl AuditLog {
         }
     }
 
-    /// Records in the audit log which server settings have changed since the last start. Only digests of the
-    /// values are stored. Errors are only logged.
+    /// Records in the audit log which server settings have changed since the last start. Only
+    /// digests of the values are stored. Errors are only logged.
     pub fn record_settings(&self, values: &BTreeMap<&'static str, String>) {
         if let Err(error) = self.try_record_settings(values) {
             tracing::warn!(%error, "cannot record settings in the audit log");
@@ -127,8 +130,8 @@ impl AuditLog {
     /// Returns a page of the audit log, newest first.
     ///
     /// # Errors
-    /// `Denied` if the caller is not an admin and may not manage the project named in `filter`; `Corrupt` for
-    /// a damaged record; catalog errors.
+    /// `Denied` if the caller is not an admin and may not manage the project named in `filter`;
+    /// `Corrupt` for a damaged record; catalog errors.
     pub fn list(
         &self,
         caller: &Caller,
@@ -168,13 +171,14 @@ impl AuditLog {
         }
         page.items
             .retain(|entry| project.is_none() || entry.project == *project);
-        // A record that aggregates several events is keyed by the end of the hour that it covers, so sort by
-        // the actual time.
+        // A record that aggregates several events is keyed by the end of the hour that it covers,
+        // so sort by the actual time.
         page.items.sort_by_key(|entry| Reverse(entry.at));
         Ok(page)
     }
 
-    /// Returns the IP addresses from which `user` has logged in, according to the most recent events.
+    /// Returns the IP addresses from which `user` has logged in, according to the most recent
+    /// events.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -212,7 +216,8 @@ impl AuditLog {
     /// Returns how many events of each kind were recorded since a time.
     ///
     /// # Errors
-    /// `Unavailable` if the work of this thread is canceled; `Corrupt` for a damaged record; catalog errors.
+    /// `Unavailable` if the work of this thread is canceled; `Corrupt` for a damaged record;
+    /// catalog errors.
     pub fn event_counts(&self, since: Timestamp) -> Result<BTreeMap<String, u64>> {
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();
         for entry in self

@@ -1,4 +1,5 @@
-//! A cache for the records that determine access. Any change to access rights invalidates the whole cache.
+//! A cache for the records that determine access. Any change to access rights invalidates the whole
+//! cache.
 
 use larder_core::Result;
 use parking_lot::Mutex;
@@ -6,10 +7,12 @@ use std::borrow::Borrow;
 use std::collections::HashMap;
 use std::hash::Hash;
 
-/// The maximum number of entries. At this limit the cache is cleared, which costs one extra read per entry.
+/// The maximum number of entries. At this limit the cache is cleared, which costs one extra read
+/// per entry.
 const MAX_ENTRIES: usize = 4096;
 
-/// Cached values, each with the [access version](crate::Records::access_version) at which it was read.
+/// Cached values, each with the [access version](crate::Records::access_version) at which it was
+/// read.
 pub(crate) struct Cache<K, V>(Mutex<HashMap<K, (u64, V)>>);
 
 impl<K, V> Default for Cache<K, V> {
@@ -19,9 +22,9 @@ impl<K, V> Default for Cache<K, V> {
 }
 
 impl<K: Eq + Hash, V: Clone> Cache<K, V> {
-    /// Returns the value for `key`, and calls `read` on a cache miss. `version` is the access version, which
-    /// the caller must have read before this call. `None` is not cached, because unauthenticated requests
-    /// could otherwise fill the cache with misses.
+    /// Returns the value for `key`, and calls `read` on a cache miss. `version` is the access
+    /// version, which the caller must have read before this call. `None` is not cached, because
+    /// unauthenticated requests could otherwise fill the cache with misses.
     pub(crate) fn get_or_read<Q>(
         &self,
         key: &Q,

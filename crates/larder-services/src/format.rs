@@ -1,11 +1,13 @@
-//! Sets up the records of a new server, and rejects records in a format that this version does not support.
+//! Sets up the records of a new server, and rejects records in a format that this version does not
+//! support.
 
 use crate::access::HOME;
 use crate::records::{Precondition, ProjectRecord, RecordChanges, Records, Versioned};
 use larder_core::{Error, ProjectNumber, Result};
 use larder_store::catalog::RawTable;
 
-/// The name of the guard record (a shared counter) whose count holds the format version of the records.
+/// The name of the guard record (a shared counter) whose count holds the format version of the
+/// records.
 const FORMAT_GUARD: &str = "format";
 /// The current format. Format 1 had no guard, and kept users and devices in raw tables.
 const CURRENT_FORMAT: u64 = 2;
@@ -13,7 +15,8 @@ const CURRENT_FORMAT: u64 = 2;
 /// Creates the `home` project and records the format version, if not done already.
 ///
 /// # Errors
-/// `Unsupported` for records in format 1 or in a newer format, which are left unchanged; catalog errors.
+/// `Unsupported` for records in format 1 or in a newer format, which are left unchanged; catalog
+/// errors.
 pub(crate) fn initialize(records: &Records) -> Result<()> {
     let format = records.guard(FORMAT_GUARD)?;
     // Newer records may restrict access in ways that this version would ignore.

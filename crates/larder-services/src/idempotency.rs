@@ -1,12 +1,12 @@
 //! Idempotency keys. Stores the responses to requests that create something, so that a client whose
 //! connection broke can retry and get the same response rather than, say, a second token.
 //!
-//! A request that takes several commits first stores a random seed, from which its commit IDs are derived. If
-//! the request is interrupted and retried, these IDs prevent any commit from being applied twice. An
-//! in-memory lock prevents the same request from running concurrently.
+//! A request that takes several commits first stores a random seed, from which its commit IDs are
+//! derived. If the request is interrupted and retried, these IDs prevent any commit from being
+//! applied twice. An in-memory lock prevents the same request from running concurrently.
 //!
-//! Requests and responses may contain passwords. Responses are therefore encrypted and requests are hashed,
-//! using keys derived from the client's `Idempotency-Key`, which is not stored.
+//! Requests and responses may contain passwords. Responses are therefore encrypted and requests are
+//! hashed, using keys derived from the client's `Idempotency-Key`, which is not stored.
 
 use crate::records::{Precondition, RecordChanges, Records, Stored, Versioned};
 use crate::{SharedDeps, retry};
@@ -37,8 +37,9 @@ pub struct RequestIdentity<'a> {
 pub struct IdempotentRequest {
     /// The key of the record that stores the response.
     record_key: Vec<u8>,
-    /// The keyed hash of the body, in hexadecimal. With an unkeyed hash, anyone who can read the disk could
-    /// brute-force a password in the body much faster than through the account's password hash.
+    /// The keyed hash of the body, in hexadecimal. With an unkeyed hash, anyone who can read the
+    /// disk could brute-force a password in the body much faster than through the account's
+    /// password hash.
     body_hash: String,
     cipher: DeterministicCipher,
 }
@@ -164,8 +165,8 @@ impl IdempotencyStore {
         })
     }
 
-    /// Returns the response to the original request with this identity, after waiting for its changes to be
-    /// durable.
+    /// Returns the response to the original request with this identity, after waiting for its
+    /// changes to be durable.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog and disk errors.
@@ -187,12 +188,12 @@ impl IdempotencyStore {
             .ok_or_else(|| Error::corrupt("the stored response to an earlier request is damaged"))
     }
 
-    /// Adds the response to `changes`, so that it is stored by the same commit and kept for a day. `response`
-    /// must be at most 32 KiB.
+    /// Adds the response to `changes`, so that it is stored by the same commit and kept for a day.
+    /// `response` must be at most 32 KiB.
     ///
     /// # Errors
-    /// `Conflict` if a concurrent request has already stored a response; `Corrupt` for a damaged record;
-    /// catalog errors.
+    /// `Conflict` if a concurrent request has already stored a response; `Corrupt` for a damaged
+    /// record; catalog errors.
     pub fn remember_response(
         &self,
         changes: &mut RecordChanges,
@@ -216,14 +217,15 @@ impl IdempotencyStore {
         Ok(())
     }
 
-    /// Locks a multi-commit request. Hold the lock until the response is stored. Returns `None` if the same
-    /// request is already in progress.
+    /// Locks a multi-commit request. Hold the lock until the response is stored. Returns `None` if
+    /// the same request is already in progress.
     pub fn lock_request(&self, request: &IdempotentRequest) -> Option<KeyedLock<'_>> {
         // The body hash is keyed by the request's identity, so it identifies the request.
         self.in_progress.try_lock(&request.body_hash)
     }
 
-    /// Begins a multi-commit request, or resumes an interrupted one. The caller must hold the request's lock.
+    /// Begins a multi-commit request, or resumes an interrupted one. The caller must hold the
+    /// request's lock.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -258,12 +260,12 @@ impl IdempotencyStore {
         })
     }
 
-    /// Stores, for a day, the response to a request started with `begin_steps`. `response` must be at most 32
-    /// KiB.
+    /// Stores, for a day, the response to a request started with `begin_steps`. `response` must be
+    /// at most 32 KiB.
     ///
     /// # Errors
-    /// `NoSpace` for a full disk; catalog errors. A retry then still recognizes the completed commits, but
-    /// the response is lost.
+    /// `NoSpace` for a full disk; catalog errors. A retry then still recognizes the completed
+    /// commits, but the response is lost.
     pub fn finish_steps(&self, request: &IdempotentRequest, response: &[u8]) -> Result<()> {
         self.store_record(
             request,

@@ -1,20 +1,22 @@
-//! The server's application services: accounts, authentication, projects, access control, share links,
-//! uploads, transfers and schedules.
+//! The server's application services: accounts, authentication, projects, access control, share
+//! links, uploads, transfers and schedules.
 //!
-//! Start with [`Services`], which builds the services, such as [`Accounts`] and [`Uploads`], and provides
-//! access to them. Each service owns its state and receives its dependencies at construction, so there are no
-//! dependency cycles. A request is first authenticated into a [`Caller`]. [`Access::open_project`] then checks the
-//! caller's permissions, and is the only way for a request to reach a project's drive.
+//! Start with [`Services`], which builds the services, such as [`Accounts`] and [`Uploads`], and
+//! provides access to them. Each service owns its state and receives its dependencies at
+//! construction, so there are no dependency cycles. A request is first authenticated into a
+//! [`Caller`]. [`Access::open_project`] then checks the caller's permissions, and is the only way
+//! for a request to reach a project's drive.
 //!
-//! All state is stored as versioned records in the server's catalog, so concurrent changes conflict rather
-//! than overwrite each other; see [`retry`]. The commit that makes a change also writes its audit log event.
+//! All state is stored as versioned records in the server's catalog, so concurrent changes conflict
+//! rather than overwrite each other; see [`retry`]. The commit that makes a change also writes its
+//! audit log event.
 //!
-//! In `# Errors` sections, catalog errors and store errors mean the errors of [`larder_store::Catalog`]:
-//! `Corrupt` for damaged data, `NoSpace` or `QuotaExceeded` for a full disk, and `OutOfMemory` or
-//! `Unavailable` if the system runs out of other resources.
+//! In `# Errors` sections, catalog errors and store errors mean the errors of
+//! [`larder_store::Catalog`]: `Corrupt` for damaged data, `NoSpace` or `QuotaExceeded` for a full
+//! disk, and `OutOfMemory` or `Unavailable` if the system runs out of other resources.
 //!
-//! This crate is independent of HTTP. All calls block, so async callers must run them on a blocking thread,
-//! except for those documented as cheap enough for every request.
+//! This crate is independent of HTTP. All calls block, so async callers must run them on a blocking
+//! thread, except for those documented as cheap enough for every request.
 //!
 //! # Example
 //! Authenticate a token and open a project for reading:
@@ -115,7 +117,8 @@ const DEFAULT_AUDIT_RETENTION_NS: i64 = 365 * DAY_NS;
 /// The dependencies of [`Services`].
 #[derive(Clone)]
 pub struct ServicesDeps {
-    /// The catalogs and chunks of all projects. The catalog of `home` also holds the server-wide records.
+    /// The catalogs and chunks of all projects. The catalog of `home` also holds the server-wide
+    /// records.
     pub store: Arc<dyn ProjectStore>,
     /// The drive of `home`, the first project. It must be built on the catalog in `store`.
     pub home: Arc<Drive>,
@@ -201,8 +204,8 @@ impl SharedDeps {
     }
 }
 
-/// The container for all services of a server. It also implements the operations that span several services:
-/// sweeps (periodic cleanup), user removal and project splits.
+/// The container for all services of a server. It also implements the operations that span several
+/// services: sweeps (periodic cleanup), user removal and project splits.
 pub struct Services {
     records: Records,
     store: Arc<dyn ProjectStore>,
@@ -233,11 +236,12 @@ pub struct Services {
 }
 
 impl Services {
-    /// Builds the services, and completes any interrupted user removals and project splits. The server should
-    /// then call [`Services::sweep`] periodically.
+    /// Builds the services, and completes any interrupted user removals and project splits. The
+    /// server should then call [`Services::sweep`] periodically.
     ///
     /// # Errors
-    /// `Unsupported` for records in an unsupported format; `Corrupt` for damaged data; store errors.
+    /// `Unsupported` for records in an unsupported format; `Corrupt` for damaged data; store
+    /// errors.
     pub fn open(deps: ServicesDeps, settings: ServicesSettings) -> Result<Arc<Self>> {
         let store = deps.store.clone();
         let deps = SharedDeps::new(deps, &settings)?;
@@ -298,7 +302,8 @@ impl Services {
             .hosts
             .attach_drive(ProjectNumber::HOME, &services.home)?;
         if let Err(error) = services.finish_user_removals() {
-            // The next sweep will retry. A damaged project must not prevent the server from starting.
+            // The next sweep will retry. A damaged project must not prevent the server from
+            // starting.
             tracing::warn!(%error, "cannot finish removing a user");
         }
         if let Err(error) = services.settle_splits() {
@@ -397,11 +402,12 @@ impl Services {
         &self.logins
     }
 
-    /// Returns the server's cipher, whose key persists across restarts. The key is generated on first use.
+    /// Returns the server's cipher, whose key persists across restarts. The key is generated on
+    /// first use.
     ///
     /// # Errors
-    /// `Corrupt` for a damaged key; catalog errors. A full disk is not an error, but the key is then not
-    /// persisted and changes at the next start.
+    /// `Corrupt` for a damaged key; catalog errors. A full disk is not an error, but the key is
+    /// then not persisted and changes at the next start.
     pub fn cipher(&self) -> Result<&larder_core::DeterministicCipher> {
         self.secrets_key.cipher()
     }

@@ -1,8 +1,8 @@
 //! Adds and removes project members, and changes their roles.
 //!
-//! Changes use optimistic locking. Every commit that changes a member also writes the project record, which
-//! counts the owners. A commit that adds a member also writes the user's account, so that concurrent commits
-//! cannot give two of the user's projects the same name.
+//! Changes use optimistic locking. Every commit that changes a member also writes the project
+//! record, which counts the owners. A commit that adds a member also writes the user's account, so
+//! that concurrent commits cannot give two of the user's projects the same name.
 
 use crate::access::{Access, ProjectAction, authorize};
 use crate::callers::Caller;
@@ -66,7 +66,8 @@ impl Members {
     /// Returns a page of the members of a project, sorted by name.
     ///
     /// # Errors
-    /// `NotFound` for a project that the caller may not see; `Corrupt` for a damaged record; catalog errors.
+    /// `NotFound` for a project that the caller may not see; `Corrupt` for a damaged record;
+    /// catalog errors.
     pub fn list(
         &self,
         caller: &Caller,
@@ -83,9 +84,9 @@ impl Members {
     /// Prepares a commit that adds a member, or changes the role of an existing member.
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `NotFound` for an unknown project or user; `Denied` if the user has to be
-    /// invited, when demoting the last owner, or if the project has 10,000 members or the user has 1,000
-    /// projects; catalog errors.
+    /// Errors from [`authorize`]; `NotFound` for an unknown project or user; `Denied` if the user
+    /// has to be invited, when demoting the last owner, or if the project has 10,000 members or the
+    /// user has 1,000 projects; catalog errors.
     pub fn set(
         &self,
         caller: &Caller,
@@ -95,8 +96,8 @@ impl Members {
         self.prepare_member(caller, project, new_member, Precondition::Any)
     }
 
-    /// Changes a member's role. A member who becomes a viewer loses their locks, because viewers cannot
-    /// release them.
+    /// Changes a member's role. A member who becomes a viewer loses their locks, because viewers
+    /// cannot release them.
     ///
     /// # Errors
     /// `NotFound` if the user is not a member; errors from [`Members::set`] and the store.
@@ -148,8 +149,8 @@ impl Members {
         authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         let NewMember { user, role } = new_member;
         let user = self.records.user_name(&user)?;
-        // Read the account first. If the user joins a project concurrently, the account's version changes,
-        // and this commit fails with a conflict.
+        // Read the account first. If the user joins a project concurrently, the account's version
+        // changes, and this commit fails with a conflict.
         let account = self.records.user(&user)?;
         let is_member = self.records.member(found.number, &user)?.is_some();
         if precondition == Precondition::Absent && is_member {
@@ -174,15 +175,15 @@ impl Members {
         })
     }
 
-    /// Removes a member from an active or deleted project, along with their locks, share links, uploads and
-    /// tokens restricted to this project. Does nothing if the user is not a member.
+    /// Removes a member from an active or deleted project, along with their locks, share links,
+    /// uploads and tokens restricted to this project. Does nothing if the user is not a member.
     ///
     /// Members may remove themselves, but not with a token, because they cannot rejoin on their own
     /// afterward.
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `NotFound` for an unknown project; `Denied` if a member uses a token to
-    /// remove themselves, or if the user is the last owner; catalog errors.
+    /// Errors from [`authorize`]; `NotFound` for an unknown project; `Denied` if a member uses a
+    /// token to remove themselves, or if the user is the last owner; catalog errors.
     pub fn remove(&self, caller: &Caller, project: &str, user: &str) -> Result<()> {
         let found = self.access.resolve_including_deleted(caller, project)?;
         let user = self.records.user_name(user)?;
@@ -215,8 +216,9 @@ impl Members {
             } = self.records.project(found.number)?;
             let mut changes = RecordChanges::default();
             change_role(&mut changes, &mut project, &existing, None)?;
-            // Remove the share links before committing the member's removal. In the opposite order, a crash
-            // between the two steps would leave links that a later user with the same name inherits.
+            // Remove the share links before committing the member's removal. In the opposite order,
+            // a crash between the two steps would leave links that a later user with the same name
+            // inherits.
             self.shares.remove_created_by(found.number, user)?;
             changes.put(&project, Precondition::Version(version));
             changes.audit(member_event(&project, caller, "member-removed", user));
@@ -229,13 +231,13 @@ impl Members {
         self.tokens.remove_restricted_to(found.number, user)
     }
 
-    /// Makes the user `new_owner` an owner. If the caller is that user or an admin, the user also becomes the
-    /// payer. An admin caller who was an owner of the project then becomes an editor.
+    /// Makes the user `new_owner` an owner. If the caller is that user or an admin, the user also
+    /// becomes the payer. An admin caller who was an owner of the project then becomes an editor.
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `NotFound` for an unknown project or user; `Denied` if the user has to be
-    /// invited first, or for `home`, which has no payer; `QuotaExceeded` if the project does not fit in the
-    /// user's quota; catalog errors.
+    /// Errors from [`authorize`]; `NotFound` for an unknown project or user; `Denied` if the user
+    /// has to be invited first, or for `home`, which has no payer; `QuotaExceeded` if the project
+    /// does not fit in the user's quota; catalog errors.
     pub fn transfer_project(&self, caller: &Caller, project: &str, new_owner: &str) -> Result<()> {
         let found = self.access.resolve(caller, project)?;
         authorize(caller, found.number, found.role, ProjectAction::Manage)?;
@@ -303,8 +305,8 @@ impl Members {
         Err(Error::new(ErrorKind::QuotaExceeded, message))
     }
 
-    /// Gives a user a role in a project, adding them as a member if necessary. The caller must store
-    /// `project`.
+    /// Gives a user a role in a project, adding them as a member if necessary. The caller must
+    /// store `project`.
     ///
     /// # Errors
     /// `Denied` when demoting the last owner, or if a limit is reached; catalog errors.
@@ -328,11 +330,12 @@ impl Members {
         self.join(changes, project, user, role)
     }
 
-    /// Adds a user who is not a member yet. The caller must store `project` and the user's account in the
-    /// same commit.
+    /// Adds a user who is not a member yet. The caller must store `project` and the user's account
+    /// in the same commit.
     ///
     /// # Errors
-    /// `Denied` if the project has too many members or the user has too many projects; catalog errors.
+    /// `Denied` if the project has too many members or the user has too many projects; catalog
+    /// errors.
     pub(crate) fn join(
         &self,
         changes: &mut RecordChanges,
@@ -377,8 +380,8 @@ impl Members {
         Ok(())
     }
 
-    /// Returns the member record for a user who joins a project now. `label` is the name under which the user
-    /// sees the project.
+    /// Returns the member record for a user who joins a project now. `label` is the name under
+    /// which the user sees the project.
     pub(crate) fn new_member(
         &self,
         project: &ProjectRecord,
@@ -397,8 +400,8 @@ impl Members {
         }
     }
 
-    /// Returns the member that an entry of a project's change feed is about, or `None` if it is about
-    /// something else.
+    /// Returns the member that an entry of a project's change feed is about, or `None` if it is
+    /// about something else.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -437,7 +440,8 @@ impl Members {
     }
 }
 
-/// Changes the role of a member, or removes the member if `role` is `None`. The caller must store `project`.
+/// Changes the role of a member, or removes the member if `role` is `None`. The caller must store
+/// `project`.
 ///
 /// # Errors
 /// `Denied` if this would demote or remove the last owner or the payer.
@@ -454,7 +458,8 @@ pub(crate) fn change_role(
     } = &existing.record;
     project.update_counts(Some(*old_role), role);
     if *old_role == Role::Owner && role != Some(Role::Owner) {
-        // A deleted project may lose its last owner, because an admin who restores it can add a new one.
+        // A deleted project may lose its last owner, because an admin who restores it can add a new
+        // one.
         if project.owners == 0 && project.purge_at.is_none() {
             return Err(last_owner_error(user, &project.name));
         }
@@ -480,7 +485,8 @@ pub(crate) fn change_role(
     Ok(())
 }
 
-/// Returns the error for an attempt to remove or demote `user`, who is the last owner of `projects`.
+/// Returns the error for an attempt to remove or demote `user`, who is the last owner of
+/// `projects`.
 pub(crate) fn last_owner_error(user: &str, projects: &str) -> Error {
     Error::denied(format!(
         "{user} is the last owner of {projects}: add another one first"

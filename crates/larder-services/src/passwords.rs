@@ -1,7 +1,7 @@
 //! Generates, hashes and verifies passwords.
 //!
-//! Hashing takes tens of milliseconds and 19 MiB, so async callers must run it on a blocking thread.
-//! Passwords are only held in memory for the duration of a call, and must never be logged.
+//! Hashing takes tens of milliseconds and 19 MiB, so async callers must run it on a blocking
+//! thread. Passwords are only held in memory for the duration of a call, and must never be logged.
 
 use argon2::Argon2;
 use argon2::password_hash::phc::PasswordHash;
@@ -11,8 +11,8 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use larder_core::{Error, ErrorCode, ErrorParams, Result};
 use unicode_normalization::UnicodeNormalization;
 
-/// Maximum length of a password, in bytes. It bounds how much input a request without a valid login can make
-/// the server hash.
+/// Maximum length of a password, in bytes. It bounds how much input a request without a valid login
+/// can make the server hash.
 pub const MAX_PASSWORD_BYTES: usize = 1024;
 /// Minimum length of a password that a user chooses, in bytes.
 const MIN_PASSWORD_BYTES: usize = 8;
@@ -44,8 +44,8 @@ pub(crate) fn random_chars(random: fn(&mut [u8]), count: usize) -> String {
         .collect()
 }
 
-/// Returns true if `text` consists of exactly `count` characters from the alphabet that [`random_chars`]
-/// uses.
+/// Returns true if `text` consists of exactly `count` characters from the alphabet that
+/// [`random_chars`] uses.
 pub(crate) fn matches_alphabet(text: &str, count: usize) -> bool {
     text.len() == count && text.bytes().all(|character| ALPHABET.contains(&character))
 }
@@ -75,8 +75,8 @@ pub(crate) fn hash(password: &str, random: fn(&mut [u8])) -> Result<String> {
     Ok(hash.to_string())
 }
 
-/// Returns a hash that matches no password, for an account that has no password. The hash has the default
-/// parameters, so that a login attempt takes as long as for any other account.
+/// Returns a hash that matches no password, for an account that has no password. The hash has the
+/// default parameters, so that a login attempt takes as long as for any other account.
 pub(crate) fn unmatchable_hash(random: fn(&mut [u8])) -> String {
     let mut bytes = [0; 48];
     random(&mut bytes);
@@ -101,8 +101,8 @@ pub(crate) fn verify_password(password: &str, hash: &str) -> Result<bool> {
     Ok(matches(&composed) || (composed != password && matches(password)))
 }
 
-/// Returns the composed form (NFC), because systems encode accented letters differently. Source: RFC 8265 §
-/// 4.2.
+/// Returns the composed form (NFC), because systems encode accented letters differently. Source:
+/// RFC 8265 § 4.2.
 fn normalized(password: &str) -> String {
     password.nfc().collect()
 }

@@ -1,5 +1,5 @@
-//! Creates, updates, lists, deletes and restores projects. `members` manages their membership, and `access`
-//! decides what members may do.
+//! Creates, updates, lists, deletes and restores projects. `members` manages their membership, and
+//! `access` decides what members may do.
 
 use crate::access::{Access, PROJECT_ID_CHARS, ProjectAction, VisibleProject, authorize};
 use crate::callers::Caller;
@@ -19,11 +19,11 @@ use larder_rest_proto::{NewProject, ProjectChange};
 use larder_store::catalog::{RecordCursor, RecordRange};
 use std::sync::Arc;
 
-/// The maximum length of a project name, in bytes. The name that a member sees may have a numeric suffix on
-/// top of this.
+/// The maximum length of a project name, in bytes. The name that a member sees may have a numeric
+/// suffix on top of this.
 const MAX_NAME_BYTES: usize = 100;
-/// The maximum number of projects on a server, including deleted projects. `home` and private projects do not
-/// count, so that sign-ups cannot use up the limit.
+/// The maximum number of projects on a server, including deleted projects. `home` and private
+/// projects do not count, so that sign-ups cannot use up the limit.
 const MAX_PROJECTS: u64 = 10_000;
 /// How long a deleted project can be restored: 30 days.
 pub(crate) const RESTORE_WINDOW_NS: i64 = 30 * DAY_NS;
@@ -31,7 +31,8 @@ pub(crate) const RESTORE_WINDOW_NS: i64 = 30 * DAY_NS;
 const HISTORY_GRACE_NS: i64 = 7 * DAY_NS;
 /// The name of the guard record (a shared counter) that counts projects toward [`MAX_PROJECTS`].
 pub(crate) const PROJECTS_GUARD: &str = "projects";
-/// The name of the guard record that stores the last assigned project number. Numbers are never reused.
+/// The name of the guard record that stores the last assigned project number. Numbers are never
+/// reused.
 const LAST_NUMBER_GUARD: &str = "last-project";
 /// The name under which users see their private project, until they rename it.
 const PRIVATE_LABEL: &str = "private";
@@ -45,8 +46,8 @@ pub struct ProjectInfo {
     pub name: String,
     /// The role of the caller's user; `None` for an admin who is not a member.
     pub role: Option<Role>,
-    /// The total size of the project's files. Without a quota, deleted files count until they are purged from
-    /// the history.
+    /// The total size of the project's files. Without a quota, deleted files count until they are
+    /// purged from the history.
     pub used_bytes: u64,
 }
 
@@ -72,12 +73,12 @@ impl Projects {
         })
     }
 
-    /// Prepares a new project with the caller's user as its owner and payer. The root folder is created when
-    /// the project is first opened.
+    /// Prepares a new project with the caller's user as its owner and payer. The root folder is
+    /// created when the project is first opened.
     ///
     /// # Errors
-    /// - `Denied` for a file-only or single-project token, if a non-admin sets a quota, or if the server has
-    ///   10,000 projects or the user has 1,000.
+    /// - `Denied` for a file-only or single-project token, if a non-admin sets a quota, or if the
+    ///   server has 10,000 projects or the user has 1,000.
     /// - `QuotaExceeded` if the user has a quota of 0 and is not an admin.
     /// - `Exists` if the user already sees another project under this name.
     /// - `Invalid` for a bad name; `NotFound` if the user does not exist; catalog errors.
@@ -92,11 +93,11 @@ impl Projects {
             caller.require_admin()?;
         }
         let name = validate_name(&name)?;
-        // Read the account first. If the user joins a project concurrently, the account's version changes,
-        // and this commit fails with a conflict.
+        // Read the account first. If the user joins a project concurrently, the account's version
+        // changes, and this commit fails with a conflict.
         let account = self.records.user(&caller.user)?;
-        // Self-registered users have a quota of 0. Do not let them create projects, because folders and
-        // attributes also take space and are not counted by any quota.
+        // Self-registered users have a quota of 0. Do not let them create projects, because folders
+        // and attributes also take space and are not counted by any quota.
         if account.record.quota_bytes == Some(0) && !caller.is_admin() {
             let error = Error::new(
                 ErrorKind::QuotaExceeded,
@@ -132,7 +133,8 @@ impl Projects {
         })
     }
 
-    /// Reserves a number and an ID, and returns a project without members, which the caller must store.
+    /// Reserves a number and an ID, and returns a project without members, which the caller must
+    /// store.
     ///
     /// # Errors
     /// `Denied` if the server has too many projects; catalog errors.
@@ -166,9 +168,9 @@ impl Projects {
         Ok(ProjectRecord::new(number, id, name))
     }
 
-    /// Returns the private project of `user`. The first admin and the users of older drives start without
-    /// one, so the first call creates it. This does not check whether a caller's credentials cover the
-    /// project.
+    /// Returns the private project of `user`. The first admin and the users of older drives start
+    /// without one, so the first call creates it. This does not check whether a caller's
+    /// credentials cover the project.
     ///
     /// Returns `None` if the user has deleted or shared the project.
     ///
@@ -199,8 +201,8 @@ impl Projects {
             .then(|| own.clone()))
     }
 
-    /// Adds the creation of a private project to `changes`, which must also store `account`. Returns false if
-    /// the user has had one before.
+    /// Adds the creation of a private project to `changes`, which must also store `account`.
+    /// Returns false if the user has had one before.
     pub(crate) fn add_private(
         &self,
         changes: &mut RecordChanges,
@@ -222,13 +224,13 @@ impl Projects {
         Ok(true)
     }
 
-    /// Updates a project using optimistic locking, where `current` is the version that the caller has read.
-    /// Returns the new version.
+    /// Updates a project using optimistic locking, where `current` is the version that the caller
+    /// has read. Returns the new version.
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `Denied` for renaming `home`; `Conflict` if the project has changed since
-    /// it was read; `Exists` if the caller sees another project under the new name; `Invalid` for a bad name;
-    /// catalog errors.
+    /// Errors from [`authorize`]; `Denied` for renaming `home`; `Conflict` if the project has
+    /// changed since it was read; `Exists` if the caller sees another project under the new name;
+    /// `Invalid` for a bad name; catalog errors.
     pub fn change(
         &self,
         caller: &Caller,
@@ -291,9 +293,9 @@ impl Projects {
         self.records.project(number)
     }
 
-    /// Sets the retention of a project's history, in days. A shorter retention applies only after a grace
-    /// period, during which the change can be undone. Returns the end of the grace period, or `None` if the
-    /// retention was not shortened.
+    /// Sets the retention of a project's history, in days. A shorter retention applies only after a
+    /// grace period, during which the change can be undone. Returns the end of the grace period, or
+    /// `None` if the retention was not shortened.
     fn set_history_retention(
         &self,
         project: &mut ProjectRecord,
@@ -339,11 +341,12 @@ impl Projects {
         Ok(())
     }
 
-    /// Deletes a project, which can then be restored for 30 days. Returns when the project will be purged,
-    /// even if it was already deleted.
+    /// Deletes a project, which can then be restored for 30 days. Returns when the project will be
+    /// purged, even if it was already deleted.
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `NotFound` for an unknown project; `Denied` for `home`; catalog errors.
+    /// Errors from [`authorize`]; `NotFound` for an unknown project; `Denied` for `home`; catalog
+    /// errors.
     pub fn delete(&self, caller: &Caller, project: &str) -> Result<Timestamp> {
         let (number, purge_at) = retry(|| {
             let Versioned {
@@ -382,9 +385,9 @@ impl Projects {
     /// Restores a deleted project. Does nothing if the project is not deleted.
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `NotFound` for an unknown project, or once its purge has begun; `Denied` if
-    /// the project has device-hosted content and the limit on such projects has been reached in the meantime;
-    /// catalog errors.
+    /// Errors from [`authorize`]; `NotFound` for an unknown project, or once its purge has begun;
+    /// `Denied` if the project has device-hosted content and the limit on such projects has been
+    /// reached in the meantime; catalog errors.
     pub fn restore(&self, caller: &Caller, project: &str) -> Result<()> {
         let number = retry(|| {
             let Versioned {
@@ -427,8 +430,9 @@ impl Projects {
         }
     }
 
-    /// Returns a page of the user's projects, or of all projects if the caller is an admin. If `is_deleted`
-    /// is true, lists deleted projects that can still be restored instead of active ones.
+    /// Returns a page of the user's projects, or of all projects if the caller is an admin. If
+    /// `is_deleted` is true, lists deleted projects that can still be restored instead of active
+    /// ones.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -522,9 +526,9 @@ impl Projects {
             .map(|project| project.id))
     }
 
-    /// Returns the used and available space of the caller's user. For a user with a quota, this covers the
-    /// projects that count against it. For users without a quota, and guests with a quota of 0, it covers all
-    /// of the user's projects, except folders that are shown in place.
+    /// Returns the used and available space of the caller's user. For a user with a quota, this
+    /// covers the projects that count against it. For users without a quota, and guests with a
+    /// quota of 0, it covers all of the user's projects, except folders that are shown in place.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog and disk errors.

@@ -61,8 +61,8 @@ impl SecretsKey {
             durability: Durability::Power,
         };
         match catalog.commit(commit) {
-            // If the disk is full, use the key without storing it, because listings need it for their cursors
-            // and must keep working.
+            // If the disk is full, use the key without storing it, because listings need it for
+            // their cursors and must keep working.
             Err(error) if !error.kind().is_full() => Err(error),
             _ => Ok(key),
         }

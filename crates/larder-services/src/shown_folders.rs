@@ -22,11 +22,12 @@ pub struct ShownProject {
 }
 
 impl Services {
-    /// Returns the project of the folder `dir`, after creating or restoring it if necessary. Call this before
-    /// serving requests.
+    /// Returns the project of the folder `dir`, after creating or restoring it if necessary. Call
+    /// this before serving requests.
     ///
     /// # Errors
-    /// `Invalid` if the folder's name is not a valid project name; `Denied` for too many projects; store errors.
+    /// `Invalid` if the folder's name is not a valid project name; `Denied` for too many projects;
+    /// store errors.
     pub fn show_folder(&self, dir: &Path) -> Result<ShownProject> {
         let is_for_dir =
             |project: &ProjectRecord| project.shown_folder.as_deref().map(Path::new) == Some(dir);
@@ -66,8 +67,9 @@ impl Services {
         })
     }
 
-    /// Deletes the projects of all shown folders other than `kept`, and returns the paths of those folders.
-    /// [`Services::show_folder`] restores such a project for 30 days. Call this before serving requests.
+    /// Deletes the projects of all shown folders other than `kept`, and returns the paths of those
+    /// folders. [`Services::show_folder`] restores such a project for 30 days. Call this before
+    /// serving requests.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -95,7 +97,8 @@ impl Services {
         Ok(hidden)
     }
 
-    /// Returns the projects of shown folders, including deleted projects that can still be restored.
+    /// Returns the projects of shown folders, including deleted projects that can still be
+    /// restored.
     fn shown_projects(&self) -> Result<Vec<Versioned<ProjectRecord>>> {
         let mut projects: Vec<Versioned<ProjectRecord>> =
             self.records.all(None, &RecordRange::All)?;
@@ -103,7 +106,8 @@ impl Services {
         Ok(projects)
     }
 
-    /// Creates a project that the admins own. It has no payer, because its files take no space in the store.
+    /// Creates a project that the admins own. It has no payer, because its files take no space in
+    /// the store.
     fn add_shown_project(&self, dir: &Path) -> Result<ProjectRecord> {
         let name = validate_name(&dir.file_name().unwrap_or_default().to_string_lossy())?;
         let mut changes = RecordChanges::default();

@@ -3,10 +3,10 @@
 //! No commit spans two projects, so a split has three steps:
 //!
 //! 1. Copy the folder's metadata into a new, hidden project.
-//! 2. Delete the folder if it is unchanged, and store a marker with the same commit. This decides the
-//!    outcome.
-//! 3. If the marker exists, carry over members, stars and share links, and reveal the project. Otherwise,
-//!    purge the project. This step is repeated after a crash.
+//! 2. Delete the folder if it is unchanged, and store a marker with the same commit. This decides
+//!    the outcome.
+//! 3. If the marker exists, carry over members, stars and share links, and reveal the project.
+//!    Otherwise, purge the project. This step is repeated after a crash.
 //!
 //! See `docs/decisions/0711-shared-folders-become-projects.md`.
 
@@ -28,16 +28,17 @@ use larder_rest_proto::ProjectSplit;
 use larder_store::Durability;
 
 impl Services {
-    /// Turns a folder of `project` into a new project with the same members, payer and settings, and returns
-    /// its ID. No content is copied. Earlier versions stay in the history of `project`, with the deleted
-    /// folder.
+    /// Turns a folder of `project` into a new project with the same members, payer and settings,
+    /// and returns its ID. No content is copied. Earlier versions stay in the history of `project`,
+    /// with the deleted folder.
     ///
     /// # Errors
-    /// - Errors from [`crate::authorize`], unless the caller may both manage and write to the project.
-    /// - `Denied` if the project has its own quota and the caller is not an admin, or if the server or a
-    ///   member has too many projects.
-    /// - `Conflict` if the folder changes in the meantime; `Locked` if a file in it is locked or being
-    ///   written.
+    /// - Errors from [`crate::authorize`], unless the caller may both manage and write to the
+    ///   project.
+    /// - `Denied` if the project has its own quota and the caller is not an admin, or if the server
+    ///   or a member has too many projects.
+    /// - `Conflict` if the folder changes in the meantime; `Locked` if a file in it is locked or
+    ///   being written.
     /// - `Invalid` for the root or a bad name; `NotADirectory`; errors from [`Drive::fill_from`].
     pub fn split_project(
         &self,
@@ -73,7 +74,8 @@ impl Services {
             folder: folder.id,
         };
         let location = (folder.parent, folder_name.clone());
-        // Keep the deleted folder until its links and stars have moved, even in a project without history.
+        // Keep the deleted folder until its links and stars have moved, even in a project without
+        // history.
         let _pin = handle.drive.commits().pin_snapshot();
         let snapshot = NodeSnapshot::new(&handle.drive, folder, location)?;
         let new = retry(|| self.begin_split(caller, source, &name))?;
@@ -83,7 +85,8 @@ impl Services {
         moved.and(settled).map(|()| new.id)
     }
 
-    /// Completes or rolls back the splits that were interrupted. One failure does not stop the others.
+    /// Completes or rolls back the splits that were interrupted. One failure does not stop the
+    /// others.
     pub(crate) fn settle_splits(&self) -> Result<()> {
         let mut outcome = Ok(());
         self.records.for_each(
@@ -102,7 +105,8 @@ impl Services {
         outcome
     }
 
-    /// Creates the hidden project. It has no payer or quota yet, so that the files are not counted twice.
+    /// Creates the hidden project. It has no payer or quota yet, so that the files are not counted
+    /// twice.
     fn begin_split(
         &self,
         caller: &Caller,
@@ -172,7 +176,8 @@ impl Services {
         snapshot.remove_with(&actor, self.records.commit_parts(changes).1)
     }
 
-    /// Reveals or purges a hidden project, depending on the marker. The caller must hold the split lock.
+    /// Reveals or purges a hidden project, depending on the marker. The caller must hold the split
+    /// lock.
     fn settle_split(&self, caller: &Caller, number: ProjectNumber) -> Result<()> {
         let project = self.records.project(number)?;
         let Some(source) = project.record.split_from else {
@@ -212,7 +217,8 @@ impl Services {
         Ok(())
     }
 
-    /// Adds a member to the hidden project, unless that was done before or the user has been removed.
+    /// Adds a member to the hidden project, unless that was done before or the user has been
+    /// removed.
     fn carry_member(
         &self,
         caller: &Caller,
@@ -299,25 +305,29 @@ impl Services {
         self.records.commit(changes)
     }
 
-    /// Purges a hidden project at once, so that failed splits cannot use up the server's project limit.
+    /// Purges a hidden project at once, so that failed splits cannot use up the server's project
+    /// limit.
     fn discard_split(&self, mut project: Versioned<ProjectRecord>) -> Result<()> {
         // If the log has lost records, the marker may have been among them.
         self.store.check_complete()?;
         let number = project.record.number;
         project.record.split_from = None;
         project.record.purge_at = Some(Timestamp(0));
-        // The first call deletes the files, and the second one the record. Sweeps finish whatever is left.
+        // The first call deletes the files, and the second one the record. Sweeps finish whatever
+        // is left.
         self.purge(project)?;
         existing(self.records.project(number))?.map_or(Ok(()), |project| self.purge(project))
     }
 }
 
-/// Returns the name of the guard record in the source project that marks a folder as moved to project `to`.
+/// Returns the name of the guard record in the source project that marks a folder as moved to
+/// project `to`.
 fn marker_name(to: ProjectNumber) -> String {
     format!("split/{to}")
 }
 
-/// Returns the node in `to` that has the same path as `node` has below the deleted `folder`, if any.
+/// Returns the node in `to` that has the same path as `node` has below the deleted `folder`, if
+/// any.
 fn find_copy(from: &Drive, folder: NodeId, to: &Drive, mut node: NodeId) -> Result<Option<Node>> {
     let mut names = Vec::new();
     while node != folder {

@@ -1,5 +1,5 @@
-//! Removes expired records and purges deleted projects. Each sweep derives its work from the records
-//! themselves, so it can resume after a crash without a job queue.
+//! Removes expired records and purges deleted projects. Each sweep derives its work from the
+//! records themselves, so it can resume after a crash without a job queue.
 
 use crate::callers::SERVER;
 use crate::projects::PROJECTS_GUARD;
@@ -17,8 +17,8 @@ const EXPIRING_TABLES: [RecordTable; 3] = [
     RecordTable::SavedResponses,
     RecordTable::Invites,
 ];
-/// The maximum number of commits that one call of `remove_expired_records` makes for each of these tables,
-/// which is roughly 100 ms of work.
+/// The maximum number of commits that one call of `remove_expired_records` makes for each of these
+/// tables, which is roughly 100 ms of work.
 const MAX_EXPIRY_STEPS: usize = 100;
 /// The maximum number of commits per sweep for deleting the keys of each purged project.
 const MAX_PURGE_STEPS: usize = 1000;
@@ -28,16 +28,17 @@ const KEYS_PER_STEP: usize = 1000;
 const PROJECTS_PER_SWEEP: usize = 100;
 
 impl Services {
-    /// Removes expired tokens, sessions, share links, uploads, transfers and other records. Also completes
-    /// interrupted user removals and project splits, removes the schedules of removed devices, and purges
-    /// projects that were deleted 30 days ago. Views of the past that nobody uses are closed.
+    /// Removes expired tokens, sessions, share links, uploads, transfers and other records. Also
+    /// completes interrupted user removals and project splits, removes the schedules of removed
+    /// devices, and purges projects that were deleted 30 days ago. Views of the past that nobody
+    /// uses are closed.
     ///
-    /// Call this every hour, followed by [`Services::remove_expired_records`] until nothing is left. Each
-    /// call does a bounded amount of work, and the next call continues it.
+    /// Call this every hour, followed by [`Services::remove_expired_records`] until nothing is
+    /// left. Each call does a bounded amount of work, and the next call continues it.
     ///
     /// # Errors
-    /// `Corrupt` if projects are due to be purged but the log has lost records; otherwise the first store
-    /// error. The remaining steps run even after an error.
+    /// `Corrupt` if projects are due to be purged but the log has lost records; otherwise the first
+    /// store error. The remaining steps run even after an error.
     pub fn sweep(&self) -> Result<()> {
         self.access.recent_views.close_idle();
         first_error([
@@ -55,15 +56,15 @@ impl Services {
         ])
     }
 
-    /// Removes expired audit log events, idempotent responses and invitations. Returns false if more may
-    /// remain, since a single user can create millions of these in an hour. In that case, call again after a
-    /// pause.
+    /// Removes expired audit log events, idempotent responses and invitations. Returns false if
+    /// more may remain, since a single user can create millions of these in an hour. In that case,
+    /// call again after a pause.
     pub fn remove_expired_records(&self) -> Result<bool> {
         let mut are_all_removed = true;
         for table in EXPIRING_TABLES {
             let mut steps = 0;
-            // Retry on conflicts, because a request that reuses an idempotency key may replace an expired
-            // record concurrently.
+            // Retry on conflicts, because a request that reuses an idempotency key may replace an
+            // expired record concurrently.
             while steps < MAX_EXPIRY_STEPS && !retry(|| self.records.remove_expired(table))? {
                 steps += 1;
             }
@@ -83,16 +84,16 @@ impl Services {
         if due.is_empty() {
             return Ok(());
         }
-        // Do not purge anything if the log has lost records, because a lost record may have restored one of
-        // these projects.
+        // Do not purge anything if the log has lost records, because a lost record may have
+        // restored one of these projects.
         self.store.check_complete()?;
         let outcomes: Vec<Result<()>> =
             due.into_iter().map(|project| self.purge(project)).collect();
         first_error(outcomes)
     }
 
-    /// Permanently deletes a project. A large project takes several sweeps, so the project record is removed
-    /// last.
+    /// Permanently deletes a project. A large project takes several sweeps, so the project record
+    /// is removed last.
     pub(crate) fn purge(&self, project: Versioned<ProjectRecord>) -> Result<()> {
         let number = project.record.number;
         if !project.record.is_purged {
@@ -115,8 +116,8 @@ impl Services {
         while steps < MAX_PURGE_STEPS && self.store.purge_project(number, KEYS_PER_STEP)? > 0 {
             steps += 1;
         }
-        // A request that started before the purge may still write something, so only remove the record once a
-        // sweep finds nothing to delete.
+        // A request that started before the purge may still write something, so only remove the
+        // record once a sweep finds nothing to delete.
         if steps == 0 {
             self.remove_project(number)
         } else {
@@ -165,7 +166,8 @@ impl Services {
     }
 }
 
-/// Returns the first error other than a conflict. Concurrently changed records are left for the next sweep.
+/// Returns the first error other than a conflict. Concurrently changed records are left for the
+/// next sweep.
 fn first_error(outcomes: impl IntoIterator<Item = Result<()>>) -> Result<()> {
     let mut errors = outcomes.into_iter().filter_map(Result::err);
     errors

@@ -1,7 +1,7 @@
 //! Creates, lists, renames and revokes device tokens and app passwords.
 //!
-//! A secret has 256 random bits and is shown only once; only its hash is stored. A token has its user's
-//! current permissions, limited by its own scope.
+//! A secret has 256 random bits and is shown only once; only its hash is stored. A token has its
+//! user's current permissions, limited by its own scope.
 
 use crate::access::Access;
 use crate::callers::{Caller, Callers, Credentials};
@@ -42,13 +42,14 @@ pub struct NewToken {
     pub only_project: Option<ProjectNumber>,
     /// When the token expires, or `None` if it is valid until revoked.
     pub expires: Option<Timestamp>,
-    /// The secret of an existing token to replace. Ignored unless that token has the same user and kind.
+    /// The secret of an existing token to replace. Ignored unless that token has the same user and
+    /// kind.
     pub replaces: Option<String>,
 }
 
 impl NewToken {
-    /// The name of the temporary app password with which a command, such as `larder send`, connects to the
-    /// server on its own machine.
+    /// The name of the temporary app password with which a command, such as `larder send`, connects
+    /// to the server on its own machine.
     pub const COMMAND_NAME: &str = "larder command";
 
     /// Returns the parameters for a device token with read-write access and no expiry.
@@ -64,8 +65,8 @@ impl NewToken {
     }
 }
 
-/// Returns false if the operator creates or revokes a command's temporary app password. It gives nobody new
-/// access, because the operator can already read the data directory.
+/// Returns false if the operator creates or revokes a command's temporary app password. It gives
+/// nobody new access, because the operator can already read the data directory.
 fn is_audited(caller: &Caller, token: &Token) -> bool {
     let is_for_command = token.name == NewToken::COMMAND_NAME && token.expires.is_some();
     !(is_for_command && matches!(caller.credentials, Credentials::Operator))
@@ -93,13 +94,13 @@ impl Tokens {
         })
     }
 
-    /// Prepares a new token for the caller's user. Returns the token and its secret, which is not stored. A
-    /// replacement token keeps the old token's ID, and therefore its rules and schedules.
+    /// Prepares a new token for the caller's user. Returns the token and its secret, which is not
+    /// stored. A replacement token keeps the old token's ID, and therefore its rules and schedules.
     ///
     /// # Errors
-    /// `Invalid` for a bad name or expiry; `NotFound` for a project that the user is not a member of;
-    /// `Denied` if the user has not authenticated recently, the account has changed since `caller` was
-    /// authenticated, or the user has 256 tokens; catalog errors.
+    /// `Invalid` for a bad name or expiry; `NotFound` for a project that the user is not a member
+    /// of; `Denied` if the user has not authenticated recently, the account has changed since
+    /// `caller` was authenticated, or the user has 256 tokens; catalog errors.
     pub fn create(
         &self,
         caller: &Caller,
@@ -127,8 +128,8 @@ impl Tokens {
         {
             return Err(unknown_project());
         }
-        // Remove expired tokens first, so that they do not count toward the limit. Errors can be ignored
-        // here, because the periodic sweep reports them.
+        // Remove expired tokens first, so that they do not count toward the limit. Errors can be
+        // ignored here, because the periodic sweep reports them.
         let _ = self.remove_expired();
         let replaced = self.find_replaced(user, kind, replaces.as_deref())?;
         let guard = self.records.guard(&guard_name(user))?;
@@ -158,8 +159,8 @@ impl Tokens {
             unknown_fields: UnknownFields::new(),
         };
         let mut changes = RecordChanges::default();
-        // Rewrite the account, so that a concurrent password change, which may revoke all tokens, causes a
-        // conflict.
+        // Rewrite the account, so that a concurrent password change, which may revoke all tokens,
+        // causes a conflict.
         changes.put(&account.record, Precondition::Version(account.version));
         changes.set_count(&guard, count);
         if let Some(replaced) = &replaced {
@@ -217,8 +218,8 @@ impl Tokens {
         }
     }
 
-    /// Like [`Tokens::list`], but only returns devices. App passwords still count toward `limit`, so a page
-    /// may be short.
+    /// Like [`Tokens::list`], but only returns devices. App passwords still count toward `limit`,
+    /// so a page may be short.
     ///
     /// # Errors
     /// Same as [`Tokens::list`].
@@ -268,8 +269,8 @@ impl Tokens {
     /// Returns a token by its ID.
     ///
     /// # Errors
-    /// `NotFound` if there is no such token, or it belongs to another user and the caller may not manage
-    /// other users' tokens; catalog errors.
+    /// `NotFound` if there is no such token, or it belongs to another user and the caller may not
+    /// manage other users' tokens; catalog errors.
     pub fn find(&self, caller: &Caller, id: &str) -> Result<Versioned<Token>> {
         let found: Option<Versioned<Token>> =
             self.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
@@ -278,12 +279,12 @@ impl Tokens {
         visible.ok_or_else(|| Error::not_found(format!("there is no device or app password {id}")))
     }
 
-    /// Resolves `name` to a token. It can be `current` for the caller's own token, an ID, or a device name
-    /// that is unique among the user's devices.
+    /// Resolves `name` to a token. It can be `current` for the caller's own token, an ID, or a
+    /// device name that is unique among the user's devices.
     ///
     /// # Errors
-    /// `NotFound` for an unknown or ambiguous name, with a hint that lists the user's devices; errors from
-    /// [`Tokens::find`].
+    /// `NotFound` for an unknown or ambiguous name, with a hint that lists the user's devices;
+    /// errors from [`Tokens::find`].
     pub fn matching(&self, caller: &Caller, name: &str) -> Result<Token> {
         match caller.token() {
             Some(own) if name == CURRENT => return Ok(self.find(caller, &own.id)?.record),
@@ -326,8 +327,9 @@ impl Tokens {
         }
     }
 
-    /// Like [`Tokens::matching`], but for the device named in a device setting. An application may know its
-    /// device under a different name than the server does, so an unknown name refers to the calling device.
+    /// Like [`Tokens::matching`], but for the device named in a device setting. An application may
+    /// know its device under a different name than the server does, so an unknown name refers to
+    /// the calling device.
     ///
     /// # Errors
     /// Errors from [`Tokens::matching`].
@@ -344,8 +346,8 @@ impl Tokens {
     /// Renames a token.
     ///
     /// # Errors
-    /// Errors from [`Tokens::find`]; `Denied` if an app password without the `admin` scope renames another
-    /// token; `Invalid` for a bad name.
+    /// Errors from [`Tokens::find`]; `Denied` if an app password without the `admin` scope renames
+    /// another token; `Invalid` for a bad name.
     pub fn rename(&self, caller: &Caller, id: &str, name: &str) -> Result<()> {
         check_name(name)?;
         retry(|| {
@@ -372,8 +374,8 @@ impl Tokens {
     /// Revokes a token, and removes its rules and ID range. Any token may revoke itself.
     ///
     /// # Errors
-    /// `NotFound`, as for [`Tokens::find`]; errors from [`crate::Callers::require_recent_login`] and the
-    /// catalog.
+    /// `NotFound`, as for [`Tokens::find`]; errors from [`crate::Callers::require_recent_login`]
+    /// and the catalog.
     pub fn remove(&self, caller: &Caller, id: &str) -> Result<()> {
         retry(|| {
             let token = self.find(caller, id)?;
@@ -403,7 +405,8 @@ impl Tokens {
     /// Removes tokens that have expired, up to [`MAX_RECORDS_PER_PAGE`] of them.
     ///
     /// # Errors
-    /// `Conflict` if one of them, or the number of a user's tokens, changed concurrently; catalog errors.
+    /// `Conflict` if one of them, or the number of a user's tokens, changed concurrently; catalog
+    /// errors.
     pub(crate) fn remove_expired(&self) -> Result<()> {
         let expired = self.records.expired(MAX_RECORDS_PER_PAGE)?;
         expired
@@ -426,16 +429,17 @@ impl Tokens {
         })
     }
 
-    /// Adds the removal of all tokens of `user` to `changes`. If there are too many for one commit, the
-    /// excess is removed first in separate commits.
+    /// Adds the removal of all tokens of `user` to `changes`. If there are too many for one commit,
+    /// the excess is removed first in separate commits.
     ///
     /// # Errors
     /// `Conflict` if a token is created concurrently; catalog errors.
     pub(crate) fn remove_all(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
         loop {
-            // Read the guard record, which counts the user's tokens, before the tokens themselves, so that a
-            // concurrently created token causes a conflict. A user without tokens has no guard record, so the
-            // caller's commit must also write the account to get that conflict.
+            // Read the guard record, which counts the user's tokens, before the tokens themselves,
+            // so that a concurrently created token causes a conflict. A user without tokens has no
+            // guard record, so the caller's commit must also write the account to get that
+            // conflict.
             let guard = self.records.guard(&guard_name(user))?;
             let tokens = self.all(user)?;
             if tokens.len() <= TOKEN_BATCH_SIZE {

@@ -1,8 +1,9 @@
 //! Removes users.
 //!
-//! A single commit revokes all of the user's access. It fails if the server would lose its last admin, or a
-//! project its last owner. The user's data is then removed in steps, and the account goes last, so that the
-//! name only becomes available when there is nothing left for a new user to inherit.
+//! A single commit revokes all of the user's access. It fails if the server would lose its last
+//! admin, or a project its last owner. The user's data is then removed in steps, and the account
+//! goes last, so that the name only becomes available when there is nothing left for a new user to
+//! inherit.
 
 use crate::accounts::home_event;
 use crate::callers::Caller;
@@ -23,14 +24,14 @@ const OWNERSHIP_BATCH_SIZE: usize = 25;
 const MAX_PROJECTS_IN_ERROR: usize = 10;
 
 impl Services {
-    /// Removes a user, along with their tokens, memberships, locks, favorites, uploads and schedules. The
-    /// user loses all access immediately. Their private project is deleted, and an admin can restore it for
-    /// 30 days.
+    /// Removes a user, along with their tokens, memberships, locks, favorites, uploads and
+    /// schedules. The user loses all access immediately. Their private project is deleted, and an
+    /// admin can restore it for 30 days.
     ///
     /// # Errors
-    /// `Denied` if `caller` is not a recently authenticated admin, or the user is the last active admin or
-    /// the last owner of a project; `NotFound` for an unknown user; catalog errors. An interrupted removal is
-    /// completed by [`Services::sweep`], the next start or another call.
+    /// `Denied` if `caller` is not a recently authenticated admin, or the user is the last active
+    /// admin or the last owner of a project; `NotFound` for an unknown user; catalog errors. An
+    /// interrupted removal is completed by [`Services::sweep`], the next start or another call.
     pub fn remove_user(&self, caller: &Caller, name: &str) -> Result<()> {
         caller.require_admin()?;
         self.callers.require_recent_login(caller)?;
@@ -61,9 +62,9 @@ impl Services {
         self.purge_account(name)
     }
 
-    /// Adds the revocation of the user's ownerships to `changes`. If there are too many for one commit, the
-    /// excess is revoked first in separate commits. `changes` must also check the account's version, which
-    /// changes if the user concurrently becomes an owner.
+    /// Adds the revocation of the user's ownerships to `changes`. If there are too many for one
+    /// commit, the excess is revoked first in separate commits. `changes` must also check the
+    /// account's version, which changes if the user concurrently becomes an owner.
     ///
     /// # Errors
     /// `Denied` if a project has no other owner; catalog errors.
@@ -82,11 +83,12 @@ impl Services {
             solely_owned.truncate(MAX_PROJECTS_IN_ERROR);
             return Err(last_owner_error(user, &solely_owned.join(", ")));
         }
-        // Keep the private project in the last commit, so that it is only deleted if the user is removed.
+        // Keep the private project in the last commit, so that it is only deleted if the user is
+        // removed.
         owned.sort_by_key(|member| Some(member.record.project) != account.private_project);
         for member in owned.split_off(owned.len().min(OWNERSHIP_BATCH_SIZE)) {
-            // Use a separate commit for each project, because a commit writes to the change feed of only one
-            // project.
+            // Use a separate commit for each project, because a commit writes to the change feed of
+            // only one project.
             let mut separate_changes = RecordChanges::default();
             self.demote(&mut separate_changes, &member)?;
             self.records.commit(separate_changes)?;
@@ -96,8 +98,8 @@ impl Services {
             .try_for_each(|member| self.revoke_ownership(changes, member))
     }
 
-    /// Removes a departing user from a project's owner count. The member record keeps its role until the
-    /// membership is removed, and only that removal is reported to the other members.
+    /// Removes a departing user from a project's owner count. The member record keeps its role
+    /// until the membership is removed, and only that removal is reported to the other members.
     fn revoke_ownership(
         &self,
         changes: &mut RecordChanges,
@@ -126,8 +128,8 @@ impl Services {
             version,
             record: mut project,
         } = self.records.project(member.record.project)?;
-        // If the user was the payer, the project's files count against nobody's quota until another owner
-        // takes over as payer or an admin appoints one.
+        // If the user was the payer, the project's files count against nobody's quota until another
+        // owner takes over as payer or an admin appoints one.
         project.payer = project.payer.filter(|payer| *payer != member.record.user);
         change_role(changes, &mut project, member, Some(Role::Viewer))?;
         changes.put(&project, Precondition::Version(version));
@@ -164,8 +166,8 @@ impl Services {
         })
     }
 
-    /// Removes one membership of a departing user, along with the user's data in that project. Returns false
-    /// if there are no memberships left.
+    /// Removes one membership of a departing user, along with the user's data in that project.
+    /// Returns false if there are no memberships left.
     fn remove_one_membership(&self, name: &str) -> Result<bool> {
         retry(|| {
             let Some(account) = self.records.account_being_removed(name)? else {
@@ -185,7 +187,8 @@ impl Services {
                 self.members
                     .release_locks_and_favorites(project.number, name)?;
             }
-            // Remove the share links before the membership, because nothing would find them afterwards.
+            // Remove the share links before the membership, because nothing would find them
+            // afterwards.
             self.shares.remove_created_by(project.number, name)?;
             if membership.record.role == Role::Owner {
                 // The owner count was already decremented when access was revoked.
@@ -202,8 +205,8 @@ impl Services {
     /// Completes interrupted user removals.
     ///
     /// # Errors
-    /// `Corrupt` for damaged data; store errors. A failure for one user does not stop the removal of the
-    /// others.
+    /// `Corrupt` for damaged data; store errors. A failure for one user does not stop the removal
+    /// of the others.
     pub(crate) fn finish_user_removals(&self) -> Result<()> {
         let mut outcome = Ok(());
         self.records.for_each(

@@ -1,7 +1,7 @@
 //! Benchmarks of the log backend: `cargo bench -p larder-store --bench store -- FOLDER WORK…`.
 //!
-//! WORK is one or more of `ingest`, `get`, `commits`, `apply`, `files`, `start` and `collect`. Each prints
-//! its results. FOLDER must be empty or missing at first; it remains for inspection.
+//! WORK is one or more of `ingest`, `get`, `commits`, `apply`, `files`, `start` and `collect`. Each
+//! prints its results. FOLDER must be empty or missing at first; it remains for inspection.
 
 use larder_core::ChunkId;
 use larder_store::ChunkStore;

@@ -1,9 +1,10 @@
 //! Limits the size of a device's chunk cache, with backpressure for fetches.
 //!
-//! [`CapacityStore`] wraps a [`LogStore`]. It tracks chunk use and blocks fetches while the log is too large.
-//! [`Capacity`] connects it to the evictor, which polls [`Capacity::next_request`] for work and deletes
-//! chunks that the server also has. The limit applies to the whole log. The log may exceed it by one eighth
-//! during an eviction, plus the size of any chunks that cannot be evicted.
+//! [`CapacityStore`] wraps a [`LogStore`]. It tracks chunk use and blocks fetches while the log is
+//! too large. [`Capacity`] connects it to the evictor, which polls [`Capacity::next_request`] for
+//! work and deletes chunks that the server also has. The limit applies to the whole log. The log
+//! may exceed it by one eighth during an eviction, plus the size of any chunks that cannot be
+//! evicted.
 
 use crate::chunks::{ChunkStore, Lease, PutOutcome};
 use crate::log::{EvictionTarget, LogStore};
@@ -14,15 +15,16 @@ use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// An eviction shrinks the log to `limit / EVICTION_DIVISOR` bytes below the limit. While it runs, fetches
-/// may exceed the limit by the same amount.
+/// An eviction shrinks the log to `limit / EVICTION_DIVISOR` bytes below the limit. While it runs,
+/// fetches may exceed the limit by the same amount.
 const EVICTION_DIVISOR: u64 = 8;
 /// The maximum time that a fetched chunk waits for space. After that it is stored anyway.
 const MAX_FETCH_WAIT: Duration = Duration::from_secs(2);
 /// The maximum time that a local write waits for an eviction on a full disk.
 const MAX_LOCAL_WAIT: Duration = Duration::from_secs(20);
-/// The maximum number of local writes that may wait for `MAX_LOCAL_WAIT` at once. Additional writes wait only
-/// for [`MAX_FETCH_WAIT`], because a mount has just eight request threads, and some writes run on them.
+/// The maximum number of local writes that may wait for `MAX_LOCAL_WAIT` at once. Additional writes
+/// wait only for [`MAX_FETCH_WAIT`], because a mount has just eight request threads, and some
+/// writes run on them.
 const MAX_LOCAL_WAITERS: usize = 4;
 
 /// The reason why the evictor has to run.
@@ -35,7 +37,8 @@ pub enum EvictionReason {
         /// Bytes of chunks that a writer wants to store.
         wanted_bytes: u64,
     },
-    /// No request arrived before the timeout. The evictor may check whether anything has become evictable.
+    /// No request arrived before the timeout. The evictor may check whether anything has become
+    /// evictable.
     Idle,
 }
 
@@ -104,7 +107,8 @@ impl Capacity {
         }
     }
 
-    /// Returns true if a log of `log_bytes` exceeds its limit by more than the last eviction had to leave.
+    /// Returns true if a log of `log_bytes` exceeds its limit by more than the last eviction had to
+    /// leave.
     pub fn needs_eviction(&self, log_bytes: u64) -> bool {
         log_bytes > self.state.lock().wake_threshold
     }
@@ -114,8 +118,8 @@ impl Capacity {
         &self.lru
     }
 
-    /// Waits up to `timeout` for an eviction request from a writer. Returns [`EvictionReason::Idle`] on
-    /// timeout, and `None` after [`Capacity::shut_down`].
+    /// Waits up to `timeout` for an eviction request from a writer. Returns
+    /// [`EvictionReason::Idle`] on timeout, and `None` after [`Capacity::shut_down`].
     pub fn next_request(&self, timeout: Duration) -> Option<EvictionReason> {
         let mut state = self.state.lock();
         self.changed.wait_while_for(
@@ -130,10 +134,10 @@ impl Capacity {
 
     /// Reports a finished eviction and wakes the waiting writers.
     ///
-    /// `remaining_bytes` is the log size after the eviction, excluding concurrent writes. Any excess over the
-    /// limit could not be evicted, so the thresholds are raised accordingly. `None` means that the eviction
-    /// failed, in which case fetches stop blocking. The thresholds are reset once a fetch finds the log
-    /// within its limit.
+    /// `remaining_bytes` is the log size after the eviction, excluding concurrent writes. Any
+    /// excess over the limit could not be evicted, so the thresholds are raised accordingly. `None`
+    /// means that the eviction failed, in which case fetches stop blocking. The thresholds are
+    /// reset once a fetch finds the log within its limit.
     pub fn finish_eviction(&self, remaining_bytes: Option<u64>) {
         let mut state = self.state.lock();
         self.set_thresholds(
@@ -144,12 +148,12 @@ impl Capacity {
         self.changed.notify_all();
     }
 
-    /// Sets the thresholds for a log that eviction can shrink no further than `floor` bytes. `floor` is at
-    /// least the limit.
+    /// Sets the thresholds for a log that eviction can shrink no further than `floor` bytes.
+    /// `floor` is at least the limit.
     fn set_thresholds(&self, state: &mut CapacityState, floor: u64) {
         let slack = self.limit_bytes / EVICTION_DIVISOR;
-        // If eviction cannot bring the log within its limit, leave some slack, so that each new chunk does
-        // not trigger another full scan.
+        // If eviction cannot bring the log within its limit, leave some slack, so that each new
+        // chunk does not trigger another full scan.
         state.wake_threshold = if floor > self.limit_bytes {
             floor.saturating_add(slack / 2)
         } else {
@@ -169,7 +173,8 @@ impl Capacity {
         self.changed.notify_all();
     }
 
-    /// Wakes the evictor if the log exceeds its limit, and blocks while the log is far above the limit.
+    /// Wakes the evictor if the log exceeds its limit, and blocks while the log is far above the
+    /// limit.
     fn wait_for_capacity(&self, log_bytes: impl Fn() -> Result<u64>) -> Result<()> {
         let bytes = log_bytes()?;
         let mut state = self.state.lock();
@@ -190,8 +195,8 @@ impl Capacity {
         Ok(())
     }
 
-    /// Wakes the evictor because `wanted_bytes` of chunks do not fit on the disk. Returns the number of the
-    /// eviction to wait for before retrying.
+    /// Wakes the evictor because `wanted_bytes` of chunks do not fit on the disk. Returns the
+    /// number of the eviction to wait for before retrying.
     fn request_space(&self, wanted_bytes: u64) -> u64 {
         let mut state = self.state.lock();
         let already_wanted = match state.reason {
@@ -202,8 +207,8 @@ impl Capacity {
             wanted_bytes: wanted_bytes.max(already_wanted),
         });
         self.changed.notify_all();
-        // The caller must wait for the next eviction. An eviction that is already running may miss chunks
-        // that were uploaded to the server, and so became evictable, after it started.
+        // The caller must wait for the next eviction. An eviction that is already running may miss
+        // chunks that were uploaded to the server, and so became evictable, after it started.
         state.evictions_started + 1
     }
 
@@ -239,8 +244,8 @@ pub struct CapacityStore {
 }
 
 impl CapacityStore {
-    /// Returns the store for reads and local writes. Locally written chunks exist nowhere else yet, so they
-    /// are not subject to backpressure.
+    /// Returns the store for reads and local writes. Locally written chunks exist nowhere else yet,
+    /// so they are not subject to backpressure.
     pub fn for_local_writes(store: Arc<LogStore>, capacity: Arc<Capacity>) -> Self {
         Self {
             store,
@@ -258,8 +263,8 @@ impl CapacityStore {
         }
     }
 
-    /// Runs `write`, which needs `len` bytes of space. If the disk is full, triggers an eviction and retries
-    /// once.
+    /// Runs `write`, which needs `len` bytes of space. If the disk is full, triggers an eviction
+    /// and retries once.
     fn with_eviction<T>(&self, len: u64, write: impl Fn() -> Result<T>) -> Result<T> {
         let result = write();
         let is_full = result.as_ref().is_err_and(|error| error.kind().is_full());
@@ -321,7 +326,8 @@ impl ChunkStore for CapacityStore {
     }
 
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
-        // A fetch skips chunks that are already stored and relies on them, so they count as used from now on.
+        // A fetch skips chunks that are already stored and relies on them, so they count as used
+        // from now on.
         if self.waits_for_capacity {
             ids.iter().for_each(|id| self.capacity.lru.touch(id));
         }
@@ -363,8 +369,8 @@ mod tests {
 
     #[test]
     fn limit_applies_again_once_the_log_is_within_it() {
-        // Covers two cases: a failed eviction, and an eviction that could only shrink the log to twice the
-        // limit.
+        // Covers two cases: a failed eviction, and an eviction that could only shrink the log to
+        // twice the limit.
         for remaining_bytes in [None, Some(1600)] {
             let capacity = Capacity::new(800);
             let fetch = |log_bytes| {

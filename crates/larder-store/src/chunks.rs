@@ -1,7 +1,7 @@
 //! The chunk store interface, and the leases that protect new chunks from garbage collection.
 //!
-//! A chunk that is not referenced by a catalog or a lease may be deleted at any time, so a writer must hold
-//! its lease until it has committed.
+//! A chunk that is not referenced by a catalog or a lease may be deleted at any time, so a writer
+//! must hold its lease until it has committed.
 
 use crate::leased_chunks::LeasedChunks;
 use crate::space_shortage::SpaceShortage;
@@ -29,12 +29,12 @@ pub enum PutOutcome {
 /// The completion callback of [`ChunkStore::fetch`]. It may run on any thread and must not block.
 pub type FetchCallback = Box<dyn FnOnce(Result<()>) + Send>;
 
-/// A store of immutable chunks, addressed by the hash of their content. Every returned body has been
-/// verified.
+/// A store of immutable chunks, addressed by the hash of their content. Every returned body has
+/// been verified.
 ///
 /// # Errors
-/// Every call may fail with the same errors as a [`Catalog`](crate::Catalog). Other documentation calls the
-/// errors of both *errors of the store*.
+/// Every call may fail with the same errors as a [`Catalog`](crate::Catalog). Other documentation
+/// calls the errors of both *errors of the store*.
 ///
 /// # Examples
 /// ```rust
@@ -55,11 +55,13 @@ pub trait ChunkStore: Send + Sync {
     /// Returns the uncompressed bytes of chunk `id`.
     ///
     /// # Errors
-    /// `NotFound` if the store does not have the chunk; `Corrupt` if the stored bytes do not match the id.
+    /// `NotFound` if the store does not have the chunk; `Corrupt` if the stored bytes do not match
+    /// the id.
     fn get(&self, id: &ChunkId) -> Result<Bytes>;
 
-    /// Returns the uncompressed bytes of chunk `id` if that takes only microseconds and cannot block. `None`
-    /// means that [`ChunkStore::get`] is needed; it does not mean that the chunk is missing.
+    /// Returns the uncompressed bytes of chunk `id` if that takes only microseconds and cannot
+    /// block. `None` means that [`ChunkStore::get`] is needed; it does not mean that the chunk is
+    /// missing.
     fn try_get(&self, id: &ChunkId) -> Option<Bytes>;
 
     /// Returns true if chunk `id` is stored compressed. Reads only the index.
@@ -67,12 +69,12 @@ pub trait ChunkStore: Send + Sync {
         false
     }
 
-    /// Returns chunk `id` in the format of [`compression`](crate::compression), after verifying it. Returns
-    /// `None` if the chunk is missing or is not stored compressed.
+    /// Returns chunk `id` in the format of [`compression`](crate::compression), after verifying it.
+    /// Returns `None` if the chunk is missing or is not stored compressed.
     ///
     /// # Errors
-    /// Any error from reading the chunk. [`ChunkStore::get`] may still succeed, because it follows a chunk
-    /// that compaction has just moved.
+    /// Any error from reading the chunk. [`ChunkStore::get`] may still succeed, because it follows
+    /// a chunk that compaction has just moved.
     fn get_compressed(&self, _id: &ChunkId) -> Result<Option<Bytes>> {
         Ok(None)
     }
@@ -80,8 +82,8 @@ pub trait ChunkStore: Send + Sync {
     /// Prefetch hint: the caller will soon read `ids` in this order. Does not wait for any body.
     fn prefetch(&self, ids: &[ChunkId]);
 
-    /// Returns true if some chunks may have been offloaded to the backup, in which case [`ChunkStore::get`]
-    /// can block on the network. This call takes well under a microsecond.
+    /// Returns true if some chunks may have been offloaded to the backup, in which case
+    /// [`ChunkStore::get`] can block on the network. This call takes well under a microsecond.
     fn has_offloaded(&self) -> bool {
         false
     }
@@ -91,25 +93,25 @@ pub trait ChunkStore: Send + Sync {
         false
     }
 
-    /// Fetches the offloaded chunks among `ids` in the background, then calls `on_done`. If none are
-    /// offloaded, returns `on_done` without calling it.
+    /// Fetches the offloaded chunks among `ids` in the background, then calls `on_done`. If none
+    /// are offloaded, returns `on_done` without calling it.
     fn fetch(&self, _ids: &[ChunkId], on_done: FetchCallback) -> Option<FetchCallback> {
         Some(on_done)
     }
 
-    /// Stores `body`, whose hash is `id`. The chunk is not garbage collected before `lease` is dropped. If
-    /// the disk is full, this may wait for garbage collection.
+    /// Stores `body`, whose hash is `id`. The chunk is not garbage collected before `lease` is
+    /// dropped. If the disk is full, this may wait for garbage collection.
     ///
-    /// The chunk is durable after the next [`ChunkStore::sync`], or the next durable commit of the catalog on
-    /// the same store.
+    /// The chunk is durable after the next [`ChunkStore::sync`], or the next durable commit of the
+    /// catalog on the same store.
     ///
     /// # Errors
-    /// `Invalid` if the body is too long for the store, `NoSpace` if the disk is full. After an error nothing
-    /// has changed.
+    /// `Invalid` if the body is too long for the store, `NoSpace` if the disk is full. After an
+    /// error nothing has changed.
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome>;
 
-    /// Stores several chunks, which should total no more than a few MiB. On disk, this is faster than storing
-    /// them one by one.
+    /// Stores several chunks, which should total no more than a few MiB. On disk, this is faster
+    /// than storing them one by one.
     ///
     /// # Errors
     /// Same as [`ChunkStore::put`], except that some chunks may already have been stored.
@@ -119,7 +121,8 @@ pub trait ChunkStore: Send + Sync {
             .try_for_each(|(id, body)| self.put(lease, id, body).map(drop))
     }
 
-    /// Like [`ChunkStore::put`], but also replaces a damaged copy of the chunk. Use it after a failed read.
+    /// Like [`ChunkStore::put`], but also replaces a damaged copy of the chunk. Use it after a
+    /// failed read.
     ///
     /// # Errors
     /// Same as [`ChunkStore::put`].
@@ -130,12 +133,13 @@ pub trait ChunkStore: Send + Sync {
     /// Returns the ids that the store does not have, in the order of `ids`.
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>>;
 
-    /// Returns the uncompressed length in bytes of each chunk in `ids`, or `None` for chunks that are
-    /// missing.
+    /// Returns the uncompressed length in bytes of each chunk in `ids`, or `None` for chunks that
+    /// are missing.
     fn lengths(&self, ids: &[ChunkId]) -> Result<Vec<Option<u64>>>;
 
-    /// Checks that the index is usable for finding chunks. Intact chunks can appear missing or damaged
-    /// between an index failure and its rebuild, or after the data directory has been moved.
+    /// Checks that the index is usable for finding chunks. Intact chunks can appear missing or
+    /// damaged between an index failure and its rebuild, or after the data directory has been
+    /// moved.
     ///
     /// # Errors
     /// `Unavailable` in both cases.
@@ -146,12 +150,13 @@ pub trait ChunkStore: Send + Sync {
     /// Waits until all chunks put before this call are durable.
     ///
     /// # Errors
-    /// Any error from fdatasync(2). After such an error, the store rejects writes until it is reopened.
+    /// Any error from fdatasync(2). After such an error, the store rejects writes until it is
+    /// reopened.
     fn sync(&self) -> Result<()>;
 
     /// Waits until a commit of the catalog on the same store, and everything before it, is durable.
-    /// `position` is the commit's [`Committed::position`](crate::Committed::position). Does not wait for
-    /// later commits.
+    /// `position` is the commit's [`Committed::position`](crate::Committed::position). Does not
+    /// wait for later commits.
     ///
     /// # Errors
     /// Same as [`ChunkStore::sync`].
@@ -162,13 +167,14 @@ pub trait ChunkStore: Send + Sync {
     /// Starts a lease. Chunks that are put under it are not garbage collected before it is dropped.
     fn lease(&self) -> Lease;
 
-    /// Returns about how many more bytes of chunks fit, or `None` if the store is not limited by a disk.
+    /// Returns about how many more bytes of chunks fit, or `None` if the store is not limited by a
+    /// disk.
     fn available_bytes(&self) -> Result<Option<u64>> {
         Ok(None)
     }
 
-    /// Checks that `len` more bytes of chunks fit, according to [`ChunkStore::available_bytes`]. Like
-    /// [`ChunkStore::put`], this may wait for garbage collection.
+    /// Checks that `len` more bytes of chunks fit, according to [`ChunkStore::available_bytes`].
+    /// Like [`ChunkStore::put`], this may wait for garbage collection.
     ///
     /// # Errors
     /// `NoSpace` if they do not fit; any error from statvfs(2).
@@ -177,9 +183,9 @@ pub trait ChunkStore: Send + Sync {
             .map_or(Ok(()), |free| check_fits(len, free))
     }
 
-    /// Records that this project's commits may reference chunks that belong to another project, so that
-    /// content can be copied between them. A lease must protect the chunks until the copy is committed. Does
-    /// nothing in a store without projects.
+    /// Records that this project's commits may reference chunks that belong to another project, so
+    /// that content can be copied between them. A lease must protect the chunks until the copy is
+    /// committed. Does nothing in a store without projects.
     ///
     /// # Errors
     /// `Invalid` for more than [`MAX_POSSESS_CHUNKS`] chunks; `NoSpace` and other index errors.
@@ -187,8 +193,8 @@ pub trait ChunkStore: Send + Sync {
         Ok(())
     }
 
-    /// Returns true while a local write is waiting for eviction to free space on a full disk. Other writes
-    /// may then block too. This call takes well under a microsecond.
+    /// Returns true while a local write is waiting for eviction to free space on a full disk. Other
+    /// writes may then block too. This call takes well under a microsecond.
     fn has_waiting_writer(&self) -> bool {
         false
     }
@@ -228,7 +234,8 @@ impl Leases {
         }
     }
 
-    /// Returns the shortage signal, which requests garbage collection when writers run out of space.
+    /// Returns the shortage signal, which requests garbage collection when writers run out of
+    /// space.
     pub fn shortage(&self) -> &SpaceShortage {
         &self.0.shortage
     }
@@ -244,20 +251,21 @@ impl Leases {
         self.0.chunks.lock().end_sweep();
     }
 
-    /// Returns true if a lease protects `id`, or has protected it at any time since the sweep began. Rare
-    /// false positives are possible.
+    /// Returns true if a lease protects `id`, or has protected it at any time since the sweep
+    /// began. Rare false positives are possible.
     pub fn protects(&self, id: &ChunkId) -> bool {
         self.0.chunks.lock().contains(id.prefix())
     }
 
-    /// Returns a counter that increases whenever [`Leases::protects`] may have become false for a chunk.
+    /// Returns a counter that increases whenever [`Leases::protects`] may have become false for a
+    /// chunk.
     pub fn release_count(&self) -> u64 {
         self.0.chunks.lock().release_count()
     }
 }
 
-/// Protects the chunks of one writer from garbage collection until they are referenced. Dropping the lease
-/// ends the protection.
+/// Protects the chunks of one writer from garbage collection until they are referenced. Dropping
+/// the lease ends the protection.
 pub struct Lease {
     number: u64,
     leases: Leases,
@@ -267,8 +275,8 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Marks the lease as covering one part of a multipart upload. On a full disk, such a part does not wait
-    /// for garbage collection, which would delete the earlier parts.
+    /// Marks the lease as covering one part of a multipart upload. On a full disk, such a part does
+    /// not wait for garbage collection, which would delete the earlier parts.
     pub fn for_upload_part(mut self) -> Self {
         self.is_upload_part = true;
         self
@@ -279,7 +287,8 @@ impl Lease {
         self.leases.0.chunks.lock().add(self.number, id.prefix());
     }
 
-    /// Returns true if a put under this lease should wait for garbage collection when the disk is full.
+    /// Returns true if a put under this lease should wait for garbage collection when the disk is
+    /// full.
     pub(crate) fn waits_for_space(&self) -> bool {
         !self.is_upload_part
     }

@@ -1,5 +1,5 @@
-//! Compresses single chunks with Zstandard (RFC 8878). The log and the device protocol use the same format,
-//! so that a server can send a chunk as it is stored.
+//! Compresses single chunks with Zstandard (RFC 8878). The log and the device protocol use the same
+//! format, so that a server can send a chunk as it is stored.
 
 use larder_core::{Error, Result};
 use parking_lot::Mutex;
@@ -7,28 +7,29 @@ use zstd::bulk::{Compressor, Decompressor};
 
 /// Shorter bodies are never compressed, because the format's own overhead would cancel the gain.
 pub const MIN_COMPRESSED_BYTES: usize = 256;
-/// The log stores bodies up to this size uncompressed. A regular file system would use a whole block for them
-/// too.
+/// The log stores bodies up to this size uncompressed. A regular file system would use a whole
+/// block for them too.
 pub const MAX_SMALL_BYTES: usize = 4 << 10;
 
-/// The zstd level. Level 1 compresses text at 0.33 GiB/s per core and random bytes at 4.7 GiB/s. Level 3
-/// takes twice as long and saves only a few percent more.
+/// The zstd level. Level 1 compresses text at 0.33 GiB/s per core and random bytes at 4.7 GiB/s.
+/// Level 3 takes twice as long and saves only a few percent more.
 const ZSTD_LEVEL: i32 = 1;
 /// The size of the sample that is compressed first, to skip bodies that do not shrink.
 const SAMPLE_BYTES: usize = 8 << 10;
-/// Bodies up to this size are compressed without sampling first. Even if they do not shrink, that wastes only
-/// a few microseconds.
+/// Bodies up to this size are compressed without sampling first. Even if they do not shrink, that
+/// wastes only a few microseconds.
 const MAX_UNSAMPLED_BYTES: usize = 4 * SAMPLE_BYTES;
 /// Among 256 random bytes, there are 162 ± 5 distinct values. Text has about 50.
 const MIN_RANDOM_VALUES: usize = 140;
-/// The maximum number of idle zstd contexts of each kind that are kept for reuse. Each takes up to 1 MB.
+/// The maximum number of idle zstd contexts of each kind that are kept for reuse. Each takes up to
+/// 1 MB.
 const MAX_IDLE_CONTEXTS: usize = 8;
 
 static COMPRESSORS: Mutex<Vec<Compressor<'static>>> = Mutex::new(Vec::new());
 static DECOMPRESSORS: Mutex<Vec<Decompressor<'static>>> = Mutex::new(Vec::new());
 
-/// Compresses `body`. Returns `None` if it is too short, or if a sample or the whole body shrinks by less
-/// than 10%.
+/// Compresses `body`. Returns `None` if it is too short, or if a sample or the whole body shrinks
+/// by less than 10%.
 pub fn compress(body: &[u8]) -> Option<Vec<u8>> {
     if body.len() < MIN_COMPRESSED_BYTES || (body.len() <= MAX_SMALL_BYTES && looks_random(body)) {
         return None;
@@ -51,8 +52,8 @@ pub fn compress(body: &[u8]) -> Option<Vec<u8>> {
     compressed
 }
 
-/// Returns the length in bytes that `compressed` declares for its content, or `None` if it declares none.
-/// [`decompress`] rejects data whose content has a different length.
+/// Returns the length in bytes that `compressed` declares for its content, or `None` if it declares
+/// none. [`decompress`] rejects data whose content has a different length.
 pub fn declared_len(compressed: &[u8]) -> Option<usize> {
     let len = zstd::zstd_safe::get_frame_content_size(compressed).ok()??;
     usize::try_from(len).ok()
@@ -61,8 +62,8 @@ pub fn declared_len(compressed: &[u8]) -> Option<usize> {
 /// Decompresses untrusted data, and allocates at most `max_bytes` for it.
 ///
 /// # Errors
-/// `Corrupt` if the data is invalid, or if its [declared length](declared_len) is missing, wrong or greater
-/// than `max_bytes`.
+/// `Corrupt` if the data is invalid, or if its [declared length](declared_len) is missing, wrong or
+/// greater than `max_bytes`.
 pub fn decompress(compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>> {
     let corrupt = || Error::corrupt("invalid compressed data");
     let len = declared_len(compressed)
@@ -83,8 +84,8 @@ pub fn decompress(compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>> {
     }
 }
 
-/// Returns true if the end of `body` looks encrypted or already compressed. For a small body, this is much
-/// cheaper than trying, because zstd's match table is larger than the body.
+/// Returns true if the end of `body` looks encrypted or already compressed. For a small body, this
+/// is much cheaper than trying, because zstd's match table is larger than the body.
 fn looks_random(body: &[u8]) -> bool {
     let mut is_seen = [false; 256];
     for byte in body.iter().rev().take(256) {

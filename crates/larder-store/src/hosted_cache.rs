@@ -1,8 +1,8 @@
 //! A server's size-limited cache of chunks fetched from host devices.
 //!
-//! No file keeps these chunks alive, so garbage collection would delete them. The cache protects the newest
-//! ones with leases. Each collection first releases the older half, and between collections at most
-//! [`LIMIT_BYTES`] are stored.
+//! No file keeps these chunks alive, so garbage collection would delete them. The cache protects
+//! the newest ones with leases. Each collection first releases the older half, and between
+//! collections at most [`LIMIT_BYTES`] are stored.
 
 use crate::chunks::{ChunkStore, FetchCallback, Lease, PutOutcome};
 use bytes::Bytes;
@@ -32,7 +32,8 @@ impl HostedCache {
         self.0.lock().iter().map(|group| group.bytes).sum::<u64>() < LIMIT_BYTES
     }
 
-    /// Releases the older half of the chunks. Call this before garbage collection, which then deletes them.
+    /// Releases the older half of the chunks. Call this before garbage collection, which then
+    /// deletes them.
     pub fn evict(&self) {
         let mut groups = self.0.lock();
         let count = groups.len().div_ceil(2);
@@ -130,8 +131,8 @@ impl ChunkStore for CachedChunks {
     }
 
     fn lease(&self) -> Lease {
-        // A reader must not wait for garbage collection, so on a full disk the chunk is simply not stored.
-        // The lease for an upload part has that behavior.
+        // A reader must not wait for garbage collection, so on a full disk the chunk is simply not
+        // stored. The lease for an upload part has that behavior.
         self.chunks.lease().for_upload_part()
     }
 }

@@ -1,5 +1,5 @@
-//! The ordered key-value interface underneath the catalog. There are two backends: in-memory, and the log
-//! with its index.
+//! The ordered key-value interface underneath the catalog. There are two backends: in-memory, and
+//! the log with its index.
 
 use crate::{CatalogChange, catalog::Cursor};
 use larder_core::{Error, ProjectNumber, Result};
@@ -20,17 +20,19 @@ pub type KeyValue = (Vec<u8>, Vec<u8>);
 /// Receives a key and its value from [`Kv::visit`]. Returning an error stops the scan.
 pub type PairVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> Result<()>;
 
-/// An ordered key-value index with atomic, logged writes. Calls may be concurrent, but callers must serialize
-/// [`Kv::apply`] calls that depend on the same keys.
+/// An ordered key-value index with atomic, logged writes. Calls may be concurrent, but callers must
+/// serialize [`Kv::apply`] calls that depend on the same keys.
 pub trait Kv: Send + Sync {
     /// Returns the value of `key`.
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
-    /// Returns up to `limit` pairs in key order whose keys start with `prefix` and are greater than `after`.
+    /// Returns up to `limit` pairs in key order whose keys start with `prefix` and are greater than
+    /// `after`.
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>>;
 
-    /// Passes the pairs of a [`Kv::scan`] to `visitor`, which lets a backend avoid two allocations per pair.
-    /// The visitor may run while the index is locked, so it must be quick and must not use the index.
+    /// Passes the pairs of a [`Kv::scan`] to `visitor`, which lets a backend avoid two allocations
+    /// per pair. The visitor may run while the index is locked, so it must be quick and must not
+    /// use the index.
     ///
     /// # Errors
     /// The first error that `visitor` returns; otherwise the same as a scan.
@@ -47,8 +49,8 @@ pub trait Kv: Send + Sync {
         Ok(())
     }
 
-    /// Like [`Kv::scan`], but returns only the keys. The log backend also returns keys whose values are
-    /// damaged.
+    /// Like [`Kv::scan`], but returns only the keys. The log backend also returns keys whose values
+    /// are damaged.
     fn keys(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<Vec<u8>>> {
         Ok(self
             .scan(prefix, after, limit)?
@@ -57,12 +59,12 @@ pub trait Kv: Send + Sync {
             .collect())
     }
 
-    /// Applies `batch` and returns its position for [`Kv::wait_durable`]. After the call the batch survives a
-    /// crash of the process, but not yet a power cut.
+    /// Applies `batch` and returns its position for [`Kv::wait_durable`]. After the call the batch
+    /// survives a crash of the process, but not yet a power cut.
     ///
     /// # Errors
-    /// `Invalid` if a key or value is too long for the backend, `NoSpace` and other disk errors. After an
-    /// error nothing has changed.
+    /// `Invalid` if a key or value is too long for the backend, `NoSpace` and other disk errors.
+    /// After an error nothing has changed.
     fn apply(&self, batch: WriteBatch) -> Result<u64>;
 
     /// Returns the project whose feed receives the changes passed to [`Kv::apply`].
@@ -70,8 +72,8 @@ pub trait Kv: Send + Sync {
         ProjectNumber::HOME
     }
 
-    /// Like [`Kv::apply`], but appends the changes to the feed of `project`. The batch's keys are used as
-    /// given, whatever the project.
+    /// Like [`Kv::apply`], but appends the changes to the feed of `project`. The batch's keys are
+    /// used as given, whatever the project.
     ///
     /// # Errors
     /// Same as [`Kv::apply`]; `Unsupported` if the index has a feed only for `home`.
@@ -82,12 +84,12 @@ pub trait Kv: Send + Sync {
 
     /// Waits until the batch at `position` and all earlier batches are durable against power loss.
     ///
-    /// Callers must not hold the lock that serializes [`Kv::apply`], so that concurrent commits can share one
-    /// sync (group commit).
+    /// Callers must not hold the lock that serializes [`Kv::apply`], so that concurrent commits can
+    /// share one sync (group commit).
     fn wait_durable(&self, position: u64) -> Result<()>;
 
-    /// Returns up to `limit` change feed entries after the cursor `after`, and the cursor after the last of
-    /// them.
+    /// Returns up to `limit` change feed entries after the cursor `after`, and the cursor after the
+    /// last of them.
     ///
     /// # Errors
     /// `Conflict` if the feed no longer reaches back to `after`.
@@ -110,8 +112,9 @@ pub trait Kv: Send + Sync {
     /// Returns the cursor after the newest feed entry.
     fn latest_cursor(&self) -> Cursor;
 
-    /// Checks that the index reflects every batch ever applied. A lost batch may have restored something that
-    /// now appears deleted, so nothing may be deleted permanently if this check fails.
+    /// Checks that the index reflects every batch ever applied. A lost batch may have restored
+    /// something that now appears deleted, so nothing may be deleted permanently if this check
+    /// fails.
     ///
     /// # Errors
     /// `Corrupt` if a batch was lost. The message explains how to recover.
@@ -120,8 +123,9 @@ pub trait Kv: Send + Sync {
     }
 }
 
-/// Generates [`Kv`] methods that delegate to another index. For example, `forward_kv!(this => this.inner;
-/// get, latest_cursor)` generates `get` and `latest_cursor` methods that call `self.inner`.
+/// Generates [`Kv`] methods that delegate to another index. For example,
+/// `forward_kv!(this => this.inner; get, latest_cursor)` generates `get` and `latest_cursor`
+/// methods that call `self.inner`.
 #[macro_export]
 macro_rules! forward_kv {
     ($this:ident => $inner:expr; $($method:ident),+) => {

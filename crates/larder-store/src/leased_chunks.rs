@@ -1,13 +1,14 @@
 //! Tracks the chunks that leases protect, in bounded memory.
 //!
-//! Chunks are identified by the first eight bytes of their ids. A rare collision only keeps a chunk longer
-//! than necessary. One file can have 64 million chunks, so large leases share a bitmap instead of listing
-//! their chunks. The bitmap's false positive rate is 6% with 8 million chunks and 39% with 64 million.
+//! Chunks are identified by the first eight bytes of their ids. A rare collision only keeps a chunk
+//! longer than necessary. One file can have 64 million chunks, so large leases share a bitmap
+//! instead of listing their chunks. The bitmap's false positive rate is 6% with 8 million chunks
+//! and 39% with 64 million.
 
 use std::collections::{HashMap, HashSet};
 
-/// The maximum number of chunks tracked individually per lease. This takes 1.2 MB and corresponds to a 25 GB
-/// file.
+/// The maximum number of chunks tracked individually per lease. This takes 1.2 MB and corresponds
+/// to a 25 GB file.
 const MAX_LISTED_CHUNKS: usize = 100_000;
 /// The size of the bitmap in bits (16 MiB).
 const BITMAP_BITS: u64 = 1 << 27;
@@ -20,8 +21,8 @@ pub(crate) struct LeasedChunks {
     released_during_sweep: Option<HashSet<u64>>,
     /// The leases with too many chunks to list them.
     large_leases: HashSet<u64>,
-    /// The bitmap for the chunks of large leases. It also takes the chunks of leases released during a sweep,
-    /// once there are too many to list. Empty when unused.
+    /// The bitmap for the chunks of large leases. It also takes the chunks of leases released
+    /// during a sweep, once there are too many to list. Empty when unused.
     bitmap: Vec<u64>,
     /// How many times chunks may have lost their protection.
     release_count: u64,
@@ -76,7 +77,8 @@ impl LeasedChunks {
         self.release_count
     }
 
-    /// Keeps protecting the chunks of leases released from now on, until [`LeasedChunks::end_sweep`].
+    /// Keeps protecting the chunks of leases released from now on, until
+    /// [`LeasedChunks::end_sweep`].
     pub(crate) fn begin_sweep(&mut self) {
         self.released_during_sweep = Some(HashSet::new());
     }
@@ -117,7 +119,8 @@ fn bit_position(chunk: u64) -> (usize, u64) {
 mod tests {
     use super::*;
 
-    /// Returns a fake chunk id prefix for `number`. The results are evenly distributed, like real hashes.
+    /// Returns a fake chunk id prefix for `number`. The results are evenly distributed, like real
+    /// hashes.
     fn chunk(number: usize) -> u64 {
         (number as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }

@@ -1,19 +1,21 @@
-//! Larder's storage layer: a chunk store for file content and a catalog for metadata, each with an in-memory
-//! and an on-disk backend.
+//! Larder's storage layer: a chunk store for file content and a catalog for metadata, each with an
+//! in-memory and an on-disk backend.
 //!
-//! - [`ChunkStore`] stores immutable, content-addressed chunks. A [`Lease`] protects new chunks from garbage
-//!   collection until a commit references them.
-//! - [`Catalog`] stores nodes, names, history and records, and is changed only by atomic [`Commit`]s.
-//!   [`KvCatalog`] implements it on top of any ordered key-value index ([`kv::Kv`]).
-//! - [`ProjectStore`] provides a catalog and a view of the chunk store for each project on a server.
-//! - [`log::LogStore`] is the on-disk backend for both chunks and the key-value index: an append-only log
-//!   indexed by an LSM tree, with optional continuous backup to an object store. [`memory`] has the in-memory
-//!   backends.
+//! - [`ChunkStore`] stores immutable, content-addressed chunks. A [`Lease`] protects new chunks
+//!   from garbage collection until a commit references them.
+//! - [`Catalog`] stores nodes, names, history and records, and is changed only by atomic
+//!   [`Commit`]s. [`KvCatalog`] implements it on top of any ordered key-value index ([`kv::Kv`]).
+//! - [`ProjectStore`] provides a catalog and a view of the chunk store for each project on a
+//!   server.
+//! - [`log::LogStore`] is the on-disk backend for both chunks and the key-value index: an
+//!   append-only log indexed by an LSM tree, with optional continuous backup to an object store.
+//!   [`memory`] has the in-memory backends.
 //!
-//! Start with the [`Catalog`] trait for the semantics, and [`log::LogStore`] for the storage engine.
+//! Start with the [`Catalog`] trait for the semantics, and [`log::LogStore`] for the storage
+//! engine.
 //!
-//! All calls block, so async callers must run them on a blocking thread. This crate does not use the network,
-//! and does not decide how a drive behaves. `larder-drive` builds that on top of it.
+//! All calls block, so async callers must run them on a blocking thread. This crate does not use
+//! the network, and does not decide how a drive behaves. `larder-drive` builds that on top of it.
 //!
 //! # Example
 //! ```

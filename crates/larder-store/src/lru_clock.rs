@@ -4,8 +4,8 @@ use larder_core::ChunkId;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
-/// The number of chunks whose last use is remembered: 64 GiB of chunks of average size, in 8 MB of memory.
-/// All other chunks count as older.
+/// The number of chunks whose last use is remembered: 64 GiB of chunks of average size, in 8 MB of
+/// memory. All other chunks count as older.
 const MAX_TRACKED: usize = 1 << 18;
 
 /// The last use of each chunk, keyed by the first eight bytes of its id. Time is a counter of uses.
@@ -22,7 +22,8 @@ struct Uses {
 }
 
 impl LruClock {
-    /// Records a use of `id`. Readers call this before they look up the chunk, so that eviction spares it.
+    /// Records a use of `id`. Readers call this before they look up the chunk, so that eviction
+    /// spares it.
     pub fn touch(&self, id: &ChunkId) {
         let uses = &mut *self.0.lock();
         uses.now += 1;

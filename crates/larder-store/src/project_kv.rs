@@ -1,7 +1,7 @@
 //! One project's view of a server's shared key-value index.
 //!
-//! All projects share one index. The keys of `home` are stored unchanged. For any other project, the top bit
-//! of the first byte is set and the project number is inserted after it:
+//! All projects share one index. The keys of `home` are stored unchanged. For any other project,
+//! the top bit of the first byte is set and the project number is inserted after it:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -9,7 +9,8 @@
 //! | 1 | 4 | project number, big endian |
 //! | 5 | | the rest of the key |
 //!
-//! Two prefixes therefore cover the nodes of all projects, so garbage collection cannot miss a project.
+//! Two prefixes therefore cover the nodes of all projects, so garbage collection cannot miss a
+//! project.
 //!
 //! See `docs/decisions/0170-one-catalog-per-project.md`.
 
@@ -45,8 +46,8 @@ pub(crate) fn key_project(key: &[u8]) -> Result<ProjectNumber> {
         .ok_or_else(|| Error::corrupt("project key has no project number"))
 }
 
-/// Returns the part of `key` that follows the project number. The key must belong to a project other than
-/// `home`.
+/// Returns the part of `key` that follows the project number. The key must belong to a project
+/// other than `home`.
 pub(crate) fn key_suffix(key: &[u8]) -> &[u8] {
     key.get(SUFFIX_OFFSET..).unwrap_or_default()
 }
@@ -66,21 +67,22 @@ fn strip_project(key: &[u8]) -> Vec<u8> {
     [&[key[0] & !PROJECT_BIT][..], &key[SUFFIX_OFFSET..]].concat()
 }
 
-/// One project's part of a server's index `K`. It behaves like a standalone index with its own keys and
-/// change feed.
+/// One project's part of a server's index `K`. It behaves like a standalone index with its own keys
+/// and change feed.
 pub struct ProjectKv<K> {
     kv: K,
     project: ProjectNumber,
 }
 
 impl<K: Kv> ProjectKv<K> {
-    /// Returns the view of `kv`, the index of the whole server, that contains only the keys of `project`.
+    /// Returns the view of `kv`, the index of the whole server, that contains only the keys of
+    /// `project`.
     pub fn new(kv: K, project: ProjectNumber) -> Self {
         Self { kv, project }
     }
 
-    /// Maps a project key to its key in the server's index. Returns `None` if the key is not valid for a
-    /// project.
+    /// Maps a project key to its key in the server's index. Returns `None` if the key is not valid
+    /// for a project.
     fn to_outer_key(&self, key: &[u8]) -> Option<Vec<u8>> {
         if self.project == ProjectNumber::HOME {
             return Some(key.to_vec());
@@ -328,8 +330,8 @@ mod tests {
                 .collect::<Vec<_>>(),
             [b"z\xff"]
         );
-        // Keys of other projects cannot be reached by naming them directly, with the project bit set in the
-        // first byte.
+        // Keys of other projects cannot be reached by naming them directly, with the project bit
+        // set in the first byte.
         assert_eq!(
             one.scan(b"\xee", None, 9)
                 .expect("the index lookup succeeds"),

@@ -1,20 +1,21 @@
 //! Requests garbage collection when writers run out of disk space.
 //!
-//! Rejecting a chunk requests a collection. Until space is available again, every released lease requests
-//! another, because the chunks of a failed file copy stay leased until the file is closed or removed. A
-//! writer waits for such a collection before failing, so that the space of a failed copy appears to be freed
-//! immediately.
+//! Rejecting a chunk requests a collection. Until space is available again, every released lease
+//! requests another, because the chunks of a failed file copy stay leased until the file is closed
+//! or removed. A writer waits for such a collection before failing, so that the space of a failed
+//! copy appears to be freed immediately.
 
 use parking_lot::{Condvar, Mutex};
 use std::time::Duration;
 
 /// The longest time that a writer waits for a collection.
 const MAX_WAIT: Duration = Duration::from_secs(20);
-/// The maximum number of waiting writers. Additional writers fail immediately, because a mount has only eight
-/// threads for all requests.
+/// The maximum number of waiting writers. Additional writers fail immediately, because a mount has
+/// only eight threads for all requests.
 const MAX_WAITERS: usize = 4;
 
-/// Signaling between writers and the garbage collection thread. This type never runs a collection itself.
+/// Signaling between writers and the garbage collection thread. This type never runs a collection
+/// itself.
 #[derive(Default)]
 pub struct SpaceShortage {
     state: Mutex<ShortageState>,
@@ -32,12 +33,12 @@ struct ShortageState {
     is_running: bool,
     /// The number of collections that have finished.
     finished_collections: u64,
-    /// The size of the chunks whose leases were released since the last collection began, which the next
-    /// collection may free.
+    /// The size of the chunks whose leases were released since the last collection began, which the
+    /// next collection may free.
     released_bytes: u64,
     waiting_writers: usize,
-    /// The value of `finished_collections` when a writer last timed out, so that other writers do not wait
-    /// for the same collection.
+    /// The value of `finished_collections` when a writer last timed out, so that other writers do
+    /// not wait for the same collection.
     timed_out_at: Option<u64>,
 }
 
@@ -66,8 +67,8 @@ impl SpaceShortage {
         self.state.lock().is_short = false;
     }
 
-    /// Reports that a lease on `bytes` of chunks was released. They may now be unreferenced, so a collection
-    /// could free space.
+    /// Reports that a lease on `bytes` of chunks was released. They may now be unreferenced, so a
+    /// collection could free space.
     pub(crate) fn report_lease_released(&self, bytes: u64) {
         let mut state = self.state.lock();
         state.released_bytes = state.released_bytes.saturating_add(bytes);
@@ -89,9 +90,9 @@ impl SpaceShortage {
         self.state.lock().finished_collections
     }
 
-    /// Waits for a collection that might free `len` bytes. `finished_collections` is the collection count
-    /// that the caller last saw. Returns true once another collection has finished. Returns false on timeout,
-    /// or immediately if no collection would help.
+    /// Waits for a collection that might free `len` bytes. `finished_collections` is the collection
+    /// count that the caller last saw. Returns true once another collection has finished. Returns
+    /// false on timeout, or immediately if no collection would help.
     pub(crate) fn wait_for_collection(&self, len: u64, finished_collections: u64) -> bool {
         let mut state = self.state.lock();
         if state.finished_collections != finished_collections {
@@ -131,8 +132,8 @@ impl SpaceShortage {
         !state.is_shut_down
     }
 
-    /// Makes all current and future calls to [`SpaceShortage::wait_for_request`] return, because the store is
-    /// closing.
+    /// Makes all current and future calls to [`SpaceShortage::wait_for_request`] return, because
+    /// the store is closing.
     pub fn shut_down(&self) {
         self.state.lock().is_shut_down = true;
         self.changed.notify_all();

@@ -7,8 +7,8 @@ use std::collections::HashMap;
 /// Fetches the complete manifest of a file from the server.
 ///
 /// # Errors
-/// `Conflict` if the server no longer has one of its pages, `Corrupt` if a page fails verification, or any
-/// error from the server.
+/// `Conflict` if the server no longer has one of its pages, `Corrupt` if a page fails verification,
+/// or any error from the server.
 pub(crate) fn fetch_manifest(
     origin: &dyn Origin,
     node: NodeId,
@@ -34,8 +34,8 @@ pub(crate) fn fetch_manifest(
     }
 }
 
-/// Returns the error for a chunk that no longer exists. The server keeps chunks of old versions only until
-/// their history expires.
+/// Returns the error for a chunk that no longer exists. The server keeps chunks of old versions
+/// only until their history expires.
 pub(crate) fn version_gone_error() -> Error {
     Error::conflict("the server no longer has this version of the file")
         .with_hint("run the command again")
@@ -46,8 +46,8 @@ pub(crate) fn hash_mismatch_error() -> Error {
     Error::corrupt("the server sent a corrupt chunk")
 }
 
-/// /// Converts a local I/O error, using `description` as the message. The kind is never `Unavailable`, which
-/// is reserved for server failures.
+/// /// Converts a local I/O error, using `description` as the message. The kind is never
+/// `Unavailable`, which is reserved for server failures.
 pub(crate) fn disk_error(description: impl Into<String>, e: std::io::Error) -> Error {
     let kind = match Error::io("", e.kind().into()).kind() {
         ErrorKind::Unavailable => ErrorKind::Unsupported,

@@ -1,7 +1,7 @@
-//! Crawls all folders of a project in the background, so that the mirror knows every name before the device
-//! goes offline. The crawler walks the folders that the mirror already has, collects those that were never
-//! listed, and has the mirror load them and their descendants in batches. `follower` starts the crawler, and
-//! the mirror tells it about new folders.
+//! Crawls all folders of a project in the background, so that the mirror knows every name before
+//! the device goes offline. The crawler walks the folders that the mirror already has, collects
+//! those that were never listed, and has the mirror load them and their descendants in batches.
+//! `follower` starts the crawler, and the mirror tells it about new folders.
 
 use crate::Mirror;
 use larder_core::{ErrorKind, NodeId, Result};
@@ -27,13 +27,14 @@ struct CrawlTask {
 
 #[derive(Default)]
 struct CrawlState {
-    /// The ids of the folders to list, which take only 8 bytes each. New files are queued here too, and are
-    /// dropped when listing them shows that they are not folders.
+    /// The ids of the folders to list, which take only 8 bytes each. New files are queued here too,
+    /// and are dropped when listing them shows that they are not folders.
     folders: VecDeque<NodeId>,
-    /// The folders that need a request. They wait until `folders` is empty, so that they share requests.
+    /// The folders that need a request. They wait until `folders` is empty, so that they share
+    /// requests.
     unlisted: VecDeque<NodeId>,
-    /// The folders already listed. This guarantees termination, because folders can briefly form a cycle
-    /// while changes arrive one at a time.
+    /// The folders already listed. This guarantees termination, because folders can briefly form a
+    /// cycle while changes arrive one at a time.
     seen: HashSet<NodeId>,
     stopped: bool,
 }
@@ -45,7 +46,8 @@ impl CrawlState {
 }
 
 impl NamespaceCrawler {
-    /// Starts crawling at the root of `mirror`. `jitter` supplies random numbers for the retry backoff.
+    /// Starts crawling at the root of `mirror`. `jitter` supplies random numbers for the retry
+    /// backoff.
     pub(crate) fn start(
         mirror: &Arc<Mirror>,
         jitter: impl Fn() -> u32 + Send + 'static,
@@ -146,7 +148,8 @@ impl CrawlTask {
             .collect();
         let done = match self.mirror.load_subtrees(&batch) {
             Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
-            // One folder in the response may be the cause, so make progress by listing the first on its own.
+            // One folder in the response may be the cause, so make progress by listing the first on
+            // its own.
             Err(error) => {
                 tracing::debug!(%error, "cannot load subtrees");
                 1

@@ -1,7 +1,8 @@
 //! Downloads content from a server into ordinary files, without a mirror.
 //!
-//! Progress is not recorded, because hashing reveals which chunks a file already has. An interrupted download
-//! therefore resumes by hashing the partial file. The same hashing verifies the whole file at the end.
+//! Progress is not recorded, because hashing reveals which chunks a file already has. An
+//! interrupted download therefore resumes by hashing the partial file. The same hashing verifies
+//! the whole file at the end.
 
 use crate::chunks::{disk_error, fetch_manifest, hash_mismatch_error, version_gone_error};
 use crate::parallel::parallel_for_each;
@@ -48,8 +49,8 @@ impl<'a> Download<'a> {
     /// Fetches the file's manifest.
     ///
     /// # Errors
-    /// `Corrupt` if the manifest is invalid, `Unsupported` if the file has more than 8 million chunks, or any
-    /// error from the server.
+    /// `Corrupt` if the manifest is invalid, `Unsupported` if the file has more than 8 million
+    /// chunks, or any error from the server.
     pub fn new(origin: &'a dyn Origin, node: NodeId, root: &ManifestRoot) -> Result<Self> {
         let manifest = fetch_manifest(origin, node, root)?
             .manifest()
@@ -81,10 +82,11 @@ impl<'a> Download<'a> {
         self.received_bytes.load(Ordering::Relaxed)
     }
 
-    /// Prepares `file` and determines which chunks it is missing. Returns true if it is already complete.
+    /// Prepares `file` and determines which chunks it is missing. Returns true if it is already
+    /// complete.
     ///
-    /// This sets the file's size, punches holes where the content has holes or long runs of zeros, and hashes
-    /// the remaining ranges.
+    /// This sets the file's size, punches holes where the content has holes or long runs of zeros,
+    /// and hashes the remaining ranges.
     ///
     /// # Errors
     /// `Corrupt` if a chunk is too long, or any local I/O error.
@@ -97,7 +99,8 @@ impl<'a> Download<'a> {
         {
             let range = located.start..existing_bytes.min(located.start + located.extent.len_bytes);
             let modes = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            // Old data in this range must be zeroed, even on file systems that do not support holes.
+            // Old data in this range must be zeroed, even on file systems that do not support
+            // holes.
             if !range.is_empty()
                 && fallocate(file, modes, range.start, range.end - range.start).is_err()
             {
@@ -146,8 +149,8 @@ impl<'a> Download<'a> {
         Ok(is_complete)
     }
 
-    /// Copies missing chunks from `old`, an earlier version of the file, into `file`. The two versions
-    /// usually share most chunks.
+    /// Copies missing chunks from `old`, an earlier version of the file, into `file`. The two
+    /// versions usually share most chunks.
     pub fn reuse_chunks_from(&self, old: &File, file: &File) -> Result<()> {
         let old_bytes = old.metadata().map_err(local_file_error)?.len();
         let missing = std::mem::take(&mut *self.missing.lock());
@@ -193,8 +196,8 @@ impl<'a> Download<'a> {
         outcome
     }
 
-    /// Checks that all chunks were written. This is sufficient verification if no other process can write to
-    /// the file.
+    /// Checks that all chunks were written. This is sufficient verification if no other process can
+    /// write to the file.
     ///
     /// # Errors
     /// `Corrupt` if a chunk did not match its hash.
@@ -206,11 +209,12 @@ impl<'a> Download<'a> {
         }
     }
 
-    /// Downloads the missing chunks over up to `connections` connections. After an error, call this again to
-    /// resume.
+    /// Downloads the missing chunks over up to `connections` connections. After an error, call this
+    /// again to resume.
     ///
-    /// `admit` is called before each request. It may block, and an error from it aborts the download. The
-    /// handle that it returns can cancel the request, in which case those chunks are requested again.
+    /// `admit` is called before each request. It may block, and an error from it aborts the
+    /// download. The handle that it returns can cancel the request, in which case those chunks are
+    /// requested again.
     ///
     /// A chunk that fails verification is skipped, and [`Download::find_missing`] detects it later.
     ///
@@ -242,8 +246,8 @@ impl<'a> Download<'a> {
         )
     }
 
-    /// Returns the file and, after [`Download::fetch`] has failed, a request's worth of missing chunks. They
-    /// include all that the last failed request did not receive.
+    /// Returns the file and, after [`Download::fetch`] has failed, a request's worth of missing
+    /// chunks. They include all that the last failed request did not receive.
     pub fn interrupted_chunks(&self) -> (NodeId, Vec<ChunkId>) {
         let missing = self.missing.lock();
         let start = missing.len().saturating_sub(CHUNKS_PER_REQUEST);
@@ -298,7 +302,8 @@ impl<'a> Download<'a> {
     }
 }
 
-/// Returns true for a hole, or zeros that can become one. Many programs and servers store holes as zeros.
+/// Returns true for a hole, or zeros that can become one. Many programs and servers store holes as
+/// zeros.
 fn is_zeros(extent: &Extent) -> bool {
     extent.id.is_hole()
         || (extent.len_bytes == chunker::MAX_BYTES as u64 && extent.id == *ZERO_CHUNK)

@@ -1,7 +1,7 @@
 //! Keeps a device's local cache within its size limit.
 //!
-//! Only chunks that the server also has are evicted, so unsent changes are never lost. Eviction runs on a
-//! single thread, and never at the same time as a maintenance job.
+//! Only chunks that the server also has are evicted, so unsent changes are never lost. Eviction
+//! runs on a single thread, and never at the same time as a maintenance job.
 
 use crate::outbox::MirrorStore;
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, MINUTE_NS, NodeId, NodeKind, Result};
@@ -21,33 +21,34 @@ use std::time::{Duration, Instant};
 const DISK_DIVISOR: u64 = 10;
 /// Lower bound for the default limit.
 const MIN_LIMIT_BYTES: u64 = 1 << 30;
-/// The size of a segment is at most the cache's size limit divided by this number, because space in the
-/// active segment cannot be freed.
+/// The size of a segment is at most the cache's size limit divided by this number, because space in
+/// the active segment cannot be freed.
 const SEGMENT_DIVISOR: u64 = 16;
 /// Minimum size of a segment.
 const MIN_SEGMENT_BYTES: u64 = 4 << 20;
-/// Memtable size on a device, in bytes. Two full memtables can exist while a device crawls a large project.
+/// Memtable size on a device, in bytes. Two full memtables can exist while a device crawls a large
+/// project.
 const MEMTABLE_BYTES: usize = 12 << 20;
-/// Block cache size for a device's index, in bytes. This covers about 30,000 files, and the kernel caches the
-/// rest.
+/// Block cache size for a device's index, in bytes. This covers about 30,000 files, and the kernel
+/// caches the rest.
 const INDEX_CACHE_BYTES: u64 = 8 << 20;
 /// How often the evictor checks whether protected data has become evictable.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How many [`CHECK_INTERVAL`] intervals an eviction on a full disk waits for another maintenance job to
-/// finish. Writers wait 20 s for the eviction before failing.
+/// How many [`CHECK_INTERVAL`] intervals an eviction on a full disk waits for another maintenance
+/// job to finish. Writers wait 20 s for the eviction before failing.
 const MAX_LOCK_WAITS: u32 = 15;
 /// After each attempt, periodic checks pause for this multiple of the attempt's duration.
 const IDLE_FACTOR: u32 = 10;
-/// If nothing else can be evicted, local history is purged in steps, each of which divides the retention
-/// period by this number.
+/// If nothing else can be evicted, local history is purged in steps, each of which divides the
+/// retention period by this number.
 const HISTORY_DIVISOR: i64 = 8;
 /// Once the retention period is this short, the next step purges all history.
 const MIN_HISTORY_NS: i64 = MINUTE_NS;
 /// Maximum number of concurrent changes that are examined individually after an eviction.
 const MAX_TRACKED_CHANGES: usize = 10_000;
 
-/// Returns the default size limit for a mirror's log in the directory `data`: a tenth of the disk, and at
-/// least 1 GiB.
+/// Returns the default size limit for a mirror's log in the directory `data`: a tenth of the disk,
+/// and at least 1 GiB.
 pub fn default_limit_bytes(data: &Path) -> Result<u64> {
     let disk = rustix::fs::statvfs(data)
         .map_err(|e| Error::io(format!("statvfs {}", data.display()), e.into()))?;
@@ -104,8 +105,8 @@ struct EvictionTask {
     history_ns: i64,
 }
 
-/// The data that an eviction must not remove. If this data keeps the log above its limit, another attempt is
-/// pointless until the set changes.
+/// The data that an eviction must not remove. If this data keeps the log above its limit, another
+/// attempt is pointless until the set changes.
 #[derive(Clone, Debug, Default)]
 struct ProtectedSet {
     outbox_len: u64,
@@ -147,13 +148,13 @@ impl Evictor {
         Ok(Self { task, worker })
     }
 
-    /// Drops the local copy of the file at `path`, or of all files under the folder at `path`. Files that are
-    /// pinned, unsent or in use are kept. Before dropping anything, this confirms that the server still has
-    /// the changes that this device sent.
+    /// Drops the local copy of the file at `path`, or of all files under the folder at `path`.
+    /// Files that are pinned, unsent or in use are kept. Before dropping anything, this confirms
+    /// that the server still has the changes that this device sent.
     ///
     /// # Errors
-    /// `Denied` if the path is pinned, `Conflict` if the server may be missing changes from this device, or
-    /// any error from the server or the store.
+    /// `Denied` if the path is pinned, `Conflict` if the server may be missing changes from this
+    /// device, or any error from the server or the store.
     pub fn free(&self, path: &DrivePath) -> Result<FreeReport> {
         let drive = &*self.task.drive;
         let local_catalog = &*self.task.catalog;
@@ -166,7 +167,8 @@ impl Evictor {
         if decision.placement == Placement::Pinned {
             return Err(pinned_error(&device_rules, path, decision));
         }
-        // The server may have been restored from an older backup, which would make this the only copy.
+        // The server may have been restored from an older backup, which would make this the only
+        // copy.
         if let Some(outbox) = drive.catalog().outbox() {
             outbox.verify_acknowledged().map_err(unconfirmed_error)?;
         }
@@ -175,8 +177,8 @@ impl Evictor {
         let [open, fetching]: [HashSet<NodeId>; 2] =
             [drive.files_in_use().writers(), fetcher.unfinished()]
                 .map(|files| files.into_iter().collect());
-        // Walking the server's state is sufficient, because a file that the server has not reported has no
-        // fetched chunks.
+        // Walking the server's state is sufficient, because a file that the server has not reported
+        // has no fetched chunks.
         Subtree {
             catalog: local_catalog,
             root,
@@ -255,8 +257,8 @@ impl EvictionTask {
                 let is_unchanged = last_protected_set
                     .as_ref()
                     .is_some_and(|last| protected_set.is_same(last));
-                // A fetch checks the log's size before it stores its chunks, so the last fetch can exceed the
-                // limit without requesting an eviction.
+                // A fetch checks the log's size before it stores its chunks, so the last fetch can
+                // exceed the limit without requesting an eviction.
                 if reason != EvictionReason::Idle
                     || !is_unchanged
                     || self.capacity.needs_eviction(log_bytes)
@@ -299,8 +301,9 @@ impl EvictionTask {
         })
     }
 
-    /// Frees space. Returns false if the eviction has to wait for another maintenance job, or for the recovery
-    /// of files after a restore. On a full disk, first waits a while for the other job to finish.
+    /// Frees space. Returns false if the eviction has to wait for another maintenance job, or for
+    /// the recovery of files after a restore. On a full disk, first waits a while for the other job
+    /// to finish.
     fn free_space(&self, reason: EvictionReason, protected_set: &ProtectedSet) -> Result<bool> {
         let is_full = matches!(reason, EvictionReason::DiskFull { .. });
         if !self.may_evict(reason) {
@@ -332,9 +335,9 @@ impl EvictionTask {
             )
         };
         let mut age_ns = self.history_ns;
-        // Local history is expendable, because the server has its own, and a purge keeps unsent changes. A
-        // file that is being fetched is allowed to push the cache over its limit, so during a fetch, history
-        // is purged only if the disk is full.
+        // Local history is expendable, because the server has its own, and a purge keeps unsent
+        // changes. A file that is being fetched is allowed to push the cache over its limit, so
+        // during a fetch, history is purged only if the disk is full.
         let may_purge_history = is_full || protected_set.fetching_count == 0;
         while may_purge_history && age_ns > 0 && needs_more_space()? && self.may_evict(reason) {
             age_ns = if age_ns > MIN_HISTORY_NS {
@@ -354,7 +357,8 @@ impl EvictionTask {
         }
         let log_bytes = self.store.log_bytes()?;
         tracing::debug!(?evicted, before, log_bytes, "evicted");
-        // If nothing could be evicted, all remaining chunks have to stay, regardless of the estimate.
+        // If nothing could be evicted, all remaining chunks have to stay, regardless of the
+        // estimate.
         let is_stuck = evicted.gc.chunks == 0 && evicted.gc.segments == 0;
         self.capacity.finish_eviction(Some(if is_stuck {
             log_bytes
@@ -364,8 +368,8 @@ impl EvictionTask {
         Ok(self.may_evict(reason))
     }
 
-    /// Returns false after a shutdown, and while files are being recovered after a restore. A full disk cannot
-    /// wait for the recovery, because the recovery needs some space too.
+    /// Returns false after a shutdown, and while files are being recovered after a restore. A full
+    /// disk cannot wait for the recovery, because the recovery needs some space too.
     fn may_evict(&self, reason: EvictionReason) -> bool {
         let is_recovering = self
             .drive
@@ -396,8 +400,8 @@ impl EvictionTask {
         Ok(evicted)
     }
 
-    /// Refetches the pinned files that may have been evicted: files that were not in the protected set, and
-    /// files that changed after that set was computed.
+    /// Refetches the pinned files that may have been evicted: files that were not in the protected
+    /// set, and files that changed after that set was computed.
     fn refetch_pinned(&self, protected_set: &ProtectedSet) -> Result<()> {
         let (Some(placements), Some(fetcher)) = (self.drive.placements(), self.drive.fetcher())
         else {
@@ -415,8 +419,8 @@ impl EvictionTask {
                     Ok(PinOutcome::Local | PinOutcome::Fetching)
                 )
             {
-                // This notification wakes the pinner, which checks all pinned files and fetches their missing
-                // chunks.
+                // This notification wakes the pinner, which checks all pinned files and fetches
+                // their missing chunks.
                 self.drive.subscribers().notify_records();
                 return Ok(());
             }
@@ -424,7 +428,8 @@ impl EvictionTask {
         Ok(())
     }
 
-    /// Returns the nodes that got a name or new content since `cursor`, or `None` if there are too many.
+    /// Returns the nodes that got a name or new content since `cursor`, or `None` if there are too
+    /// many.
     fn changed_since(&self, cursor: &Cursor) -> Result<Option<HashSet<NodeId>>> {
         let changes = match self.catalog.changes(cursor, MAX_TRACKED_CHANGES) {
             Ok((changes, _)) => changes,

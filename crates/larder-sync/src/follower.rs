@@ -1,5 +1,5 @@
-//! Follows the server's change feed and applies it to the device's mirror. The follower also keeps requesting
-//! the initial range of node ids, if the server denied it when the mirror was opened.
+//! Follows the server's change feed and applies it to the device's mirror. The follower also keeps
+//! requesting the initial range of node ids, if the server denied it when the mirror was opened.
 
 use crate::conflict::recover_lost_files;
 use crate::crawler::NamespaceCrawler;
@@ -72,8 +72,8 @@ impl FeedFollower {
         })
     }
 
-    /// Clears the last errors and retries immediately, skipping any backoff. Call this when the cause of a
-    /// failure may have been resolved.
+    /// Clears the last errors and retries immediately, skipping any backoff. Call this when the
+    /// cause of a failure may have been resolved.
     pub fn retry_now(&self) {
         *self.shared.last_error.lock() = None;
         *self.shared.last_id_error.lock() = None;
@@ -85,19 +85,20 @@ impl FeedFollower {
         self.shared.disconnects.load(Ordering::Relaxed)
     }
 
-    /// Returns when the drive was last known to be up to date with the server, or `None` if that has not
-    /// happened since startup. While connected, this is at most five minutes ago.
+    /// Returns when the drive was last known to be up to date with the server, or `None` if that
+    /// has not happened since startup. While connected, this is at most five minutes ago.
     pub fn synced_at(&self) -> Option<Timestamp> {
         *self.shared.synced_at.lock()
     }
 
-    /// Returns why the last attempt to fetch the server's changes failed, or `None` after a success.
+    /// Returns why the last attempt to fetch the server's changes failed, or `None` after a
+    /// success.
     pub fn last_error(&self) -> Option<String> {
         self.shared.last_error.lock().clone()
     }
 
-    /// Returns why the server has not granted the initial node ids, or `None` once it has. Without ids, the
-    /// device rejects all changes.
+    /// Returns why the server has not granted the initial node ids, or `None` once it has. Without
+    /// ids, the device rejects all changes.
     pub fn last_id_error(&self) -> Option<String> {
         self.shared.last_id_error.lock().clone()
     }
@@ -143,8 +144,8 @@ impl FollowTask {
             if let Some(fetcher) = self.deps.drive.fetcher() {
                 fetcher.record_unreachable(is_first_failure);
             }
-            // Warn once per disconnect, and once more if the server then rejects this device, which means
-            // that it has to log in again.
+            // Warn once per disconnect, and once more if the server then rejects this device, which
+            // means that it has to log in again.
             let was_rejected =
                 std::mem::replace(&mut is_rejected, error.kind() == ErrorKind::Denied);
             if is_first_failure || (is_rejected && !was_rejected) {
@@ -157,9 +158,9 @@ impl FollowTask {
 
     /// Applies all pending changes, then waits for more.
     ///
-    /// Unless `has_rules` is set, this also fetches the rules, even if their version number is unchanged. A
-    /// server that was restored from a backup continues from an older version number, so the number that this
-    /// device knows may now refer to different rules.
+    /// Unless `has_rules` is set, this also fetches the rules, even if their version number is
+    /// unchanged. A server that was restored from a backup continues from an older version number,
+    /// so the number that this device knows may now refer to different rules.
     fn follow(&self, has_rules: bool) -> Result<()> {
         let _span = tracing::debug_span!("follow").entered();
         catch_up(&self.deps)?;
@@ -184,8 +185,8 @@ impl FollowTask {
         Ok(())
     }
 
-    /// Retries until the server grants the initial node ids. Polling is needed because the feed does not
-    /// report when they become available.
+    /// Retries until the server grants the initial node ids. Polling is needed because the feed
+    /// does not report when they become available.
     fn request_ids(&self) {
         let mut retry = Retry::new(MAX_SYNC_DELAY);
         loop {
@@ -253,8 +254,8 @@ pub fn catch_up(deps: &SyncDeps) -> Result<()> {
     }
 }
 
-/// Adds the nodes that lost a name to `unlinked`, up to [`MAX_REMOVED_TRACKED`] of them, and removes the
-/// nodes that got a name.
+/// Adds the nodes that lost a name to `unlinked`, up to [`MAX_REMOVED_TRACKED`] of them, and
+/// removes the nodes that got a name.
 fn track_unlinked(unlinked: &mut HashSet<NodeId>, changes: &[CatalogChange]) {
     for change in changes {
         match change {
@@ -269,8 +270,9 @@ fn track_unlinked(unlinked: &mut HashSet<NodeId>, changes: &[CatalogChange]) {
     }
 }
 
-/// Warns if reconciliation removed files or folders, which happens when a restored server lacks items newer
-/// than its backup. `unlinked` holds the nodes that lost a name, some of which may have other hard links.
+/// Warns if reconciliation removed files or folders, which happens when a restored server lacks
+/// items newer than its backup. `unlinked` holds the nodes that lost a name, some of which may have
+/// other hard links.
 fn report_removed(mirror: &Mirror, unlinked: &HashSet<NodeId>) {
     let exists = |id: NodeId| mirror.local().node(id).is_ok_and(|node| node.nlink > 0);
     let removed = unlinked.iter().filter(|id| !exists(**id)).count();

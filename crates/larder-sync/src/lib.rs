@@ -2,8 +2,8 @@
 //!
 //! A mounted project is built around a [`Mirror`], which is the place to start reading:
 //!
-//! - [`Mirror`] is the drive's catalog: a local replica of the server's catalog, plus an [`outbox`] of local
-//!   changes.
+//! - [`Mirror`] is the drive's catalog: a local replica of the server's catalog, plus an [`outbox`]
+//!   of local changes.
 //! - [`FeedFollower`] applies the server's changes, and [`Pusher`] uploads the device's changes.
 //! - [`conflict`] rewrites changes that the server rejects.
 //! - [`Pinner`] prefetches pinned files, and [`Evictor`] drops chunks when the cache is full.
@@ -14,10 +14,11 @@
 //! The rest of the crate works on ordinary files, without a mirror:
 //!
 //! - [`folder`] implements two-way folder sync, and [`FolderWatcher`] watches folders for changes.
-//! - [`Download`] downloads a single file, and [`PartFile`] stages a file or folder until it is complete.
+//! - [`Download`] downloads a single file, and [`PartFile`] stages a file or folder until it is
+//!   complete.
 //!
-//! File semantics and fetching chunks for readers are handled by [`larder_drive`]. This crate talks to the
-//! server only through [`larder_device_proto::Origin`].
+//! File semantics and fetching chunks for readers are handled by [`larder_drive`]. This crate talks
+//! to the server only through [`larder_device_proto::Origin`].
 //!
 //! # Example
 //! ```

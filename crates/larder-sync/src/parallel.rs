@@ -1,5 +1,5 @@
-//! Fork-join helpers for callers that wait for all of the work. Background work uses a `larder_drive::Worker`
-//! instead.
+//! Fork-join helpers for callers that wait for all of the work. Background work uses a
+//! `larder_drive::Worker` instead.
 
 use larder_core::Result;
 use parking_lot::Mutex;
@@ -7,13 +7,14 @@ use std::cmp::Reverse;
 use std::sync::OnceLock;
 use tracing::Span;
 
-/// Maximum number of threads. Disks and servers benefit from a few concurrent requests, but not from many.
+/// Maximum number of threads. Disks and servers benefit from a few concurrent requests, but not
+/// from many.
 pub(crate) const MAX_THREADS: usize = 4;
 /// Maximum total size of the small items transferred as one group.
 const GROUP_BYTES: u64 = 8 << 20;
 
-/// Runs `work` on all items in parallel, in any order, within the current tracing span. Stops early on
-/// failure.
+/// Runs `work` on all items in parallel, in any order, within the current tracing span. Stops early
+/// on failure.
 ///
 /// # Errors
 /// The first error from `work`.
@@ -31,8 +32,8 @@ pub(crate) fn parallel_map<I: Send, O: Send>(
 
 /// Runs `work` on the items using up to `threads` threads, within the current tracing span.
 ///
-/// The calling thread takes part, and the additional threads are called `name`. Each thread exits when the
-/// items run out, or after the first error from `work`, which is then returned.
+/// The calling thread takes part, and the additional threads are called `name`. Each thread exits
+/// when the items run out, or after the first error from `work`, which is then returned.
 pub fn parallel_for_each<I>(
     name: &str,
     threads: usize,
@@ -64,7 +65,8 @@ pub fn parallel_for_each<I>(
 }
 
 /// Splits items into groups that are each worth one request: at most `max_count` items, and at most
-/// 8 MiB unless a single item is larger. The largest groups come first, to avoid a straggler at the end.
+/// 8 MiB unless a single item is larger. The largest groups come first, to avoid a straggler at the
+/// end.
 pub fn group_by_size<T>(items: Vec<T>, size: impl Fn(&T) -> u64, max_count: usize) -> Vec<Vec<T>> {
     let mut groups: Vec<(u64, Vec<T>)> = Vec::new();
     for item in items {
@@ -81,8 +83,8 @@ pub fn group_by_size<T>(items: Vec<T>, size: impl Fn(&T) -> u64, max_count: usiz
     groups.into_iter().map(|(_, group)| group).collect()
 }
 
-/// Traverses folders breadth first, visiting each level in parallel. `visit` returns a folder's subfolders
-/// along with its result.
+/// Traverses folders breadth first, visiting each level in parallel. `visit` returns a folder's
+/// subfolders along with its result.
 ///
 /// # Errors
 /// The first error from `visit`.

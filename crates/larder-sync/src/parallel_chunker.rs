@@ -1,9 +1,9 @@
 //! Multithreaded chunking of local files, with a fast path for known chunks.
 //!
-//! A chunk's end depends only on the bytes from its start onward. Threads can therefore start at different
-//! offsets, and after a few chunks each converges on the boundaries that a single thread would find. A known
-//! chunk needs no boundary search: if its hash matches, the bytes are the same, and hashing is much faster
-//! than searching.
+//! A chunk's end depends only on the bytes from its start onward. Threads can therefore start at
+//! different offsets, and after a few chunks each converges on the boundaries that a single thread
+//! would find. A known chunk needs no boundary search: if its hash matches, the bytes are the same,
+//! and hashing is much faster than searching.
 
 use crate::parallel::{MAX_THREADS, parallel_map};
 use larder_core::chunker::{self, MAX_BYTES};
@@ -13,11 +13,11 @@ use std::io::{self, Read};
 use std::ops::Range;
 use std::sync::LazyLock;
 
-/// The number of bytes in the part of the buffer that one thread chunks per round. In new content, the first
-/// two or three chunks of every part except the first are wasted work.
+/// The number of bytes in the part of the buffer that one thread chunks per round. In new content,
+/// the first two or three chunks of every part except the first are wasted work.
 const PART_BYTES: usize = 4 << 20;
-/// The lookahead required after the start of a chunk, because a known chunk is confirmed only once the next
-/// chunk is found.
+/// The lookahead required after the start of a chunk, because a known chunk is confirmed only once
+/// the next chunk is found.
 const LOOKAHEAD_BYTES: usize = 2 * MAX_BYTES;
 
 /// The number of threads per file. Cached, because counting processors reads system files.
@@ -27,8 +27,8 @@ static THREADS_PER_FILE: LazyLock<usize> = LazyLock::new(|| {
         .min(MAX_THREADS)
 });
 
-/// The chunks of a file version that probably shares most of its data with a local file. Uses 64 bytes per
-/// chunk.
+/// The chunks of a file version that probably shares most of its data with a local file. Uses 64
+/// bytes per chunk.
 #[derive(Default)]
 pub(crate) struct KnownChunks {
     manifest: LazyManifest,
@@ -56,14 +56,16 @@ impl KnownChunks {
         self.offset_of(id).is_some()
     }
 
-    /// Chunks a file of roughly `size_bytes` from its start, and passes each chunk to `keep` in order.
+    /// Chunks a file of roughly `size_bytes` from its start, and passes each chunk to `keep` in
+    /// order.
     ///
-    /// Known chunks and holes are reused wherever the file has the same bytes. If the known chunks came from
-    /// a [`Chunker`](larder_core::Chunker), the result is the same as running that chunker on the file.
+    /// Known chunks and holes are reused wherever the file has the same bytes. If the known chunks
+    /// came from a [`Chunker`](larder_core::Chunker), the result is the same as running that
+    /// chunker on the file.
     ///
     /// # Errors
-    /// `Conflict` if the file changes before it has been read to the end. Errors from `keep` are passed
-    /// through, and I/O errors are converted by `map_error`.
+    /// `Conflict` if the file changes before it has been read to the end. Errors from `keep` are
+    /// passed through, and I/O errors are converted by `map_error`.
     pub(crate) fn chunk_file(
         &self,
         file: &File,
@@ -80,8 +82,8 @@ impl KnownChunks {
         let mut parallel_chunker = ParallelChunker::new(self, size_bytes, *THREADS_PER_FILE);
         while parallel_chunker.read(file).map_err(&map_error)? {
             parallel_chunker.cut(&mut keep)?;
-            // Bail out early. Otherwise, every attempt would read the whole of a large file, such as a video,
-            // that is still being written.
+            // Bail out early. Otherwise, every attempt would read the whole of a large file, such
+            // as a video, that is still being written.
             if !parallel_chunker.at_eof && size_and_mtime()? != before {
                 return Err(Error::conflict("it changed while it was being read"));
             }
@@ -89,7 +91,8 @@ impl KnownChunks {
         Ok(())
     }
 
-    /// Returns the offset of a chunk. If the chunk occurs several times, returns any of its offsets.
+    /// Returns the offset of a chunk. If the chunk occurs several times, returns any of its
+    /// offsets.
     fn offset_of(&self, id: &ChunkId) -> Option<u64> {
         let from = self
             .offsets
@@ -104,8 +107,8 @@ impl KnownChunks {
         })
     }
 
-    /// Returns the chunk or hole that contains byte `offset`. A hole longer than the maximum chunk size is
-    /// split into several holes.
+    /// Returns the chunk or hole that contains byte `offset`. A hole longer than the maximum chunk
+    /// size is split into several holes.
     fn extent_at(&self, offset: u64) -> Option<LocatedExtent> {
         let Some(ManifestEntry::Extent(known)) = self.manifest.locate(offset).next() else {
             return None;
@@ -147,8 +150,8 @@ struct ParallelChunker<'a> {
     bytes: Vec<u8>,
     /// Whether `bytes` reaches the end of the stream.
     at_eof: bool,
-    /// The number to add to an offset in the buffer, modulo 2⁶⁴, to get the offset of the same byte in the
-    /// known content.
+    /// The number to add to an offset in the buffer, modulo 2⁶⁴, to get the offset of the same byte
+    /// in the known content.
     shift: u64,
 }
 
@@ -175,7 +178,8 @@ impl<'a> ParallelChunker<'a> {
         Ok(true)
     }
 
-    /// Passes every chunk whose boundaries are final to `keep`, and removes those chunks from the buffer.
+    /// Passes every chunk whose boundaries are final to `keep`, and removes those chunks from the
+    /// buffer.
     fn cut(&mut self, mut keep: impl FnMut(ChunkId, &[u8]) -> Result<()>) -> Result<()> {
         let cuts = self.cuts()?;
         let Some(last) = cuts.last() else {
@@ -225,8 +229,8 @@ impl<'a> ParallelChunker<'a> {
         Ok(cuts)
     }
 
-    /// Returns the start of the known chunk that probably contains byte `offset`, or `offset` itself if there
-    /// is none.
+    /// Returns the start of the known chunk that probably contains byte `offset`, or `offset`
+    /// itself if there is none.
     fn start_before(&self, offset: usize) -> usize {
         let known_offset = self.shift.wrapping_add(offset as u64);
         self.known.extent_at(known_offset).map_or(offset, |known| {
@@ -234,13 +238,13 @@ impl<'a> ParallelChunker<'a> {
         })
     }
 
-    /// Returns consecutive chunks, starting at the start of `range`. The last chunk ends at or after the end
-    /// of `range`.
+    /// Returns consecutive chunks, starting at the start of `range`. The last chunk ends at or
+    /// after the end of `range`.
     fn search(&self, range: Range<usize>) -> Vec<ChunkCut> {
         let mut cuts: Vec<ChunkCut> = Vec::new();
         let mut shift = self.shift;
-        // Hold back a known chunk until the next one is found, because its end also depends on the first byte
-        // after it.
+        // Hold back a known chunk until the next one is found, because its end also depends on the
+        // first byte after it.
         let mut unconfirmed: Option<ChunkCut> = None;
         let mut offset = range.start;
         while unconfirmed.map_or(offset, |cut| cut.offset) < range.end {
@@ -291,8 +295,8 @@ impl<'a> ParallelChunker<'a> {
             .known
             .extent_at(known_offset)
             .is_some_and(|known| known.start == known_offset && known.extent.id == id);
-        // If the chunk is known at another offset, bytes were inserted or removed before it, and everything
-        // after it has shifted too.
+        // If the chunk is known at another offset, bytes were inserted or removed before it, and
+        // everything after it has shifted too.
         let known_start = if is_at_expected_offset {
             None
         } else {

@@ -21,10 +21,10 @@ const FUSE_MAGIC: fs::FsWord = 0x6573_5546;
 /// A file or folder that is being received, called a *part* below.
 ///
 /// - Only its owner can read it, and it is locked against other writers while it is open.
-/// - Opening it again resumes an interrupted transfer. A symlink, a hard link or another user's file in its
-///   place is rejected, because other users may be able to write to the parent folder.
-/// - Publishing it, which renames it to its final name, flushes the data before the rename and the parent
-///   folder after it.
+/// - Opening it again resumes an interrupted transfer. A symlink, a hard link or another user's
+///   file in its place is rejected, because other users may be able to write to the parent folder.
+/// - Publishing it, which renames it to its final name, flushes the data before the rename and the
+///   parent folder after it.
 /// - Dropping it removes it if it is empty, since there is nothing to resume.
 #[derive(Debug)]
 pub struct PartFile {
@@ -37,8 +37,8 @@ pub struct PartFile {
 }
 
 impl PartFile {
-    /// Returns the path of the part that belongs to `target`: `.NAME.larder-part` in the same folder. A name
-    /// that would get too long is replaced by its hash.
+    /// Returns the path of the part that belongs to `target`: `.NAME.larder-part` in the same
+    /// folder. A name that would get too long is replaced by its hash.
     pub fn path_for(target: &Path) -> PathBuf {
         let name = target.file_name().unwrap_or_default().as_bytes();
         let mut hidden = [&b"."[..], name, PART_SUFFIX.as_bytes()].concat();
@@ -51,8 +51,8 @@ impl PartFile {
     /// Opens or creates the partial file for `target`.
     ///
     /// # Errors
-    /// `Conflict` if another command is writing it, `Denied` if something else is in its place, or any local
-    /// I/O error.
+    /// `Conflict` if another command is writing it, `Denied` if something else is in its place, or
+    /// any local I/O error.
     pub fn open(target: &Path) -> Result<Self> {
         Self::open_for_target(target, FileType::RegularFile)
     }
@@ -103,8 +103,8 @@ impl PartFile {
         )?)
     }
 
-    /// Fails with `WOULDBLOCK` if the part is in use, and with `EXIST` if the existing entry is not safe to
-    /// write to.
+    /// Fails with `WOULDBLOCK` if the part is in use, and with `EXIST` if the existing entry is not
+    /// safe to write to.
     fn open_at(parent: OwnedFd, name: &OsStr, kind: FileType) -> rustix::io::Result<Self> {
         let is_folder = kind == FileType::Directory;
         // Without `NONBLOCK`, opening a FIFO could hang.
@@ -131,8 +131,8 @@ impl PartFile {
             Err(errno) => return Err(errno),
         };
         match fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            // Some file systems have no locks, and NFS has none for folders. Continue without the lock,
-            // because callers verify the content anyway.
+            // Some file systems have no locks, and NFS has none for folders. Continue without the
+            // lock, because callers verify the content anyway.
             Ok(())
             | Err(Errno::NOLCK | Errno::NOTSUP | Errno::NOSYS | Errno::BADF | Errno::ISDIR) => {}
             Err(errno) => return Err(errno),
@@ -167,8 +167,8 @@ impl PartFile {
         &self.file
     }
 
-    /// Renames the completed file to `name` within its folder. Fails with `AlreadyExists` if that name is
-    /// taken.
+    /// Renames the completed file to `name` within its folder. Fails with `AlreadyExists` if that
+    /// name is taken.
     pub fn publish(&self, name: &OsStr) -> io::Result<()> {
         self.file.sync_all()?;
         rename_new(&self.parent, &self.name, &self.parent, name)?;
@@ -182,8 +182,9 @@ impl PartFile {
         self.sync_parent()
     }
 
-    /// Renames the completed file without flushing anything, for a caller that flushes the file system before
-    /// and afterward. Fails with `AlreadyExists` if `name` is taken, unless `replace` is set.
+    /// Renames the completed file without flushing anything, for a caller that flushes the file
+    /// system before and afterward. Fails with `AlreadyExists` if `name` is taken, unless `replace`
+    /// is set.
     pub fn publish_unflushed(&self, name: &OsStr, replace: bool) -> io::Result<()> {
         if replace {
             return Ok(fs::renameat(&self.parent, &self.name, &self.parent, name)?);
@@ -191,15 +192,16 @@ impl PartFile {
         rename_new(&self.parent, &self.name, &self.parent, name)
     }
 
-    /// Moves `entry` from this partial folder into the parent folder, and renames it to `name`. Fails with
-    /// `AlreadyExists` if `name` is taken. The caller must have flushed `entry` and everything in it.
+    /// Moves `entry` from this partial folder into the parent folder, and renames it to `name`.
+    /// Fails with `AlreadyExists` if `name` is taken. The caller must have flushed `entry` and
+    /// everything in it.
     pub fn publish_entry(&self, entry: &OsStr, name: &OsStr) -> io::Result<()> {
         rename_new(&self.file, entry, &self.parent, name)?;
         self.sync_parent()
     }
 
-    /// Closes a complete file and keeps it even if it is empty, for a caller that flushes and renames many
-    /// files together.
+    /// Closes a complete file and keeps it even if it is empty, for a caller that flushes and
+    /// renames many files together.
     pub fn keep(mut self) {
         self.remove_if_empty = false;
     }
@@ -245,8 +247,8 @@ fn open_existing(
         opened => opened?,
     };
     let stat = fs::fstat(&file)?;
-    // Also accept the owner of the parent folder, because some file systems, such as FAT, give all files the
-    // same owner.
+    // Also accept the owner of the parent folder, because some file systems, such as FAT, give all
+    // files the same owner.
     let owners = [
         rustix::process::geteuid().as_raw(),
         fs::fstat(parent)?.st_uid,
@@ -261,7 +263,8 @@ fn open_existing(
     Ok(file)
 }
 
-/// Renames an entry without replacing anything. Fails with `AlreadyExists` if the new name is taken.
+/// Renames an entry without replacing anything. Fails with `AlreadyExists` if the new name is
+/// taken.
 pub(crate) fn rename_new(
     from_dir: impl AsFd,
     from: &OsStr,
@@ -280,13 +283,14 @@ pub(crate) fn rename_new(
     }
 }
 
-/// Returns true for the errors of file systems that do not support the flags of renameat2(2), such as NFS.
+/// Returns true for the errors of file systems that do not support the flags of renameat2(2), such
+/// as NFS.
 pub(crate) fn lacks_rename_flags(errno: Errno) -> bool {
     matches!(errno, Errno::INVAL | Errno::NOSYS | Errno::NOTSUP)
 }
 
-/// Returns true if one `syncfs` can replace an `fsync` of each file on the file system of `file`. It cannot
-/// on FUSE mounts, where the kernel does not forward the call.
+/// Returns true if one `syncfs` can replace an `fsync` of each file on the file system of `file`.
+/// It cannot on FUSE mounts, where the kernel does not forward the call.
 pub fn supports_syncfs(file: impl AsFd) -> bool {
     !fs::fstatfs(file).is_ok_and(|stat| stat.f_type == FUSE_MAGIC)
 }

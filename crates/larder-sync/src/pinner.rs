@@ -1,7 +1,7 @@
 //! Prefetches pinned files, and stops fetching files that the device's rules exclude.
 //!
-//! The whole tree is scanned at startup and whenever the rules change. Otherwise only changed nodes are
-//! examined. A failed task never delays the others.
+//! The whole tree is scanned at startup and whenever the rules change. Otherwise only changed nodes
+//! are examined. A failed task never delays the others.
 
 use larder_core::{DrivePath, Error, ErrorKind, Name, NodeId, Result, existing};
 use larder_drive::{
@@ -16,11 +16,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum number of queued changed nodes, and of failed tasks awaiting a retry. Beyond this, the whole tree
-/// is rescanned.
+/// Maximum number of queued changed nodes, and of failed tasks awaiting a retry. Beyond this, the
+/// whole tree is rescanned.
 const MAX_QUEUED_NODES: usize = 65_536;
-/// With this many failed tasks, the scan pauses until they are retried, because the server or the disk is
-/// probably the common cause.
+/// With this many failed tasks, the scan pauses until they are retried, because the server or the
+/// disk is probably the common cause.
 const MAX_FAILED_TASKS: usize = 1000;
 /// The pause before a retry when too many files are being fetched.
 const QUEUE_FULL_DELAY: Duration = Duration::from_millis(250);
@@ -121,8 +121,8 @@ impl ScanQueue {
                 state.needs_full_scan = true;
             }
         }
-        // Wake the thread only if there is work for it. Waking it for each of thousands of changes would cost
-        // as much as the changes themselves.
+        // Wake the thread only if there is work for it. Waking it for each of thousands of changes
+        // would cost as much as the changes themselves.
         let is_idle = !state.needs_full_scan && state.nodes.is_empty();
         drop(state);
         if !is_idle {
@@ -130,8 +130,8 @@ impl ScanQueue {
         }
     }
 
-    /// Returns the next task: changed nodes first, then the folders in `pending_folders`, then failed tasks.
-    /// Blocks if there is none, and returns `None` once the pinner has been stopped.
+    /// Returns the next task: changed nodes first, then the folders in `pending_folders`, then
+    /// failed tasks. Blocks if there is none, and returns `None` once the pinner has been stopped.
     fn next(&self, pending_folders: &mut Vec<FolderCursor>) -> Option<ScanTask> {
         let mut state = self.state.lock();
         loop {
@@ -264,15 +264,15 @@ impl PinTask {
         }
     }
 
-    /// Schedules a retry of just the failed task. The rest of the scan is not repeated, because the server
-    /// may be unreachable for days.
+    /// Schedules a retry of just the failed task. The rest of the scan is not repeated, because the
+    /// server may be unreachable for days.
     fn retry_later(&self, task: ScanTask, error: &Error) {
         tracing::debug!(%error, "failed to apply the pin rules");
         self.queue.retry_later(task, self.drive.jitter());
     }
 
-    /// Stops fetching excluded files, even if a user requested them, and files that were being fetched only
-    /// for a pin that no longer applies.
+    /// Stops fetching excluded files, even if a user requested them, and files that were being
+    /// fetched only for a pin that no longer applies.
     fn cancel_unwanted_fetches(&self) -> Result<(), ScanAbort> {
         let Some(fetcher) = self.drive.fetcher() else {
             return Ok(());
@@ -316,8 +316,8 @@ impl PinTask {
         }
     }
 
-    /// Fetches the pinned files in the next page of a folder, and adds the remainder of the folder and its
-    /// subfolders to `pending_folders`.
+    /// Fetches the pinned files in the next page of a folder, and adds the remainder of the folder
+    /// and its subfolders to `pending_folders`.
     fn scan_page(
         &self,
         cursor: &FolderCursor,
@@ -349,8 +349,8 @@ impl PinTask {
         Ok(())
     }
 
-    /// Returns the next page of a folder, with a flag on each entry that is a pinned file. Empty at the end
-    /// of the folder.
+    /// Returns the next page of a folder, with a flag on each entry that is a pinned file. Empty at
+    /// the end of the folder.
     fn list_with_pins(
         &self,
         folder: NodeId,

@@ -1,4 +1,5 @@
-//! The residency of a path: how many bytes of the files at and below it are on this device, and why.
+//! The residency of a path: how many bytes of the files at and below it are on this device, and
+//! why.
 
 use larder_core::{DrivePath, Error, Node, NodeId, Result, existing};
 use larder_drive::{DeviceRules, Drive, Subtree};
@@ -19,8 +20,8 @@ pub struct PathResidency {
 }
 
 impl PathResidency {
-    /// Computes the residency of `path` under `device_rules`, even if the rules hide the path. `catalog` is
-    /// the local replica of the server's catalog.
+    /// Computes the residency of `path` under `device_rules`, even if the rules hide the path.
+    /// `catalog` is the local replica of the server's catalog.
     ///
     /// # Errors
     /// `NotFound` if the path does not exist, or any error from the store.

@@ -1,10 +1,10 @@
-//! Serves chunks to peers: cached chunks that were downloaded from or uploaded to the server, and the chunks
-//! of the device's published folder.
+//! Serves chunks to peers: cached chunks that were downloaded from or uploaded to the server, and
+//! the chunks of the device's published folder.
 //!
-//! A chunk that belongs only to an unsent change must never be served or advertised, because a peer could use
-//! that to confirm a guess about its content. Only chunks on an explicit list are therefore served, and the
-//! list is rebuilt after changes. Each mirror has its own store, so all of these chunks belong to one
-//! project.
+//! A chunk that belongs only to an unsent change must never be served or advertised, because a peer
+//! could use that to confirm a guess about its content. Only chunks on an explicit list are
+//! therefore served, and the list is rebuilt after changes. Each mirror has its own store, so all
+//! of these chunks belong to one project.
 
 use crate::Publication;
 use crate::outbox::MirrorStore;
@@ -62,7 +62,8 @@ struct ChangeToken {
 }
 
 impl ServedChunks {
-    /// Serves the chunks of the mirror that `jobs` maintain, and the chunks of its published folder.
+    /// Serves the chunks of the mirror that `jobs` maintain, and the chunks of its published
+    /// folder.
     pub fn new(
         jobs: &Maintenance,
         publication: Option<&Publication>,
@@ -102,8 +103,8 @@ impl ServedChunks {
         }
     }
 
-    /// Appends a chunk to `buffer`, or nothing if the chunk is not currently served. `file` is only needed
-    /// for published chunks. May block on disk I/O.
+    /// Appends a chunk to `buffer`, or nothing if the chunk is not currently served. `file` is only
+    /// needed for published chunks. May block on disk I/O.
     pub fn find(&self, file: NodeId, id: &ChunkId, buffer: &mut Vec<u8>) {
         if self.pause().is_some() {
             return;
@@ -122,8 +123,8 @@ impl ServedChunks {
         }
     }
 
-    /// Returns the cipher for a file and the slices that the peer is missing. Returns `None` if this device
-    /// does not have the content, or has not sent it to the server yet.
+    /// Returns the cipher for a file and the slices that the peer is missing. Returns `None` if
+    /// this device does not have the content, or has not sent it to the server yet.
     pub fn slices(&self, request: &SliceRequest<'_>) -> Option<(SliceCipher, Vec<ChunkId>)> {
         let found = self.drive.fetcher()?.slices_for(request)?;
         // Check this last, because the file may be modified in the meantime.
@@ -133,13 +134,14 @@ impl ServedChunks {
         (queued == 0).then_some(found)
     }
 
-    /// Returns the encoded [`BloomFilter`] of the current list. It changes only when the set of chunks does.
+    /// Returns the encoded [`BloomFilter`] of the current list. It changes only when the set of
+    /// chunks does.
     pub fn bloom_filter(&self) -> Option<Bytes> {
         self.list.lock().bloom_filter.clone()
     }
 
-    /// Returns true if the list should be rebuilt: it may be stale, no rebuild is running, and at least
-    /// `idle_factor` times the duration of the last rebuild has passed. This check is cheap.
+    /// Returns true if the list should be rebuilt: it may be stale, no rebuild is running, and at
+    /// least `idle_factor` times the duration of the last rebuild has passed. This check is cheap.
     pub fn is_refresh_due(&self, idle_factor: u32) -> bool {
         let is_old = |last_attempt: ListAttempt| {
             last_attempt.change_token != self.change_token()
@@ -150,7 +152,8 @@ impl ServedChunks {
             .is_some_and(|last_attempt| last_attempt.is_none_or(is_old))
     }
 
-    /// Rebuilds the list, unless another thread is already doing so. Reads every node in the mirror.
+    /// Rebuilds the list, unless another thread is already doing so. Reads every node in the
+    /// mirror.
     pub fn refresh(&self) {
         let Some(mut last_attempt) = self.last_attempt.try_lock() else {
             return;
@@ -192,11 +195,12 @@ impl ServedChunks {
         };
     }
 
-    /// Returns the ids of the chunks to serve, plus a marker id for each published file, which tells peers
-    /// that this device has the file.
+    /// Returns the ids of the chunks to serve, plus a marker id for each published file, which
+    /// tells peers that this device has the file.
     fn ids(&self) -> Result<Vec<ChunkId>> {
-        // List the chunks before looking for unsent ones. A chunk without a lease already belongs to a
-        // commit, so the steps below will see that commit, and exclude the chunk if it is unsent.
+        // List the chunks before looking for unsent ones. A chunk without a lease already belongs
+        // to a commit, so the steps below will see that commit, and exclude the chunk if it is
+        // unsent.
         let mut ids = self.store.newest_chunks(BloomFilter::MAX_CHUNKS)?;
         let changed: Result<HashSet<NodeId>> = MirrorStore::new(self.catalog.clone())
             .dirty_nodes()

@@ -1,6 +1,6 @@
-//! Allocates node ids from a range shared by all folders that a device syncs with a project, since a server
-//! grants only a few ranges. An id must never be reused, so a block is recorded as reserved before any of its
-//! ids are handed out.
+//! Allocates node ids from a range shared by all folders that a device syncs with a project, since
+//! a server grants only a few ranges. An id must never be reused, so a block is recorded as
+//! reserved before any of its ids are handed out.
 
 use crate::mirror::ids::UsedBlocks;
 use larder_core::{Error, Result};
@@ -50,8 +50,8 @@ impl SharedIds {
         ids.ok_or_else(|| Error::corrupt("a new id range has no free block"))
     }
 
-    /// Abandons the current range, whose ids may already be in use if this device or the server was restored
-    /// from a backup.
+    /// Abandons the current range, whose ids may already be in use if this device or the server was
+    /// restored from a backup.
     pub(crate) fn discard_range(&self) -> Result<()> {
         let _lock = self.lock()?;
         self.disk().replace(RANGE_FILE, NO_RANGE)

@@ -1,4 +1,5 @@
-//! Fetches the chunks of many small files in a few requests, for folder sync and for downloads of folders.
+//! Fetches the chunks of many small files in a few requests, for folder sync and for downloads of
+//! folders.
 
 use crate::chunks::hash_mismatch_error;
 use bytes::Bytes;
@@ -6,15 +7,15 @@ use larder_core::{ChunkId, ManifestRoot, NodeId, Result};
 use larder_device_proto::{Cancel, FileChunk, MAX_FETCH_CHUNKS, Origin};
 use std::collections::HashMap;
 
-/// Adds the verified chunks of `files` to `chunks`, unless they are already there. The caller bounds the
-/// total size of the files.
+/// Adds the verified chunks of `files` to `chunks`, unless they are already there. The caller
+/// bounds the total size of the files.
 ///
-/// Chunks that are corrupt, absent from the server or listed in manifest pages are left out. Request those
-/// per file, so that an error affects only that file.
+/// Chunks that are corrupt, absent from the server or listed in manifest pages are left out.
+/// Request those per file, so that an error affects only that file.
 ///
 /// # Errors
-/// `Corrupt` for a chunk of the wrong length, or any error from the server. The chunks that arrived before
-/// the error are kept.
+/// `Corrupt` for a chunk of the wrong length, or any error from the server. The chunks that arrived
+/// before the error are kept.
 pub fn fetch_small_files<'a>(
     origin: &dyn Origin,
     files: impl Iterator<Item = (NodeId, &'a ManifestRoot)>,
@@ -38,8 +39,8 @@ pub fn fetch_small_files<'a>(
         origin.file_chunks(wanted, &Cancel::new(), &mut |index, body| {
             let Some(body) = body else { return Ok(()) };
             let id = wanted[index].id;
-            // A device that publishes a file could declare short chunks and send long ones to exhaust our
-            // memory.
+            // A device that publishes a file could declare short chunks and send long ones to
+            // exhaust our memory.
             if lengths.get(&id) != Some(&(body.len() as u64)) {
                 return Err(hash_mismatch_error());
             }

@@ -26,7 +26,8 @@ pub struct SyncDeps {
 }
 
 impl SyncDeps {
-    /// Connects the components. From now on, `drive` is notified of all server state that `mirror` stores.
+    /// Connects the components. From now on, `drive` is notified of all server state that `mirror`
+    /// stores.
     pub fn new(
         drive: Arc<Drive>,
         mirror: Arc<Mirror>,

@@ -1,7 +1,7 @@
 //! Watches local folders for changes, using inotify(7).
 //!
-//! Folders are watched individually, and only on request. This keeps the watcher out of file systems mounted
-//! below them, which may be Larder's own mounts.
+//! Folders are watched individually, and only on request. This keeps the watcher out of file
+//! systems mounted below them, which may be Larder's own mounts.
 
 use notify::event::ModifyKind;
 use notify::{
@@ -14,11 +14,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The events to subscribe to: changes, and close after write. Without this mask, the kernel would also
-/// report every file that a scan opens, which could overflow its queue.
+/// The events to subscribe to: changes, and close after write. Without this mask, the kernel would
+/// also report every file that a scan opens, which could overflow its queue.
 const EVENTS: EventKindMask = EventKindMask::CORE.union(EventKindMask::ACCESS_CLOSE);
-/// Changes are reported once there have been no more for this long, because saving a file produces several
-/// events.
+/// Changes are reported once there have been no more for this long, because saving a file produces
+/// several events.
 const DEBOUNCE: Duration = Duration::from_millis(200);
 /// Maximum delay of a report while changes keep arriving.
 const MAX_DELAY: Duration = Duration::from_secs(1);
@@ -70,7 +70,8 @@ struct WatchState {
     all_changed: bool,
     /// The times of the first and the last of these changes.
     times: Option<(Instant, Instant)>,
-    /// The folders that are watched. A folder that is renamed has to be watched again under its new path.
+    /// The folders that are watched. A folder that is renamed has to be watched again under its new
+    /// path.
     watched: BTreeSet<PathBuf>,
     is_stopped: bool,
 }
@@ -100,8 +101,8 @@ impl FolderWatcher {
         self.changes.state.lock().watched.clear();
     }
 
-    /// Starts watching `folder`, but not its subfolders. Returns true if a new watch was added, in which case
-    /// earlier changes in and below the folder may have been missed.
+    /// Starts watching `folder`, but not its subfolders. Returns true if a new watch was added, in
+    /// which case earlier changes in and below the folder may have been missed.
     pub(crate) fn watch(&self, folder: &Path) -> bool {
         if !self
             .changes
@@ -123,8 +124,8 @@ impl FolderWatcher {
             Some(Err(error)) => error,
         };
         self.changes.state.lock().watched.remove(folder);
-        // A folder that was deleted or replaced by a file shows up as a change to its parent, and so does
-        // a folder that becomes readable.
+        // A folder that was deleted or replaced by a file shows up as a change to its parent, and
+        // so does a folder that becomes readable.
         let is_gone = match &error.kind {
             ErrorKind::PathNotFound => true,
             ErrorKind::Io(e) => {
@@ -197,8 +198,8 @@ impl FolderChanges {
         }));
     }
 
-    /// Waits for folders to change and then go quiet. Returns `None` if nothing changes within `timeout`, or
-    /// once watching has stopped.
+    /// Waits for folders to change and then go quiet. Returns `None` if nothing changes within
+    /// `timeout`, or once watching has stopped.
     pub fn wait(&self, timeout: Duration) -> Option<ChangedFolders> {
         let deadline = Instant::now() + timeout;
         let mut state = self.state.lock();
@@ -244,8 +245,8 @@ impl FolderChanges {
 }
 
 impl WatchState {
-    /// Removes a folder and its descendants from the watched set. After a rename, their changes are no longer
-    /// reported.
+    /// Removes a folder and its descendants from the watched set. After a rename, their changes are
+    /// no longer reported.
     fn forget(&mut self, folder: &Path) {
         let candidates = self
             .watched

@@ -1,7 +1,8 @@
 //! The exhaustive loss test of a backup, which runs against any [`ObjectStore`].
 //!
-//! It makes a backup with three epochs, and then loses or corrupts each object in turn. If the server is
-//! alive, the backup must heal. Otherwise a restore must be complete, or must name what is missing.
+//! It makes a backup with three epochs, and then loses or corrupts each object in turn. If the
+//! server is alive, the backup must heal. Otherwise a restore must be complete, or must name what
+//! is missing.
 
 use crate::Random;
 use bytes::Bytes;
@@ -105,7 +106,8 @@ pub fn check_each_object(objects: Arc<dyn ObjectStore>, damage: Damage, server: 
     }
 }
 
-/// Writes a backup whose last epoch has a pruned manifest, several parts in its last segment, and deltas.
+/// Writes a backup whose last epoch has a pruned manifest, several parts in its last segment, and
+/// deltas.
 fn make_backup(objects: &Arc<Recording>) -> Machine {
     let first = Machine::new(objects);
     std::fs::write(first.folder.path().join(EXTRA_FILE), "secret").expect("the file is written");

@@ -1,7 +1,9 @@
-//! A small mutation fuzzer, which randomly mutates valid inputs to find ones that make a parser panic.
+//! A small mutation fuzzer, which randomly mutates valid inputs to find ones that make a parser
+//! panic.
 //!
-//! Its interface uses only bytes and text, so it works in the unit tests of any crate, including the crates
-//! that this one depends on. The generated inputs are determined entirely by `LARDER_TEST_SEED`.
+//! Its interface uses only bytes and text, so it works in the unit tests of any crate, including
+//! the crates that this one depends on. The generated inputs are determined entirely by
+//! `LARDER_TEST_SEED`.
 
 use crate::{Random, scaled};
 use std::ops::Range;
@@ -12,8 +14,8 @@ const RUNS: u64 = 2000;
 const MAX_MUTATIONS: u64 = 4;
 /// The maximum length of a slice that is removed or repeated, in bytes.
 const MAX_SLICE_BYTES: u64 = 16;
-/// The maximum number of times a slice is repeated, as a power of two. Deep nesting and long lists need many
-/// repetitions.
+/// The maximum number of times a slice is repeated, as a power of two. Deep nesting and long lists
+/// need many repetitions.
 const MAX_REPEATS_LOG2: u64 = 6;
 
 /// Tokens that are significant in various formats, and some multi-byte characters.
@@ -37,7 +39,8 @@ impl Drop for PrintOnPanic<'_> {
     }
 }
 
-/// Calls `parse` with each of `inputs` and then with thousands of mutated copies. `inputs` must not be empty.
+/// Calls `parse` with each of `inputs` and then with thousands of mutated copies. `inputs` must not
+/// be empty.
 ///
 /// # Panics
 /// If `parse` panics. The offending input is printed.
@@ -110,8 +113,8 @@ fn replace(bytes: &mut Vec<u8>, range: Range<usize>, replacement: &[u8]) {
     drop(bytes.splice(range, replacement.iter().copied()));
 }
 
-/// Returns the range of the next run of digits at or after `at`, or an empty range at the end if there is
-/// none.
+/// Returns the range of the next run of digits at or after `at`, or an empty range at the end if
+/// there is none.
 fn digits_from(bytes: &[u8], at: usize) -> Range<usize> {
     let is_digit = |byte: &&u8| byte.is_ascii_digit();
     let start = at

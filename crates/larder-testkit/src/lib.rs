@@ -1,13 +1,16 @@
-//! Test utilities shared by several crates, which use it only as a dev-dependency. It must not depend on any
-//! crate above `larder-store`, because the tests of `larder-store` would then have to compile that crate too.
+//! Test utilities shared by several crates, which use it only as a dev-dependency. It must not
+//! depend on any crate above `larder-store`, because the tests of `larder-store` would then have to
+//! compile that crate too.
 //!
-//! - Randomized tests: [`Random`], [`fuzz()`] and [`property_config`] all follow the [`seed`] of the test
-//!   run, and [`scaled`] sizes a test for soak runs. [`tree_model`] is a reference model of a file tree.
-//! - Fakes: [`Server`] is an in-process server for device tests, [`objects`] is an in-memory object store,
-//!   and [`faulty`] injects errors into a store or catalog.
-//! - Real services: [`bucket`] runs an S3 store, and [`postgres`] runs PostgreSQL. Call [`skip`] if a
-//!   prerequisite is missing.
-//! - Conformance: [`backup_loss`] checks that a backup in any object store survives the loss of each object.
+//! - Randomized tests: [`Random`], [`fuzz()`] and [`property_config`] all follow the [`seed`] of
+//!   the test run, and [`scaled`] sizes a test for soak runs. [`tree_model`] is a reference model
+//!   of a file tree.
+//! - Fakes: [`Server`] is an in-process server for device tests, [`objects`] is an in-memory object
+//!   store, and [`faulty`] injects errors into a store or catalog.
+//! - Real services: [`bucket`] runs an S3 store, and [`postgres`] runs PostgreSQL. Call [`skip`] if
+//!   a prerequisite is missing.
+//! - Conformance: [`backup_loss`] checks that a backup in any object store survives the loss of
+//!   each object.
 //! - Helpers: [`load`] has time limits that tolerate a busy machine, [`log`] captures log output,
 //!   [`free_port`] reserves a port, and [`million`] fills a very large folder.
 //!

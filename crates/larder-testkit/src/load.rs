@@ -1,9 +1,10 @@
 //! Time limits for tests that also hold up on a busy machine.
 //!
-//! On an idle machine, a documented limit applies exactly, unless the CPU is slow. If other work competes for
-//! the CPUs or the disk, the limit is multiplied. The bugs that these limits catch, such as waiting for a
-//! whole transfer or for an unresponsive server, take far longer than that. In CI the limit is always
-//! multiplied, because the machine may be paused for seconds without leaving any trace.
+//! On an idle machine, a documented limit applies exactly, unless the CPU is slow. If other work
+//! competes for the CPUs or the disk, the limit is multiplied. The bugs that these limits catch,
+//! such as waiting for a whole transfer or for an unresponsive server, take far longer than that.
+//! In CI the limit is always multiplied, because the machine may be paused for seconds without
+//! leaving any trace.
 
 use std::time::{Duration, Instant};
 
@@ -21,8 +22,8 @@ const CONTENTION_THRESHOLD: f64 = 1.25;
 const CALIBRATION_STEPS: u32 = 16_000_000;
 /// The CPU time that the calibration loop takes on a 2.7 GHz processor.
 const REFERENCE_CPU_TIME: Duration = Duration::from_millis(30);
-/// The machine counts as busy if tasks were stalled on CPU or I/O for more than this percentage of the last
-/// ten seconds. Source: Documentation/accounting/psi.rst.
+/// The machine counts as busy if tasks were stalled on CPU or I/O for more than this percentage of
+/// the last ten seconds. Source: Documentation/accounting/psi.rst.
 const PRESSURE_THRESHOLD_PERCENT: f64 = 15.0;
 
 /// Panics unless `elapsed` is below `limit`, or below a multiple of it on a busy machine.
@@ -37,8 +38,8 @@ pub fn assert_within(elapsed: Duration, limit: Duration, description: &str) {
         "{description}: took {elapsed:?}, but the limit is {slow_limit:?}"
     );
     println!("{description}: {elapsed:?} on a slow or busy machine");
-    // Take the larger of the two factors (slow CPU and busy machine) rather than their product, because a
-    // client would give up before such a long limit.
+    // Take the larger of the two factors (slow CPU and busy machine) rather than their product,
+    // because a client would give up before such a long limit.
     assert!(
         elapsed < slow_limit.max(limit * BUSY_FACTOR),
         "{description}: took {elapsed:?}, which is too long even for a busy machine"
@@ -60,8 +61,8 @@ pub fn slowness() -> f64 {
     (elapsed.as_secs_f64() / REFERENCE_CPU_TIME.as_secs_f64()).max(1.0)
 }
 
-/// Like [`assert_within`], but checks the fastest of several attempts, because other processes may briefly
-/// delay any single one. `attempt` returns how long it took.
+/// Like [`assert_within`], but checks the fastest of several attempts, because other processes may
+/// briefly delay any single one. `attempt` returns how long it took.
 #[track_caller]
 pub fn assert_fastest_within(
     limit: Duration,
@@ -78,10 +79,10 @@ pub fn assert_fastest_within(
     assert_within(fastest, limit, description);
 }
 
-/// Returns the result of `attempt` once it succeeds. Use this when the program under test allows only the
-/// time `allowed` for the attempt, for example between receiving a signal and exiting. A failure panics only
-/// if the attempt finished within that time. If it took longer, the machine was busy or paused, and the
-/// attempt is retried.
+/// Returns the result of `attempt` once it succeeds. Use this when the program under test allows
+/// only the time `allowed` for the attempt, for example between receiving a signal and exiting. A
+/// failure panics only if the attempt finished within that time. If it took longer, the machine was
+/// busy or paused, and the attempt is retried.
 #[track_caller]
 pub fn retry_if_too_slow<T>(
     allowed: Duration,
@@ -101,8 +102,8 @@ pub fn retry_if_too_slow<T>(
     panic!("no attempt took less than {allowed:?}: {last_error}");
 }
 
-/// Returns true if other work is competing for the CPUs or the disk, or was a moment ago. The recent past
-/// matters because the measured operation has already finished. Always true in CI.
+/// Returns true if other work is competing for the CPUs or the disk, or was a moment ago. The
+/// recent past matters because the measured operation has already finished. Always true in CI.
 pub fn is_busy() -> bool {
     crate::settings::is_ci()
         || is_cpu_contended()

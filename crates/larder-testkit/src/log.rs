@@ -22,8 +22,9 @@ impl Write for Lines {
 
 /// Runs `work`, and returns everything that this thread logs during it at `level` or above.
 pub fn capture_logs(level: Level, work: impl FnOnce()) -> String {
-    // While only one subscriber exists, tracing asks the current thread's subscriber whether a new call site
-    // is enabled, and caches the result for all threads. A parallel test could then disable our messages.
+    // While only one subscriber exists, tracing asks the current thread's subscriber whether a new
+    // call site is enabled, and caches the result for all threads. A parallel test could then
+    // disable our messages.
     static SECOND_SUBSCRIBER: OnceLock<Dispatch> = OnceLock::new();
     SECOND_SUBSCRIBER.get_or_init(|| Dispatch::new(NoSubscriber::default()));
 

@@ -14,8 +14,8 @@ pub fn file_name(number: u64) -> String {
     format!("{number:08}")
 }
 
-/// Returns the operations that fill `parent` with empty files named by their numbers. Each batch is meant for
-/// one commit.
+/// Returns the operations that fill `parent` with empty files named by their numbers. Each batch is
+/// meant for one commit.
 pub fn batches(catalog: &dyn Catalog, parent: NodeId) -> impl Iterator<Item = Vec<Op>> {
     let create = move |number| empty_file(catalog, parent, &file_name(number));
     (0..FILE_COUNT)

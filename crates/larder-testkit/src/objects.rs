@@ -83,8 +83,8 @@ impl MemoryObjects {
         }
     }
 
-    /// Returns a new store that contains the objects currently in this one. Bodies are shared, so this is
-    /// cheap.
+    /// Returns a new store that contains the objects currently in this one. Bodies are shared, so
+    /// this is cheap.
     pub fn snapshot(&self) -> Self {
         Self {
             contents: Arc::new(Mutex::new(self.contents.lock().clone())),
@@ -102,8 +102,8 @@ impl MemoryObjects {
         self.client.lock().is_unreachable = is_unreachable;
     }
 
-    /// Calls `hook` with the method and object name before each request. The hook may block, and may use this
-    /// store. If it returns an error, the request fails and has no effect.
+    /// Calls `hook` with the method and object name before each request. The hook may block, and
+    /// may use this store. If it returns an error, the request fails and has no effect.
     pub fn set_hook(&self, hook: impl Fn(Method, &str) -> Result<()> + Send + Sync + 'static) {
         self.client.lock().hook = Some(Arc::new(hook));
     }
@@ -228,8 +228,8 @@ impl ObjectStore for MemoryObjects {
 }
 
 impl Client {
-    /// Decides whether the fault that `rate` selects occurs for this request. If so, returns a random number,
-    /// such as for choosing the byte to damage.
+    /// Decides whether the fault that `rate` selects occurs for this request. If so, returns a
+    /// random number, such as for choosing the byte to damage.
     fn fault(&mut self, rate: fn(&Faults) -> u64) -> Option<u64> {
         let (random, faults) = self.faults.as_mut()?;
         if rate(faults) == 0 || !random.one_in(rate(faults)) {

@@ -1,7 +1,7 @@
 //! Builds the headers of photos. Source: Exif 2.32 (CIPA DC-008), § 4.6.
 
-/// Returns the Exif data of a sideways photo from an `LG G6`. `date` has the form `2019:07:11 12:00:00`, and
-/// `zone` the form `+02:00`.
+/// Returns the Exif data of a sideways photo from an `LG G6`. `date` has the form
+/// `2019:07:11 12:00:00`, and `zone` the form `+02:00`.
 pub fn exif(date: &str, zone: &str) -> Vec<u8> {
     let parts: [&[u8]; 9] = [
         b"MM\0\x2a\0\0\0\x08\0\x04",

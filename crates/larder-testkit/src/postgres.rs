@@ -1,5 +1,5 @@
-//! A real PostgreSQL server in a temporary folder, which a test can kill, pause or fail over to a standby.
-//! Its processes and folder are cleaned up on drop, and also if the test is killed.
+//! A real PostgreSQL server in a temporary folder, which a test can kill, pause or fail over to a
+//! standby. Its processes and folder are cleaned up on drop, and also if the test is killed.
 
 use std::fs;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -14,8 +14,8 @@ const STATE_CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The user `larder` needs no password, and all others do.
 const PG_HBA_CONF: &str = "local all all trust\nlocal replication all trust\nhost all larder all trust\n\
                       host replication larder all trust\nhost all all all scram-sha-256\n";
-/// A script that waits until the test closes its input, then kills every process working in the folder `$0`
-/// and removes the folder.
+/// A script that waits until the test closes its input, then kills every process working in the
+/// folder `$0` and removes the folder.
 const CLEANUP_SCRIPT: &str = "read _; for round in 1 2; do \
                         kill -9 $(find /proc/[0-9]*/cwd -maxdepth 0 -lname \"$0/*\" | cut -d/ -f3); done; \
                         rm -rf \"$0\"";
@@ -25,8 +25,8 @@ const CLEANUP_SCRIPT: &str = "read _; for round in 1 2; do \
 pub struct Machine {
     /// The address on which it listens.
     pub address: IpAddr,
-    /// A command prefix for running processes on that machine, such as `nsenter --net=FILE`. Empty for the
-    /// local machine.
+    /// A command prefix for running processes on that machine, such as `nsenter --net=FILE`. Empty
+    /// for the local machine.
     pub launcher: Vec<String>,
 }
 
@@ -76,8 +76,8 @@ impl Postgres {
         );
         fs::write(postgres.data_dir().join("pg_hba.conf"), PG_HBA_CONF)
             .expect("the file is written");
-        // fsync is unnecessary, because killing a process loses nothing that it has written. `ALTER SYSTEM`
-        // can override these settings.
+        // fsync is unnecessary, because killing a process loses nothing that it has written.
+        // `ALTER SYSTEM` can override these settings.
         let settings = "fsync = off\nshared_buffers = 32MB\n";
         fs::write(postgres.data_dir().join("postgresql.auto.conf"), settings)
             .expect("the file is written");
@@ -140,7 +140,8 @@ impl Postgres {
         self.folder.join("data")
     }
 
-    /// Runs SQL, and returns its rows as lines with `|` between the values. It does not use the network.
+    /// Runs SQL, and returns its rows as lines with `|` between the values. It does not use the
+    /// network.
     pub fn sql(&self, statements: &str) -> String {
         output(
             self.client("psql")
@@ -256,8 +257,8 @@ impl Postgres {
         client
     }
 
-    /// Sends a signal to all of the server's processes, and returns their IDs. They must be signaled
-    /// individually, because each has its own process group.
+    /// Sends a signal to all of the server's processes, and returns their IDs. They must be
+    /// signaled individually, because each has its own process group.
     fn signal(&self, name: &str) -> Vec<u32> {
         let Some(server) = self.server.as_ref().map(Child::id) else {
             return Vec::new();
@@ -317,7 +318,8 @@ pub fn bin_dir() -> Option<PathBuf> {
         .max()
 }
 
-/// Returns a command that drops root privileges if necessary, because PostgreSQL refuses to run as root.
+/// Returns a command that drops root privileges if necessary, because PostgreSQL refuses to run as
+/// root.
 fn unprivileged_command(launcher: &[String], program: impl AsRef<Path>) -> Command {
     let mut command = Command::new("env");
     command
@@ -355,7 +357,8 @@ fn send_signal(signal: &str, processes: &[u32]) {
     kill.output().expect("the shell starts");
 }
 
-/// Returns the fields of a process's stat line, starting with its state and its parent. See proc_pid_stat(5).
+/// Returns the fields of a process's stat line, starting with its state and its parent. See
+/// proc_pid_stat(5).
 fn proc_stat(process: u32) -> Option<String> {
     let line = fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     Some(line.rsplit_once(") ")?.1.to_owned())

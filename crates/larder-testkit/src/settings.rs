@@ -1,7 +1,8 @@
-//! The environment variables that configure tests: the seed, the scale, and whether tests may be skipped.
+//! The environment variables that configure tests: the seed, the scale, and whether tests may be
+//! skipped.
 //!
-//! Without any of them, tests are deterministic and run at their smallest size. `tests/run soak` sets a
-//! random seed and a large scale.
+//! Without any of them, tests are deterministic and run at their smallest size. `tests/run soak`
+//! sets a random seed and a large scale.
 
 use proptest::test_runner::{Config, RngSeed};
 use std::fs::OpenOptions;
@@ -27,7 +28,8 @@ fn number(name: &str) -> Option<u64> {
     )
 }
 
-/// Returns `LARDER_TEST_SEED`, or a constant if it is unset. Prints the seed, so that a failed test shows it.
+/// Returns `LARDER_TEST_SEED`, or a constant if it is unset. Prints the seed, so that a failed test
+/// shows it.
 ///
 /// # Panics
 /// If the variable is not a number.
@@ -50,7 +52,8 @@ pub fn is_scaled_up() -> bool {
     scaled(1) > 1
 }
 
-/// Returns the configuration of a property test that follows [`seed`], with a [`scaled`] number of `cases`.
+/// Returns the configuration of a property test that follows [`seed`], with a [`scaled`] number of
+/// `cases`.
 pub fn property_config(cases: u32) -> Config {
     Config {
         cases: u32::try_from(scaled(cases.into())).unwrap_or(u32::MAX),
@@ -67,8 +70,9 @@ pub(crate) fn is_ci() -> bool {
 
 /// Reports that the current test is skipped because this machine lacks a prerequisite.
 ///
-/// The report bypasses the output capture of `cargo test`. nextest captures everything, so the report is also
-/// appended to the file named by `LARDER_TEST_SKIPS`, which `tests/run` prints when it finishes.
+/// The report bypasses the output capture of `cargo test`. nextest captures everything, so the
+/// report is also appended to the file named by `LARDER_TEST_SKIPS`, which `tests/run` prints when
+/// it finishes.
 ///
 /// # Panics
 /// If `CI` is set, because a skipped test counts as a failure there.

@@ -1,6 +1,6 @@
-//! A reference model of POSIX namespace operations over a small inode table, for randomized tests. A test
-//! performs each operation both on the model and on a drive or mount, and compares the results. An operation
-//! may be applied only if `expected_errors` returns nothing for it.
+//! A reference model of POSIX namespace operations over a small inode table, for randomized tests.
+//! A test performs each operation both on the model and on a drive or mount, and compares the
+//! results. An operation may be applied only if `expected_errors` returns nothing for it.
 
 use larder_core::{ErrorKind, Name, NodeKind};
 use std::collections::BTreeMap;
@@ -110,7 +110,8 @@ impl Model {
         self.inodes[&id].kind == NodeKind::Folder
     }
 
-    /// Returns true if the node has lost its last name. Nothing can be created in it or linked to it then.
+    /// Returns true if the node has lost its last name. Nothing can be created in it or linked to
+    /// it then.
     fn is_deleted(&self, id: u64) -> bool {
         id != self.root && self.inodes[&id].name_count == 0
     }
@@ -212,8 +213,8 @@ impl Model {
         expected_errors
     }
 
-    /// Applies an operation that must succeed. A new node gets the number `new_id`. Returns the affected
-    /// node.
+    /// Applies an operation that must succeed. A new node gets the number `new_id`. Returns the
+    /// affected node.
     pub fn apply(&mut self, op: &Op, new_id: u64) -> u64 {
         match op {
             Op::Create(location, inode) => {

@@ -1,5 +1,5 @@
-//! The on-disk thumbnail cache, with one file per thumbnail. A full or failing disk only costs time, because
-//! thumbnails can be regenerated.
+//! The on-disk thumbnail cache, with one file per thumbnail. A full or failing disk only costs
+//! time, because thumbnails can be regenerated.
 
 use parking_lot::Mutex;
 use rustix::fs::{Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, futimens};
@@ -131,7 +131,8 @@ impl ThumbnailCache {
         Ok(entries)
     }
 
-    /// Returns the path of a cached file. Files are spread over 256 subfolders to keep each folder small.
+    /// Returns the path of a cached file. Files are spread over 256 subfolders to keep each folder
+    /// small.
     fn path(&self, name: &str) -> PathBuf {
         self.folder.join(Path::new(&name[..2])).join(name)
     }

@@ -1,5 +1,5 @@
-//! Limits the number of running decoders. Users take turns, so that one user's slow files do not keep the
-//! others waiting.
+//! Limits the number of running decoders. Users take turns, so that one user's slow files do not
+//! keep the others waiting.
 
 use larder_core::{Result, stop};
 use parking_lot::{Condvar, Mutex};
@@ -17,8 +17,8 @@ pub(crate) struct Cpus {
 
 struct State {
     free: usize,
-    /// The users who get the next CPUs, in order. Only one request of each user is in this queue, and the
-    /// user's other requests wait to join it.
+    /// The users who get the next CPUs, in order. Only one request of each user is in this queue,
+    /// and the user's other requests wait to join it.
     queue: VecDeque<String>,
 }
 

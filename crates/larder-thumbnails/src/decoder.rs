@@ -7,15 +7,16 @@ use std::ffi::OsStr;
 use std::io::{self, Read, Write};
 use std::process::ExitCode;
 
-/// Generates a thumbnail if this process was spawned for that purpose, and returns `None` otherwise. A binary
-/// that uses [`crate::Thumbnails`] must call this first, and exit with the returned code if there is one.
+/// Generates a thumbnail if this process was spawned for that purpose, and returns `None`
+/// otherwise. A binary that uses [`crate::Thumbnails`] must call this first, and exit with the
+/// returned code if there is one.
 pub fn decoder() -> Option<ExitCode> {
     let mut arguments = std::env::args_os();
     if arguments.next()? != PROCESS_NAME {
         return None;
     }
-    // If memory runs out, the kernel should kill this process and not the server, even if the server is
-    // larger. Source: proc_pid_oom_score_adj(5).
+    // If memory runs out, the kernel should kill this process and not the server, even if the
+    // server is larger. Source: proc_pid_oom_score_adj(5).
     let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
     let task = arguments.next()?;
     if let Some(tool) = ExternalTool::for_task(&task) {
@@ -34,7 +35,8 @@ pub fn decoder() -> Option<ExitCode> {
     )
 }
 
-/// Returns `ExitCode::FAILURE` if the content cannot be decoded, and an error if the machine is at fault.
+/// Returns `ExitCode::FAILURE` if the content cannot be decoded, and an error if the machine is at
+/// fault.
 fn thumbnail_from_stdin(size: ThumbnailSize, option: &OsStr) -> io::Result<ExitCode> {
     // Lower the priority, because other work matters more.
     let _ = rustix::process::nice(10);

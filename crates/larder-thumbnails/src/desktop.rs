@@ -22,7 +22,8 @@ pub struct CacheEntry {
 }
 
 impl CacheEntry {
-    /// Returns the entry for the absolute path `file` in `cache`, which is usually `~/.cache/thumbnails`.
+    /// Returns the entry for the absolute path `file` in `cache`, which is usually
+    /// `~/.cache/thumbnails`.
     pub fn new(cache: PathBuf, file: &Path) -> Self {
         let mut uri = b"file://".to_vec();
         for byte in file.as_os_str().as_bytes() {
@@ -39,7 +40,8 @@ impl CacheEntry {
         }
     }
 
-    /// Stores a thumbnail that a server has generated. It is valid while the file's mtime is `mtime_secs`.
+    /// Stores a thumbnail that a server has generated. It is valid while the file's mtime is
+    /// `mtime_secs`.
     ///
     /// # Errors
     /// Fails if the image is invalid or larger than 2048 pixels, or if the cache cannot be written.
@@ -65,7 +67,8 @@ impl CacheEntry {
         Ok(())
     }
 
-    /// Removes GNOME's record of a failed attempt, if there is one. GNOME never retries while it exists.
+    /// Removes GNOME's record of a failed attempt, if there is one. GNOME never retries while it
+    /// exists.
     pub fn forget_failure(&self) {
         let _ = fs::remove_file(self.path("fail/gnome-thumbnail-factory"));
     }

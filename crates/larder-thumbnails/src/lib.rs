@@ -1,12 +1,13 @@
 //! Generates and caches thumbnails for file listings and photo galleries.
 //!
-//! Start with [`Thumbnails`], which generates a thumbnail of a [`ThumbnailSource`] on demand in one of the
-//! sizes in [`ThumbnailSize`], and caches it under its [`ThumbnailKey`]. Thumbnails can always be
-//! regenerated, so they are not backed up, and `cache` evicts the least recently used ones.
+//! Start with [`Thumbnails`], which generates a thumbnail of a [`ThumbnailSource`] on demand in one
+//! of the sizes in [`ThumbnailSize`], and caches it under its [`ThumbnailKey`]. Thumbnails can
+//! always be regenerated, so they are not backed up, and `cache` evicts the least recently used
+//! ones.
 //!
-//! Image decoders are large, and their input comes from anyone who can add a file. They therefore run in a
-//! sandboxed child process that has no access to files or the network, and limited memory and time. The child
-//! is the current binary, which must call [`decoder()`] at the start of `main`.
+//! Image decoders are large, and their input comes from anyone who can add a file. They therefore
+//! run in a sandboxed child process that has no access to files or the network, and limited memory
+//! and time. The child is the current binary, which must call [`decoder()`] at the start of `main`.
 //!
 //! - `cpus` shares the CPUs fairly between users.
 //! - `process` spawns the child process, and `decoder` is its entry point.
@@ -58,12 +59,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use tool::ExternalTool;
 
-/// The maximum size of an image to decode, in bytes. The child process needs memory for both the file and its
-/// pixels.
+/// The maximum size of an image to decode, in bytes. The child process needs memory for both the
+/// file and its pixels.
 const MAX_IMAGE_BYTES: u64 = 64 << 20;
 /// The maximum number of undecodable contents that are remembered. On overflow, all are forgotten.
 const MAX_UNDECODABLE: usize = 20_000;
-/// Part of the name of each cached thumbnail. Increase it to discard thumbnails that were rendered wrongly.
+/// Part of the name of each cached thumbnail. Increase it to discard thumbnails that were rendered
+/// wrongly.
 const REVISION: &str = "2";
 
 /// The size of a thumbnail, given as the length of its longer side.
@@ -115,8 +117,8 @@ pub trait ThumbnailCipher: Send + Sync {
     fn decrypt(&self, name: &str, ciphertext: Vec<u8>) -> Result<Option<Vec<u8>>>;
 }
 
-/// Identifies the content that a thumbnail shows. The digest alone is not enough, because a device can claim
-/// to host content of which it only knows the digest.
+/// Identifies the content that a thumbnail shows. The digest alone is not enough, because a device
+/// can claim to host content of which it only knows the digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ThumbnailKey {
     /// Identifies the project.
@@ -151,8 +153,8 @@ impl ThumbnailKey {
     }
 }
 
-/// Deletes the thumbnails in `folder` whose key `is_current` rejects. This is safe while a [`Thumbnails`]
-/// uses the folder.
+/// Deletes the thumbnails in `folder` whose key `is_current` rejects. This is safe while a
+/// [`Thumbnails`] uses the folder.
 ///
 /// # Errors
 /// Disk errors.
@@ -163,7 +165,8 @@ pub fn remove_stale(folder: &Path, is_current: &dyn Fn(ThumbnailKey) -> bool) ->
         .map_err(|e| Error::io("removing thumbnails", e))
 }
 
-/// Generates a thumbnail of a built-in image, to check that this process can run the sandboxed decoder.
+/// Generates a thumbnail of a built-in image, to check that this process can run the sandboxed
+/// decoder.
 ///
 /// # Errors
 /// `Unavailable` if the decoder cannot run or produces no thumbnail; errors from starting it.
@@ -194,8 +197,8 @@ pub trait ThumbnailSource {
 pub struct Thumbnails {
     cache: ThumbnailCache,
     cipher: Box<dyn ThumbnailCipher>,
-    /// The contents that a decoder has rejected. They are not stored on disk, because a tool reports
-    /// a missing codec or a lack of threads in the same way as corrupt content.
+    /// The contents that a decoder has rejected. They are not stored on disk, because a tool
+    /// reports a missing codec or a lack of threads in the same way as corrupt content.
     undecodable: Mutex<HashSet<ThumbnailKey>>,
     cpus: Cpus,
 }
@@ -207,8 +210,9 @@ impl fmt::Debug for Thumbnails {
 }
 
 impl Thumbnails {
-    /// Creates a cache in `folder`, which is created when the first thumbnail is stored. As many decoders
-    /// run at a time as fit into `memory_bytes`, but at least one, and at most one per CPU.
+    /// Creates a cache in `folder`, which is created when the first thumbnail is stored. As many
+    /// decoders run at a time as fit into `memory_bytes`, but at least one, and at most one per
+    /// CPU.
     pub fn new(folder: PathBuf, cipher: Box<dyn ThumbnailCipher>, memory_bytes: u64) -> Self {
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
         let decoders = (memory_bytes / sandbox::MAX_MEMORY_BYTES).clamp(1, cpus as u64);
@@ -220,13 +224,13 @@ impl Thumbnails {
         }
     }
 
-    /// Returns a thumbnail as JPEG, or as PNG if the image has transparency. Returns `None` if the content
-    /// cannot be decoded or is too large. May block for up to a minute on a busy machine, where `user` takes
-    /// turns with other users.
+    /// Returns a thumbnail as JPEG, or as PNG if the image has transparency. Returns `None` if the
+    /// content cannot be decoded or is too large. May block for up to a minute on a busy machine,
+    /// where `user` takes turns with other users.
     ///
     /// # Errors
-    /// `Unavailable` if the decoder could not start or was killed; errors from reading the content, and from
-    /// [`larder_core::stop::check`].
+    /// `Unavailable` if the decoder could not start or was killed; errors from reading the content,
+    /// and from [`larder_core::stop::check`].
     pub fn get(
         &self,
         content: &dyn ThumbnailSource,

@@ -1,6 +1,6 @@
-//! Spawns the child process that decodes one image. The child is the current binary, run under a different
-//! name, and its entry point is in `decoder`. It reads the content from standard input and writes the
-//! thumbnail to standard output.
+//! Spawns the child process that decodes one image. The child is the current binary, run under a
+//! different name, and its entry point is in `decoder`. It reads the content from standard input
+//! and writes the thumbnail to standard output.
 
 use crate::{ThumbnailSize, ThumbnailSource};
 use larder_core::{Error, Result, stop};
@@ -15,18 +15,21 @@ use std::time::Duration;
 pub(crate) const PROCESS_NAME: &str = "larder-thumbnail";
 /// The argument after the size that tells the child process to ignore the image's orientation.
 pub(crate) const UPRIGHT: &str = "upright";
-/// The argument after the size that tells the child process to decode the thumbnail in a JPEG's Exif data.
+/// The argument after the size that tells the child process to decode the thumbnail in a JPEG's
+/// Exif data.
 pub(crate) const EMBEDDED: &str = "embedded";
-/// The exit status of a child process that cannot enter its sandbox or execute its tool. The dynamic linker
-/// uses the same status for a missing library.
+/// The exit status of a child process that cannot enter its sandbox or execute its tool. The
+/// dynamic linker uses the same status for a missing library.
 pub(crate) const CANNOT_START: u8 = 127;
 
-/// The wall clock limit of a child process. It is higher than the CPU limit because the process may have to
-/// wait for a CPU on a busy machine.
+/// The wall clock limit of a child process. It is higher than the CPU limit because the process may
+/// have to wait for a CPU on a busy machine.
 const TIME_LIMIT: Duration = Duration::from_secs(60);
-/// The maximum output read from a child process, in bytes. A PNG of 1024 by 1024 pixels can be up to 8 MiB.
+/// The maximum output read from a child process, in bytes. A PNG of 1024 by 1024 pixels can be up
+/// to 8 MiB.
 const MAX_OUTPUT_BYTES: u64 = 16 << 20;
-/// The signals that content can cause, by crashing a decoder or by exceeding the limits of its sandbox.
+/// The signals that content can cause, by crashing a decoder or by exceeding the limits of its
+/// sandbox.
 const CONTENT_SIGNALS: [i32; 8] = [
     libc::SIGABRT,
     libc::SIGSEGV,
@@ -62,8 +65,8 @@ pub(crate) fn command(task: &str) -> Command {
     command
 }
 
-/// Returns a thumbnail of the image that `write_input` writes, or `None` if the image cannot be decoded.
-/// `option` is [`UPRIGHT`] or [`EMBEDDED`].
+/// Returns a thumbnail of the image that `write_input` writes, or `None` if the image cannot be
+/// decoded. `option` is [`UPRIGHT`] or [`EMBEDDED`].
 ///
 /// # Errors
 /// Errors from `write_input` and [`collect_output`].
@@ -102,10 +105,12 @@ pub(crate) fn write(bytes: &[u8], to: &mut dyn Write) -> Result<()> {
         .map_err(|e| Error::io("making a thumbnail", e))
 }
 
-/// Collects a child process's output until it exits. Returns `None` if the process rejects the content.
+/// Collects a child process's output until it exits. Returns `None` if the process rejects the
+/// content.
 ///
 /// # Errors
-/// `Unavailable` if the process could not start or was killed, which says nothing about the content.
+/// `Unavailable` if the process could not start or was killed, which says nothing about the
+/// content.
 pub(crate) fn collect_output(decoder: DecoderProcess) -> Result<Option<Vec<u8>>> {
     collect_within(decoder, TIME_LIMIT)
 }
@@ -132,8 +137,8 @@ fn collect_within(mut decoder: DecoderProcess, time_limit: Duration) -> Result<O
     Ok(Some(bytes).filter(|bytes| status.success() && !bytes.is_empty()))
 }
 
-/// Returns the output and exit status of a process, which is killed after `time_limit`. The timer runs in the
-/// parent, where a compromised decoder cannot cancel it.
+/// Returns the output and exit status of a process, which is killed after `time_limit`. The timer
+/// runs in the parent, where a compromised decoder cannot cancel it.
 fn wait(child: &mut Child, time_limit: Duration) -> io::Result<(Vec<u8>, ExitStatus)> {
     let pid = Pid::from_child(child);
     let stdout = child.stdout.take().expect("stdout is piped");
@@ -149,7 +154,8 @@ fn wait(child: &mut Child, time_limit: Duration) -> io::Result<(Vec<u8>, ExitSta
             })?;
         // If the process writes more than the limit, it fails, because the pipe is closed.
         stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes)?;
-        // Do not reap the process while the timer runs, because another process could then get its ID.
+        // Do not reap the process while the timer runs, because another process could then get its
+        // ID.
         rustix::io::retry_on_intr(|| {
             waitid(
                 WaitId::Pid(pid),

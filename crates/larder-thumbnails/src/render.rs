@@ -11,10 +11,11 @@ use jpeg_decoder::PixelFormat;
 use std::error::Error;
 use std::io::{Cursor, Read};
 
-/// The JPEG quality, from 1 to 100. At 80, a face that is 20 pixels across is still recognizable as a face.
+/// The JPEG quality, from 1 to 100. At 80, a face that is 20 pixels across is still recognizable as
+/// a face.
 const QUALITY: u8 = 80;
-/// The maximum size of a color profile that is copied to the thumbnail, in bytes. Profiles from phones are
-/// about 600 bytes.
+/// The maximum size of a color profile that is copied to the thumbnail, in bytes. Profiles from
+/// phones are about 600 bytes.
 const MAX_PROFILE_BYTES: usize = 4096;
 /// The decoded size above which a PNG is read row by row, in bytes.
 const MAX_WHOLE_PNG_BYTES: u64 = 64 << 20;
@@ -45,8 +46,8 @@ pub(crate) fn is_jpeg(first_bytes: &[u8]) -> bool {
     first_bytes.starts_with(b"\xff\xd8\xff")
 }
 
-/// Scales an image so that its longer side is at most `size`, rotates it upright, and encodes it as JPEG or
-/// PNG. If `is_upright` is true, the orientation in the metadata is ignored.
+/// Scales an image so that its longer side is at most `size`, rotates it upright, and encodes it as
+/// JPEG or PNG. If `is_upright` is true, the orientation in the metadata is ignored.
 pub(crate) fn thumbnail(
     content: &[u8],
     size: ThumbnailSize,
@@ -64,7 +65,8 @@ pub(crate) fn thumbnail(
     scale_and_encode(image, size)
 }
 
-/// Like [`thumbnail`], but decodes only the small copy in a JPEG's Exif data, typically 160 pixels wide.
+/// Like [`thumbnail`], but decodes only the small copy in a JPEG's Exif data, typically 160 pixels
+/// wide.
 pub(crate) fn embedded_thumbnail(
     content: &[u8],
     size: ThumbnailSize,
@@ -116,8 +118,9 @@ fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>,
     Ok(encoded)
 }
 
-/// Decodes a JPEG at reduced resolution. The decoder offers four scales, and this uses the smallest one that
-/// is large enough for `size`, which takes a fraction of the time and memory of a full decode.
+/// Decodes a JPEG at reduced resolution. The decoder offers four scales, and this uses the smallest
+/// one that is large enough for `size`, which takes a fraction of the time and memory of a full
+/// decode.
 fn decode_jpeg(content: &[u8], size: ThumbnailSize) -> Result<DecodedImage, Box<dyn Error>> {
     // Some cameras omit the marker for the end of the image.
     let mut decoder = jpeg_decoder::Decoder::new(content.chain(&b"\xff\xd9"[..]));
@@ -201,8 +204,8 @@ fn decode_other(content: &[u8]) -> Result<DecodedImage, Box<dyn Error>> {
     })
 }
 
-/// Decodes a PNG row by row, and keeps at most `max_side` evenly spaced rows and columns. Returns `None` if
-/// the content is not a valid PNG, or is interlaced.
+/// Decodes a PNG row by row, and keeps at most `max_side` evenly spaced rows and columns. Returns
+/// `None` if the content is not a valid PNG, or is interlaced.
 fn sample_png(content: &[u8], max_side: u32) -> Option<DynamicImage> {
     let mut decoder = png::Decoder::new(Cursor::new(content));
     decoder.set_transformations(png::Transformations::normalize_to_color8());

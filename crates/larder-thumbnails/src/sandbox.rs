@@ -1,10 +1,10 @@
-//! Sandboxes this process before it decodes untrusted input. Afterward it can only compute, use a limited
-//! amount of memory, and write to descriptors that are already open.
+//! Sandboxes this process before it decodes untrusted input. Afterward it can only compute, use a
+//! limited amount of memory, and write to descriptors that are already open.
 //!
-//! The sandbox is a seccomp filter, which needs no privileges, user namespaces or helper binary, and
-//! therefore works in containers too. External tools such as ffmpeg have to load their libraries, so they may
-//! also read installed software, as enforced by Landlock. Both filters list what is allowed, so they also
-//! hold for root.
+//! The sandbox is a seccomp filter, which needs no privileges, user namespaces or helper binary,
+//! and therefore works in containers too. External tools such as ffmpeg have to load their
+//! libraries, so they may also read installed software, as enforced by Landlock. Both filters list
+//! what is allowed, so they also hold for root.
 //!
 //! Sources: seccomp(2), landlock(7), `include/uapi/linux/{seccomp,filter,audit,landlock}.h`.
 
@@ -119,7 +119,8 @@ const DECODER_RULES: &[Rule] = &[
 ];
 
 const TOOL_RULES: &[Rule] = &[
-    // Only F_DUPFD, F_GETFD, F_SETFD and F_GETFL, which are 0 to 3. Other commands can send signals.
+    // Only F_DUPFD, F_GETFD, F_SETFD and F_GETFL, which are 0 to 3. Other commands can send
+    // signals.
     Rule {
         call: libc::SYS_fcntl,
         argument: 1,
@@ -155,7 +156,8 @@ const TOOL_RULES: &[Rule] = &[
     },
 ];
 
-/// The directories with binaries, their libraries, and the font configuration that documents may need.
+/// The directories with binaries, their libraries, and the font configuration that documents may
+/// need.
 const READABLE_DIRS: [&str; 5] = [
     "/usr",
     "/lib",
@@ -219,13 +221,15 @@ pub(crate) fn supports_tools() -> bool {
         .is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EOPNOTSUPP)))
 }
 
-/// Gives up root, limits memory and CPU time, and prevents an executed binary from gaining privileges.
+/// Gives up root, limits memory and CPU time, and prevents an executed binary from gaining
+/// privileges.
 fn set_limits() -> io::Result<()> {
     if geteuid().is_root() {
         // This is only a second line of defense. It fails in a container that has a single user.
         let _ = become_nobody();
     }
-    // The parent enforces the wall clock limit. This must come after the change of user, which resets it.
+    // The parent enforces the wall clock limit. This must come after the change of user, which
+    // resets it.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let limit = |resource, soft, hard| {
         setrlimit(
@@ -237,7 +241,8 @@ fn set_limits() -> io::Result<()> {
         )
     };
     limit(Resource::Data, MAX_MEMORY_BYTES, MAX_MEMORY_BYTES)?;
-    // The soft limit sends SIGXCPU, which the parent can tell from the SIGKILL of a machine without memory.
+    // The soft limit sends SIGXCPU, which the parent can tell from the SIGKILL of a machine without
+    // memory.
     limit(Resource::Cpu, MAX_CPU_TIME_S, MAX_CPU_TIME_S + 1)?;
     limit(Resource::Core, 0, 0)?;
     // A tool's input is a file in memory, which must not grow.
@@ -283,8 +288,8 @@ fn install_filter(filter: &[libc::sock_filter]) -> io::Result<()> {
     check_syscall(outcome).map(drop)
 }
 
-/// Builds a BPF program that allows `calls` and whatever matches one of `rules`. All other system calls fail
-/// with EPERM.
+/// Builds a BPF program that allows `calls` and whatever matches one of `rules`. All other system
+/// calls fail with EPERM.
 fn filter(calls: &[libc::c_long], rules: &[Rule]) -> Vec<libc::sock_filter> {
     let instruction = |code: u32, k, jt, jf| libc::sock_filter {
         code: code as u16,
@@ -298,8 +303,8 @@ fn filter(calls: &[libc::c_long], rules: &[Rule]) -> Vec<libc::sock_filter> {
         |value, count| instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, value, 0, count);
     let ret = |value| instruction(libc::BPF_RET | libc::BPF_K, value, 0, 0);
     let allow = ret(libc::SECCOMP_RET_ALLOW);
-    // The arguments of `clone3` cannot be inspected. Reporting it as missing makes libraries fall back to
-    // `clone`.
+    // The arguments of `clone3` cannot be inspected. Reporting it as missing makes libraries fall
+    // back to `clone`.
     let not_implemented = ret(libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
     let mut checks = vec![
         load(NUMBER_OFFSET),
@@ -344,8 +349,8 @@ struct PathBeneath {
     parent: i32,
 }
 
-/// Restricts file access to reading and executing installed software. Descriptors that are already open are
-/// unaffected.
+/// Restricts file access to reading and executing installed software. Descriptors that are already
+/// open are unaffected.
 fn restrict_files() -> io::Result<()> {
     let ruleset = Ruleset {
         handled: ALL_RIGHTS,
@@ -449,7 +454,8 @@ mod tests {
             let path = c"/no such file".as_ptr() as usize;
             let user_map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
             let has_all_users = user_map.contains(&u32::MAX.to_string());
-            // Without the filter, these calls fail with an error other than EPERM, or have no effect.
+            // Without the filter, these calls fail with an error other than EPERM, or have no
+            // effect.
             let bad = usize::MAX;
             let changes = [
                 libc::SYS_fchmod,

@@ -1,6 +1,6 @@
-//! Extracts an image from content that has no Rust decoder: an early frame of a video, the cover art of an
-//! audio file, or the first page of a document. This uses an external tool, if one is installed, in a sandbox
-//! that can read only installed software and the content.
+//! Extracts an image from content that has no Rust decoder: an early frame of a video, the cover
+//! art of an audio file, or the first page of a document. This uses an external tool, if one is
+//! installed, in a sandbox that can read only installed software and the content.
 
 use crate::process::{DecoderProcess, collect_output};
 use crate::{ThumbnailSource, process, sandbox};
@@ -14,8 +14,8 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::Command;
 
-/// The number of bytes read from each end of the content. A video's frame index is at one of the ends, and
-/// takes about 5 MB for a two-hour video.
+/// The number of bytes read from each end of the content. A video's frame index is at one of the
+/// ends, and takes about 5 MB for a two-hour video.
 const END_BYTES: u64 = 16 << 20;
 
 /// An external tool that reads standard input and writes a PNG of at most 1024 pixels per side.
@@ -29,7 +29,8 @@ pub(crate) struct ExternalTool {
 }
 
 const FFMPEG_PATH: &str = "/usr/bin/ffmpeg";
-/// Without the whitelist, content that starts with an ID3 tag could select any of ffmpeg's 350 formats.
+/// Without the whitelist, content that starts with an ID3 tag could select any of ffmpeg's 350
+/// formats.
 const FFMPEG_INPUT: &str = "-v error -threads 1 \
     -format_whitelist mov,matroska,avi,asf,mpegts,mp3,aac,flac,ogg,tiff_pipe,bmp_pipe -i /proc/self/fd/0";
 const FFMPEG_SCALE: &str =
@@ -58,8 +59,8 @@ const LATER_FRAME: ExternalTool = ExternalTool {
     path: FFMPEG_PATH,
     arguments: &["-ss 2", FFMPEG_INPUT, FFMPEG_SCALE, FFMPEG_OUTPUT],
 };
-/// The tool for HEIC and AVIF images. ffmpeg would show only one of their tiles, and ignore their rotation.
-/// The embedded thumbnail is not used, because it would look blurry.
+/// The tool for HEIC and AVIF images. ffmpeg would show only one of their tiles, and ignore their
+/// rotation. The embedded thumbnail is not used, because it would look blurry.
 const HEIF: ExternalTool = ExternalTool {
     task: "heif",
     path: "/usr/bin/heif-thumbnailer",
@@ -71,8 +72,9 @@ const POPPLER: ExternalTool = ExternalTool {
     arguments: &["-png -singlefile -cropbox -scale-to 1024 /proc/self/fd/0"],
 };
 
-/// Returns what this machine lacks for thumbnails of videos, HEIC images and PDFs: the Debian packages
-/// `ffmpeg`, `heif-thumbnailer` and `poppler-utils`, or only `landlock` if the kernel cannot sandbox them.
+/// Returns what this machine lacks for thumbnails of videos, HEIC images and PDFs: the Debian
+/// packages `ffmpeg`, `heif-thumbnailer` and `poppler-utils`, or only `landlock` if the kernel
+/// cannot sandbox them.
 pub fn missing_decoders() -> Vec<&'static str> {
     if !sandbox::supports_tools() {
         return vec!["landlock"];
@@ -106,8 +108,8 @@ pub(crate) fn extract_image(
     }))
 }
 
-/// Returns the first image, or `None` only if every attempt has rejected the content. A tool that was killed
-/// might have found an image.
+/// Returns the first image, or `None` only if every attempt has rejected the content. A tool that
+/// was killed might have found an image.
 fn first_image(
     attempts: impl IntoIterator<Item = Result<Option<Vec<u8>>>>,
 ) -> Result<Option<Vec<u8>>> {
@@ -123,8 +125,8 @@ fn first_image(
 }
 
 impl ExternalTool {
-    /// Returns the tools to try for content that starts with these bytes, if they are installed and can be
-    /// sandboxed.
+    /// Returns the tools to try for content that starts with these bytes, if they are installed and
+    /// can be sandboxed.
     pub(crate) fn for_content(start: &[u8], size_bytes: u64) -> Vec<&'static Self> {
         let starts_with =
             |signatures: &[&[u8]]| signatures.iter().any(|bytes| start.starts_with(bytes));

@@ -89,8 +89,8 @@ fn backup_continues_on_a_clone_of_a_failing_disk() {
     }
     server.stop();
 
-    // On a new disk, ddrescue leaves zeros in place of the blocks that it cannot read. The first block here
-    // holds only file content, and the second holds record headers and metadata.
+    // On a new disk, ddrescue leaves zeros in place of the blocks that it cannot read. The first
+    // block here holds only file content, and the second holds record headers and metadata.
     for needle in [&files[0].1[10_000..10_032], b"second.jpg"] {
         let (segment, offset) = faults::find_in_log(&home, needle);
         let block_start = offset - offset % BLOCK_BYTES;

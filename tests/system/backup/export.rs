@@ -1,4 +1,5 @@
-//! Tests `larder export`, and compares it with `examples/export.py` and `examples/unpack-backup.py`.
+//! Tests `larder export`, and compares it with `examples/export.py` and
+//! `examples/unpack-backup.py`.
 
 use super::faults::damage;
 use super::{KEY, TIMEOUT_SECS, backup, backup_env, put};
@@ -162,7 +163,8 @@ fn write_varied_tree(root: &Path) -> std::io::Result<()> {
     File::open(root.join("a/text"))?.set_modified(UNIX_EPOCH - Duration::from_secs(1000))
 }
 
-/// Makes the next start recover as if from a power loss, after which the log continues in a new segment.
+/// Makes the next start recover as if from a power loss, after which the log continues in a new
+/// segment.
 fn crash_and_end_segment(env: &TestEnv, server: Server) -> std::io::Result<()> {
     server.kill();
     fs::write(env.data_dir().join("sync-failed"), b"")
@@ -372,7 +374,8 @@ fn a_backup_is_exported_without_larder() -> std::io::Result<()> {
     let home = backup_env(&["--backup", text(&disk)]);
     let mut random = Random::seeded();
     let mut files = Vec::new();
-    // Each start begins an epoch. The large file needs a new manifest, and the small files go into deltas.
+    // Each start begins an epoch. The large file needs a new manifest, and the small files go into
+    // deltas.
     for epoch in 0..2 {
         let server = home.start();
         for size in [2 * MIB, 10, 20] {

@@ -17,7 +17,8 @@ use std::os::unix::fs::{FileExt, PermissionsExt};
 /// Arguments that start a server, for starts that are expected to fail.
 const SERVE: [&str; 4] = ["up", "--no-mount", "--listen", "127.0.0.1:0"];
 
-/// Starts a server with `--json`, and returns it with the JSON line that it prints when it is ready.
+/// Starts a server with `--json`, and returns it with the JSON line that it prints when it is
+/// ready.
 fn start(env: &TestEnv, arguments: &[&str]) -> (LineProcess, Value) {
     let server =
         LineProcess::start(&mut env.command(&[&SERVE[..], &["--json"], arguments].concat()));
@@ -213,7 +214,8 @@ pub(super) fn server_works_while_the_bucket_is_unreachable() {
     server.stop();
 }
 
-/// Opens the segment that contains `needle` for writing, and returns it with the offset of `needle`.
+/// Opens the segment that contains `needle` for writing, and returns it with the offset of
+/// `needle`.
 pub(super) fn find_in_log(env: &TestEnv, needle: &[u8]) -> (fs::File, u64) {
     let segments = fs::read_dir(env.data_dir().join("segments"))
         .expect("there are segments")
@@ -255,7 +257,8 @@ pub(super) fn disk_corruption_is_repaired_from_the_backup() {
     let server = home.start();
     assert!(get(&mut server.client(), "read") == read);
     home.run(&["admin", "scrub"], TIMEOUT_SECS).ok();
-    // The server also hashes files in the background, and two readers of one chunk may both repair it.
+    // The server also hashes files in the background, and two readers of one chunk may both repair
+    // it.
     assert!(
         server
             .client()
@@ -278,7 +281,8 @@ pub(super) fn lost_objects_are_reported_and_do_not_trap_the_drive() {
         backup(&home, "run");
         backup(&home, "offload");
         let size = |name: &String| objects.body(name).map_or(0, |body| body.len());
-        // The size of a part depends on when it was sent, but most of the film is in parts of over 1 MiB.
+        // The size of a part depends on when it was sent, but most of the film is in parts of over
+        // 1 MiB.
         for name in objects
             .names("")
             .iter()
@@ -339,12 +343,14 @@ fn restore_needs_salvage_to_skip_lost_data() {
 
 #[test]
 fn salvage_does_not_take_lost_data_for_offloaded_data() {
-    // With this content, the damage covers an offset at which the store checks whether a chunk is offloaded.
+    // With this content, the damage covers an offset at which the store checks whether a chunk is
+    // offloaded.
     let log = salvage_film(Random::new(1_900_532_284));
     assert!(log.contains("Damaged  /film"), "{log}");
 }
 
-/// Salvages a backup with a flipped bit in the middle of a random file, and returns the new server's output.
+/// Salvages a backup with a flipped bit in the middle of a random file, and returns the new
+/// server's output.
 fn salvage_film(mut random: Random) -> String {
     let (bucket, objects) = bucket_in_memory();
     let url = bucket.url("home");

@@ -28,7 +28,8 @@ fn offloading_leaves_space_for_fetched_files() {
     put(&mut client, "old", &random.bytes(96 * MIB));
     backup(&home, "run");
 
-    // On this disk, writers stop when 20 MiB are free, but fetched files are only kept above 128 MiB.
+    // On this disk, writers stop when 20 MiB are free, but fetched files are only kept above
+    // 128 MiB.
     let free_bytes = || {
         let disk = rustix::fs::statvfs(home.data_dir()).expect("the disk has a size");
         disk.f_bavail * disk.f_frsize

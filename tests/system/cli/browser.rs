@@ -1,4 +1,5 @@
-//! Tests that cross-site requests are harmless, even from a browser that has saved the user's password.
+//! Tests that cross-site requests are harmless, even from a browser that has saved the user's
+//! password.
 
 use crate::support::http::{self, Client, JSON, TestResponse};
 use crate::support::server::{PASSWORD, TestEnv};

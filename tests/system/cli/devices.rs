@@ -13,8 +13,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// A stopping server gives in-flight requests ten seconds to finish. Open change feed streams must not use up
-/// that grace period.
+/// A stopping server gives in-flight requests ten seconds to finish. Open change feed streams must
+/// not use up that grace period.
 const SHUTDOWN_LIMIT: Duration = Duration::from_secs(8);
 const HOME: &str = "/api/v1/projects/home";
 /// First byte of a ping frame. The server pings when a WebSocket opens, and then every 15 s.
@@ -39,8 +39,8 @@ fn json(client: &mut Client, path: &str) -> Value {
     client.ok("GET", path, &[], b"").json()
 }
 
-/// Returns only the changes after `cursor`. The feed's position can advance without any change, because the
-/// server records token use asynchronously.
+/// Returns only the changes after `cursor`. The feed's position can advance without any change,
+/// because the server records token use asynchronously.
 fn changes(client: &mut Client, cursor: &str) -> Value {
     json(client, &format!("{HOME}/changes?after={cursor}"))["changes"].take()
 }
@@ -251,8 +251,8 @@ fn change_feed_streams_until_shutdown() {
     );
 }
 
-/// Opens a WebSocket for the change feed. Returns the connection, positioned after the response headers,
-/// along with the status line and headers.
+/// Opens a WebSocket for the change feed. Returns the connection, positioned after the response
+/// headers, along with the status line and headers.
 fn open_websocket(client: &Client, cursor: &str, fields: &str) -> (BufReader<TcpStream>, String) {
     let upgrade = "Connection: keep-alive, Upgrade\r\nUpgrade: WebSocket";
     client.open(

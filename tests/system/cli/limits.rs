@@ -1,5 +1,5 @@
-//! Tests `--limit-down`, `--limit-up` and `larder limit`: rate limits are enforced, are shared fairly, and
-//! take effect immediately.
+//! Tests `--limit-down`, `--limit-up` and `larder limit`: rate limits are enforced, are shared
+//! fairly, and take effect immediately.
 
 use crate::support::http::{Client, JSON};
 use crate::support::process;
@@ -263,7 +263,8 @@ fn user_limits_apply_within_the_server_limit() {
         env.json(&["limit", "--user", "ann"], 60)["down_now"],
         "2MiB/s"
     );
-    // Removing a user removes their limit, so that a later user with the same name does not inherit it.
+    // Removing a user removes their limit, so that a later user with the same name does not inherit
+    // it.
     env.run(&["user", "remove", "ann"], 60).ok();
     assert!(env.json(&["limit"], 60)["users"].is_null());
     for unknown in [["--user", "ann"], ["--device", "0123456789abcdef"]] {

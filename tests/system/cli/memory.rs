@@ -6,7 +6,8 @@ use crate::support::within;
 use std::io::Write;
 use std::time::Duration;
 
-/// How long to wait for memory to be released. It normally takes seconds, but a busy machine may need longer.
+/// How long to wait for memory to be released. It normally takes seconds, but a busy machine may
+/// need longer.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Number of wrong passwords to send. Checking each one briefly takes 19 MiB.
 const WRONG_PASSWORDS: usize = 48;

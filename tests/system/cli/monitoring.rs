@@ -20,7 +20,8 @@ struct Exposition {
 }
 
 impl Exposition {
-    /// Parses metrics, and panics on any violation of the format. Source: Prometheus text format 0.0.4.
+    /// Parses metrics, and panics on any violation of the format. Source: Prometheus text format
+    /// 0.0.4.
     fn parse(text: &str) -> Self {
         let mut metrics = Self::default();
         let mut family = (String::new(), String::new());

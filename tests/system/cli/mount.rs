@@ -119,8 +119,8 @@ fn data_directory_is_mounted_without_a_server() {
     super::background::stop_daemon(&env);
 }
 
-/// Starts `larder up` through `wrapper`, and checks that a file can be uploaded. Returns the line that
-/// explains why the drive was not mounted.
+/// Starts `larder up` through `wrapper`, and checks that a file can be uploaded. Returns the line
+/// that explains why the drive was not mounted.
 fn up_without_a_mount(
     env: &TestEnv,
     wrapper: &[&str],

@@ -1,5 +1,5 @@
-//! Tests locking across two frontends of one server. WebDAV responds with 423 for files that are in use in
-//! the mount, and the mount reports files locked over WebDAV as busy.
+//! Tests locking across two frontends of one server. WebDAV responds with 423 for files that are in
+//! use in the mount, and the mount reports files locked over WebDAV as busy.
 
 use crate::support::http::{Client, TestResponse};
 use crate::support::server::TestEnv;
@@ -26,13 +26,14 @@ type Request = (
     &'static [u8],
 );
 
-/// A way to keep a file in use: a name, a function that opens the file, and the requests that must be
-/// rejected while it is open.
+/// A way to keep a file in use: a name, a function that opens the file, and the requests that must
+/// be rejected while it is open.
 type Usage<'a> = (&'static str, &'a dyn Fn() -> File, Vec<Request>);
 /// An operation on a file in the mount, with its name.
 type Step = (&'static str, fn(&Path) -> Result<()>);
 
-/// Requests that change the content, the name or the existence of `d/f`. `/dav/home/new` does not exist.
+/// Requests that change the content, the name or the existence of `d/f`. `/dav/home/new` does not
+/// exist.
 const CHANGES: [Request; 7] = [
     (
         "LOCK",
@@ -101,8 +102,8 @@ fn prepare(client: &mut Client) {
     client.ok("PUT", "/dav/home/other", &[], b"other");
 }
 
-/// Retries a request until the file is no longer in use, because the server learns of the last close only
-/// after close(2) has returned.
+/// Retries a request until the file is no longer in use, because the server learns of the last
+/// close only after close(2) has returned.
 #[track_caller]
 fn send_when_unlocked(client: &mut Client, request: Request) -> TestResponse {
     let mut response = send(client, request);

@@ -1,5 +1,5 @@
-//! Tests that all POSIX file types and attributes in a mount survive when the server is killed and restarted,
-//! with or without its index.
+//! Tests that all POSIX file types and attributes in a mount survive when the server is killed and
+//! restarted, with or without its index.
 
 use crate::support::server::TestEnv;
 use crate::support::{is_root, missing_requirement, skip};
@@ -87,8 +87,8 @@ fn xattrs(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
     names.map(|name| (name.to_vec(), value(name))).collect()
 }
 
-/// Returns all metadata of `path` except the access time, along with the first and last 100 bytes of its
-/// content.
+/// Returns all metadata of `path` except the access time, along with the first and last 100 bytes
+/// of its content.
 fn snapshot_entry(path: &Path) -> String {
     let stat = fs::symlink_metadata(path).expect("the file exists");
     let numbers = [

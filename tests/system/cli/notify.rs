@@ -1,4 +1,5 @@
-//! Tests notifications with a real HTTP listener and a real command, and runs the commands that they suggest.
+//! Tests notifications with a real HTTP listener and a real command, and runs the commands that
+//! they suggest.
 
 use crate::support::clock::MachineClock;
 use crate::support::server::{TestEnv, binary};
@@ -18,7 +19,8 @@ const FILES: usize = 210;
 /// A clock offset at which new files are old by the true time.
 const LONG_AGO_S: i64 = -10 * 86_400;
 
-/// Starts an HTTP server that rejects its first request. Returns a URL with secrets, and the requests.
+/// Starts an HTTP server that rejects its first request. Returns a URL with secrets, and the
+/// requests.
 fn listen() -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let url = format!(
@@ -55,7 +57,8 @@ fn listen() -> (String, Receiver<String>) {
     (url, requests)
 }
 
-/// Returns the next request that contains `text`. The machine may cause other warnings, such as low space.
+/// Returns the next request that contains `text`. The machine may cause other warnings, such as low
+/// space.
 fn next_with(requests: &Receiver<String>, text: &str) -> String {
     loop {
         let request = requests

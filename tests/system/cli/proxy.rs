@@ -6,7 +6,8 @@ use crate::support::{eventually, process};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Sends a request as `user`, as if a proxy had received it from the address `client_ip`. Returns the status.
+/// Sends a request as `user`, as if a proxy had received it from the address `client_ip`. Returns
+/// the status.
 fn status(address: SocketAddr, user: &str, password: &str, client_ip: &str) -> u16 {
     let mut client = Client::new(address, user, password);
     let headers = [("Depth", "0"), ("X-Forwarded-For", client_ip)];
@@ -31,10 +32,12 @@ fn attacker_behind_a_proxy_does_not_lock_others_out() {
     let server = env.start();
     let address = server.address();
     assert_eq!(status(address, "admin", PASSWORD, "198.51.100.7"), 207);
-    // Any change of users clears the cache of verified passwords, so from here on they are checked again.
+    // Any change of users clears the cache of verified passwords, so from here on they are checked
+    // again.
     let added = env.json(&["user", "add", "ann"], 60);
     let ann_password = added["password"].as_str().expect("there is a password");
-    // The first address is tried again at the end. It may have regained an attempt by then, but not many.
+    // The first address is tried again at the end. It may have regained an attempt by then, but not
+    // many.
     for n in [1, 2, 3, 4, 1] {
         assert!(
             guess(address, "admin", &format!("203.0.113.{n}")) < 20,
@@ -79,8 +82,8 @@ fn attackers_cannot_lock_users_out_after_a_restart() {
     let address = server.address();
     // The first rejection makes the server consult the audit log.
     let logs_in = || {
-        // Guesses from ten addresses use up the attempts that are shared by all addresses from which the user
-        // has not logged in before.
+        // Guesses from ten addresses use up the attempts that are shared by all addresses from
+        // which the user has not logged in before.
         for n in 1..=10 {
             guess(address, "admin", &format!("203.0.113.{n}"));
         }
@@ -118,7 +121,8 @@ fn forwarded_addresses_count_only_from_trusted_proxies() {
     assert!(server.stop().success());
 }
 
-/// Returns a test environment whose server is reached through a proxy at `https://drive.example/drive`.
+/// Returns a test environment whose server is reached through a proxy at
+/// `https://drive.example/drive`.
 fn behind_path_prefix() -> TestEnv {
     let public_url = "https://drive.example/drive";
     TestEnv::new().with_args(&["--trusted-proxy", "127.0.0.0/8", "--public-url", public_url])

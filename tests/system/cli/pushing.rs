@@ -60,8 +60,8 @@ fn create(id: u64, text: &str, root: ManifestRoot) -> OutboxStep {
     }
 }
 
-/// Returns the manifest root of a file that consists of the chunks `bodies`, and all chunks that the server
-/// needs for it, including manifest pages.
+/// Returns the manifest root of a file that consists of the chunks `bodies`, and all chunks that
+/// the server needs for it, including manifest pages.
 fn content(bodies: &[Bytes]) -> (ManifestRoot, Vec<Bytes>) {
     let mut manifest = Manifest::default();
     bodies

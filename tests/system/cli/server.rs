@@ -1,5 +1,5 @@
-//! Tests server behavior other than serving files: startup, status, shutdown, and rejecting requests with an
-//! ambiguous length.
+//! Tests server behavior other than serving files: startup, status, shutdown, and rejecting
+//! requests with an ambiguous length.
 
 use crate::support::server::{LineProcess, TestEnv, binary};
 use crate::support::{http, missing_requirement, process, skip, within};
@@ -290,8 +290,8 @@ fn ambiguous_lengths_get_one_400_and_a_closed_connection() {
             let head = format!(
                 "PUT /dav/home/x HTTP/1.1\r\nHost: x\r\nAuthorization: {authorization}\r\n{fields}\r\n\r\n"
             );
-            // Also send the headers in two writes, because the ambiguity may appear after hyper has read the
-            // first part.
+            // Also send the headers in two writes, because the ambiguity may appear after hyper has
+            // read the first part.
             let (first, second) = head.split_at(head.len() - tail_bytes);
             stream
                 .get_mut()

@@ -14,8 +14,8 @@ const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// The grace period for in-flight requests.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Waits until a server has closed its listening socket. Connects one at a time: many connections at once
-/// would make the server close idle ones from the same address.
+/// Waits until a server has closed its listening socket. Connects one at a time: many connections
+/// at once would make the server close idle ones from the same address.
 #[track_caller]
 fn wait_until_not_listening(server: &Server) {
     let is_closed = eventually(|| TcpStream::connect(server.address()).is_err());
@@ -33,8 +33,8 @@ fn read_success(stream: &mut BufReader<TcpStream>) -> Result<(), String> {
     }
 }
 
-/// Starts an upload, signals the server to stop, and sends the rest once the server no longer accepts
-/// connections.
+/// Starts an upload, signals the server to stop, and sends the rest once the server no longer
+/// accepts connections.
 fn upload_during_shutdown(
     server: &Server,
     signal_number: i32,
@@ -66,8 +66,8 @@ fn open_connections_get_a_response_during_shutdown() {
     let (env, server, streams) = retry_if_too_slow(FIRST_REQUEST_TIMEOUT, || {
         let env = TestEnv::new();
         let server = env.start();
-        // Open two connections: the server has accepted one before the signal, and the other may still be in
-        // the kernel's accept queue.
+        // Open two connections: the server has accepted one before the signal, and the other may
+        // still be in the kernel's accept queue.
         let mut streams =
             [(); 2].map(|()| http::connect(server.address()).expect("the client connects"));
         signal(server.id(), libc::SIGTERM);
@@ -77,7 +77,8 @@ fn open_connections_get_a_response_during_shutdown() {
             server.address()
         );
         for stream in &mut streams {
-            // Ignore write errors: if the server has closed the connection, reading the response fails too.
+            // Ignore write errors: if the server has closed the connection, reading the response
+            // fails too.
             let _ = stream.get_mut().write_all(head.as_bytes());
         }
         streams.iter_mut().try_for_each(read_success)?;

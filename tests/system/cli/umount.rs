@@ -1,5 +1,5 @@
-//! Tests the shutdown of a mount-only process: data that applications wrote is kept, and commands sent during
-//! the shutdown get a response.
+//! Tests the shutdown of a mount-only process: data that applications wrote is kept, and commands
+//! sent during the shutdown get a response.
 
 use crate::support::process::{self, RunningProcess};
 use crate::support::server::{LineProcess, TestEnv, binary};
@@ -19,7 +19,8 @@ const TIMEOUT_S: u64 = 60;
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Grace period for applications to close their files after an unmount.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// Upper bound for an unmount while a container has a copy of the mount, which takes 5 s on an idle machine.
+/// Upper bound for an unmount while a container has a copy of the mount, which takes 5 s on an idle
+/// machine.
 const CONTAINER_UNMOUNT_LIMIT: Duration = Duration::from_secs(20);
 /// A process that does not wait for open files would close the store within this time.
 const EARLY_EXIT_WINDOW: Duration = Duration::from_millis(500);
@@ -69,11 +70,12 @@ impl<'a> IsolatedMount<'a> {
         process::start(wrapped(&mut command, self.env.command(&["umount"])).arg(point))
     }
 
-    /// Unmounts while a file is open, and closes the file only after the mount has been detached for a while.
-    /// The given action runs during that time. The process must then exit.
+    /// Unmounts while a file is open, and closes the file only after the mount has been detached
+    /// for a while. The given action runs during that time. The process must then exit.
     ///
     /// # Errors
-    /// A message if the process did not wait for the file, for example because [`GRACE_PERIOD`] has elapsed.
+    /// A message if the process did not wait for the file, for example because [`GRACE_PERIOD`] has
+    /// elapsed.
     fn unmount_while_writing(
         self,
         point: &Path,
@@ -193,8 +195,9 @@ fn commands_succeed_during_shutdown() {
     for round in 0..5 {
         process::run(&mut mount_command(&env, &point), TIMEOUT_S).ok();
         std::fs::write(point.join("file"), format!("{round}")).expect("the file is written");
-        // Unlike `larder umount`, this does not wait for the process to exit. Commands must either reach the
-        // process or open the drive after the process has closed it, and never fail in between.
+        // Unlike `larder umount`, this does not wait for the process to exit. Commands must either
+        // reach the process or open the drive after the process has closed it, and never fail in
+        // between.
         process::ok(
             "fusermount3",
             &["-u", &point.display().to_string()],

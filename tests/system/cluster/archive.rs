@@ -1,5 +1,6 @@
-//! Write-once files that must never be lost, written by plain requests, by resumable uploads and under locks.
-//! The event feed must report every such file, and must never report a file that is later lost.
+//! Write-once files that must never be lost, written by plain requests, by resumable uploads and
+//! under locks. The event feed must report every such file, and must never report a file that is
+//! later lost.
 
 use super::run::{
     Run, Size, client, content, content_number, eventually, non_transient, send_with_retry,
@@ -13,8 +14,8 @@ use std::net::SocketAddr;
 
 /// The folder for these files. Each file is named after its content number.
 const FOLDER: &str = "archive";
-/// The number of large files created up front. Together they exceed what a server keeps on its disk, so some
-/// must be offloaded.
+/// The number of large files created up front. Together they exceed what a server keeps on its
+/// disk, so some must be offloaded.
 const INITIAL_FILES: usize = 32;
 /// The size of the chunks of an upload.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -165,8 +166,8 @@ impl<'a> Archive<'a> {
         }
     }
 
-    /// Checks that the lock still blocks other clients and that the upload still has its chunks. Then writes
-    /// the locked file and completes the upload.
+    /// Checks that the lock still blocks other clients and that the upload still has its chunks.
+    /// Then writes the locked file and completes the upload.
     pub fn finish(&self, unfinished: Unfinished) {
         let Unfinished {
             locked_path,
@@ -217,8 +218,8 @@ impl<'a> Archive<'a> {
         assert!(missing.is_empty(), "no event reported {missing:?}");
     }
 
-    /// Checks that a server has every file that was acknowledged or reported by an event. Returns the number
-    /// of files.
+    /// Checks that a server has every file that was acknowledged or reported by an event. Returns
+    /// the number of files.
     pub fn check(&self, client: &mut Client) -> usize {
         let mut numbers = self.events.lock().1.clone();
         numbers.extend(self.acknowledged.lock().iter());

@@ -1,4 +1,5 @@
-//! Faults of the primary, the database and the bucket. Each fault is healed before its function returns.
+//! Faults of the primary, the database and the bucket. Each fault is healed before its function
+//! returns.
 
 use super::registers::Registers;
 use super::run::Run;
@@ -22,8 +23,8 @@ pub enum PrimaryFault {
     Killed,
     /// The primary is killed and its data directory is deleted.
     Lost,
-    /// Like `Lost`, but after a bucket outage, so that the latest acknowledged writes exist only in the
-    /// database.
+    /// Like `Lost`, but after a bucket outage, so that the latest acknowledged writes exist only in
+    /// the database.
     LostBeforeBackup,
     /// The primary receives SIGTERM.
     Stopped,
@@ -76,8 +77,9 @@ const RESTARTS: usize = 8;
 /// Maximum lifetime of a server between kills: about as long as a failover takes.
 const MAX_LIFETIME_MS: u64 = 1200;
 
-/// Repeatedly kills both servers and restarts them immediately. The server that was primary reacquires its
-/// own lease without waiting for it to expire, so some kills land in the middle of a failover.
+/// Repeatedly kills both servers and restarts them immediately. The server that was primary
+/// reacquires its own lease without waiting for it to expire, so some kills land in the middle of a
+/// failover.
 pub fn restart_servers(world: &mut Cluster, run: &Run, random: &mut Random) {
     for _ in 0..RESTARTS {
         run.sleep_while_running(random.below(MAX_LIFETIME_MS));
@@ -98,8 +100,8 @@ impl PrimaryFault {
             .map(|database| database.address().port());
         let mut successor = registers.client("the successor", world.machines[1 - primary].address);
         let machine = &mut world.machines[primary];
-        // Open a connection and authenticate now, so that this client's request is among the first that the
-        // primary sees when it resumes.
+        // Open a connection and authenticate now, so that this client's request is among the first
+        // that the primary sees when it resumes.
         let mut old_primary = registers.client("the old primary", machine.address);
         old_primary.probe(|| ());
         if self == Self::LostBeforeBackup {

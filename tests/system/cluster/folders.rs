@@ -1,6 +1,6 @@
-//! Writers for the cluster test: two mounted devices, `larder sync` and nextcloudcmd. Each is the only writer
-//! of its folder. In the end the server must have exactly the files that each writer wrote, and no conflict
-//! copies.
+//! Writers for the cluster test: two mounted devices, `larder sync` and nextcloudcmd. Each is the
+//! only writer of its folder. In the end the server must have exactly the files that each writer
+//! wrote, and no conflict copies.
 
 use super::archive::{self, Archive};
 use super::run::{
@@ -19,8 +19,8 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-/// The number of distinct file names in a folder. It is small so that a file often changes again before the
-/// response to its previous change has arrived.
+/// The number of distinct file names in a folder. It is small so that a file often changes again
+/// before the response to its previous change has arrived.
 const NAMES_PER_FOLDER: u64 = 8;
 
 /// Maps each file name to the number from which its content is generated.
@@ -111,8 +111,8 @@ impl Folder {
         let mut is_synced = true;
         while run.sleep_while_running(random.below(if is_mounted { 1500 } else { 10_000 })) {
             let change_count = match self.frontend {
-                // Only change a file once the previous change is synced, because nextcloudcmd reports a
-                // conflict if a response was lost and the file has since changed again.
+                // Only change a file once the previous change is synced, because nextcloudcmd
+                // reports a conflict if a response was lost and the file has since changed again.
                 Frontend::Nextcloud => u64::from(is_synced),
                 _ => 1 + random.below(3),
             };
@@ -174,8 +174,8 @@ impl Folder {
                     base.get_envs()
                         .filter_map(|(name, value)| Some((name, value?))),
                 );
-                // Cap nextcloudcmd's retry delay for a failed file, which otherwise grows fivefold with each
-                // failure.
+                // Cap nextcloudcmd's retry delay for a failed file, which otherwise grows fivefold
+                // with each failure.
                 command.env("OWNCLOUD_BLACKLIST_TIME_MAX", "25");
                 command
                     .args(["--path", &format!("/{remote}")])
@@ -192,7 +192,8 @@ impl Folder {
         output.code() == 0
     }
 
-    /// Waits until the writer has nothing left to send, and checks that it still has the files that it wrote.
+    /// Waits until the writer has nothing left to send, and checks that it still has the files that
+    /// it wrote.
     pub fn drain(&self) {
         eventually(&format!("{} sends its changes", self.name), || {
             self.sync().then_some(())
@@ -260,8 +261,8 @@ impl Folder {
     }
 }
 
-/// Returns the files in a folder, except the state files of sync clients. Returns `None` if a file changes
-/// concurrently.
+/// Returns the files in a folder, except the state files of sync clients. Returns `None` if a file
+/// changes concurrently.
 fn files_in(folder: &Path) -> Option<Files> {
     let files = names(folder)
         .into_iter()

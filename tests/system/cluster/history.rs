@@ -1,5 +1,6 @@
-//! Checks whether the calls on one register are linearizable, that is, whether each call can take effect
-//! atomically at some point between its start and its end. No two calls may write the same value.
+//! Checks whether the calls on one register are linearizable, that is, whether each call can take
+//! effect atomically at some point between its start and its end. No two calls may write the same
+//! value.
 //!
 //! Sources: Wing, Gong, "Testing and verifying concurrent objects", 1993; Lowe, "Testing for
 //! linearizability", 2017, which adds memoization of visited search states.
@@ -119,8 +120,8 @@ pub fn check(calls: &[Call]) -> Result<(), Vec<Call>> {
 }
 
 impl State {
-    /// Adds to `candidates` every call that could take effect next, meaning that it starts before any call in
-    /// `candidates` has ended.
+    /// Adds to `candidates` every call that could take effect next, meaning that it starts before
+    /// any call in `candidates` has ended.
     fn add_candidates(&mut self, calls: &[Call]) {
         while let Some(call) = calls.get(self.next) {
             let mut ends = self

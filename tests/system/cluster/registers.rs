@@ -1,5 +1,5 @@
-//! WebDAV clients that use a few files as registers, and record their calls and the responses. They never
-//! retry a write, because it could take effect twice.
+//! WebDAV clients that use a few files as registers, and record their calls and the responses. They
+//! never retry a write, because it could take effect twice.
 
 use super::history::{self, Call, EMPTY, Effect};
 use super::run::{Run, Size, client, content, content_number, eventually, non_transient};
@@ -116,8 +116,8 @@ impl Recorder<'_> {
         }
     }
 
-    /// Reads and writes the first file once. Calls `while_in_flight` while the read is in flight, provided
-    /// that the request could be sent.
+    /// Reads and writes the first file once. Calls `while_in_flight` while the read is in flight,
+    /// provided that the request could be sent.
     pub fn probe(&mut self, while_in_flight: impl FnOnce()) {
         self.read(0, while_in_flight);
         self.write(0, Size::Small, None);
@@ -149,8 +149,8 @@ impl Recorder<'_> {
         Some((value, response.header("etag").map(str::to_owned)))
     }
 
-    /// Writes a new value, conditional on the entity tag in `old` if given. Returns true if the write is
-    /// acknowledged.
+    /// Writes a new value, conditional on the entity tag in `old` if given. Returns true if the
+    /// write is acknowledged.
     fn write(&mut self, file: usize, size: Size, old: Option<(u64, &str)>) -> bool {
         let path = path(file);
         let new = self.registers.run.new_content(size);
@@ -164,8 +164,8 @@ impl Recorder<'_> {
             || (),
         ));
         match &response {
-            // The write was rejected, so it is not recorded. If a client ever reads this value, the checker
-            // finds no call that wrote it.
+            // The write was rejected, so it is not recorded. If a client ever reads this value, the
+            // checker finds no call that wrote it.
             Some(response) if response.status == 412 && old.is_some() => return false,
             Some(response) => {
                 assert!(
@@ -201,8 +201,8 @@ fn path(file: usize) -> String {
     format!("/dav/home/register-{file}")
 }
 
-/// Negative control for the main test. Makes the same calls that the main test makes after pausing the
-/// primary, but here no lease fences the old primary, so the checker must report a violation.
+/// Negative control for the main test. Makes the same calls that the main test makes after pausing
+/// the primary, but here no lease fences the old primary, so the checker must report a violation.
 #[test]
 fn detects_an_unfenced_old_primary() {
     let run = Run::new();

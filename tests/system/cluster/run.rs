@@ -1,4 +1,5 @@
-//! State shared by all clients in one run: a clock, the stop signal, and self-verifying file contents.
+//! State shared by all clients in one run: a clock, the stop signal, and self-verifying file
+//! contents.
 
 use crate::support::http::{Client, TestResponse};
 use crate::support::server::PASSWORD;
@@ -58,8 +59,8 @@ impl Run {
         self.next_content.fetch_add(1, Ordering::Relaxed) * 10 + size as u64
     }
 
-    /// Sleeps for `pause_ms`, so that clients leave CPU time for other processes. Returns false once the run
-    /// is over.
+    /// Sleeps for `pause_ms`, so that clients leave CPU time for other processes. Returns false
+    /// once the run is over.
     pub fn sleep_while_running(&self, pause_ms: u64) -> bool {
         let mut is_over = self.is_over.lock();
         self.stopped.wait_while_for(

@@ -1,8 +1,8 @@
-//! A two-server cluster in network namespaces, its backends, and a load balancer that gives the servers one
-//! address.
+//! A two-server cluster in network namespaces, its backends, and a load balancer that gives the
+//! servers one address.
 //!
-//! Each namespace reaches the backends through ports on its own loopback address. A server can therefore be
-//! partitioned from one backend without affecting the other server or any client.
+//! Each namespace reaches the backends through ports on its own loopback address. A server can
+//! therefore be partitioned from one backend without affecting the other server or any client.
 
 use super::run::{Run, eventually};
 use crate::support::disk::text;
@@ -85,8 +85,8 @@ impl Cluster {
         })
     }
 
-    /// Waits until a server reports that it is healthy, and returns its index. Panics if either server has
-    /// exited.
+    /// Waits until a server reports that it is healthy, and returns its index. Panics if either
+    /// server has exited.
     #[track_caller]
     pub fn wait_for_primary(&self) -> usize {
         eventually("a primary", || {
@@ -103,8 +103,8 @@ impl Cluster {
         })
     }
 
-    /// Returns a test environment for a server that has only the bucket and the key. It is a view, because a
-    /// restore must not take over the backup of a cluster.
+    /// Returns a test environment for a server that has only the bucket and the key. It is a view,
+    /// because a restore must not take over the backup of a cluster.
     pub fn empty_machine(&self) -> TestEnv {
         env_with_key(&self.key).with_args(&[
             "--restore-from",
@@ -155,8 +155,8 @@ impl Machine {
     }
 }
 
-/// Until the run is over, switches `balancer` to the other server whenever only that server is healthy. While
-/// neither is healthy, clients stay with the current server.
+/// Until the run is over, switches `balancer` to the other server whenever only that server is
+/// healthy. While neither is healthy, clients stay with the current server.
 pub fn balance(run: &Run, balancer: &Proxy, servers: [SocketAddr; 2]) {
     let mut chosen = 0;
     while run.sleep_while_running(HEALTH_INTERVAL_MS) {

@@ -1,5 +1,5 @@
-//! Tests the bandwidth limits of a device: limits on the mount, on a single fetch, and those set on the
-//! server. Also tests metered and offline mode.
+//! Tests the bandwidth limits of a device: limits on the mount, on a single fetch, and those set on
+//! the server. Also tests metered and offline mode.
 
 #![cfg(target_os = "linux")]
 
@@ -256,8 +256,8 @@ fn a_new_limit_applies_within_a_tenth_of_a_second() {
     world.shut_down(device);
 }
 
-/// Takes the device offline while a read is waiting for the server, which must fail the read. Returns how
-/// long the read takes to fail.
+/// Takes the device offline while a read is waiting for the server, which must fail the read.
+/// Returns how long the read takes to fail.
 fn time_to_fail_waiting_read(world: &RemoteWorld) -> Duration {
     limit(world, &["--online"]);
     world.wait_until_idle();

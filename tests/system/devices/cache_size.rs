@@ -1,5 +1,5 @@
-//! Tests that a mount of a server's project stays within its size limit: the least recently used data is
-//! evicted, unsent changes stay, and reads continue undisturbed.
+//! Tests that a mount of a server's project stays within its size limit: the least recently used
+//! data is evicted, unsent changes stay, and reads continue undisturbed.
 
 #![cfg(target_os = "linux")]
 
@@ -13,15 +13,16 @@ use std::path::Path;
 
 /// Cache size of these devices.
 const LIMIT: u64 = 64 * MIB;
-/// Allowance for data fetched during an eviction: an eighth of the limit, plus eight in-flight requests.
+/// Allowance for data fetched during an eviction: an eighth of the limit, plus eight in-flight
+/// requests.
 const SLACK: u64 = LIMIT / 8 + 8 * MIB;
-/// The allowance on a busy machine. It is larger because fetched data waits at most 2 s for an eviction, and
-/// is then stored anyway.
+/// The allowance on a busy machine. It is larger because fetched data waits at most 2 s for an
+/// eviction, and is then stored anyway.
 const BUSY_SLACK: u64 = 2 * LIMIT;
 /// Additional disk space: the log's 32 MiB reserve, and the index.
 const OVERHEAD: u64 = 32 * MIB + 8 * MIB;
-/// Disk space that does not count toward the limit: the active segment's 256 KiB of padding or preallocated
-/// blocks, and the last partial block of each segment.
+/// Disk space that does not count toward the limit: the active segment's 256 KiB of padding or
+/// preallocated blocks, and the last partial block of each segment.
 const PADDING: u64 = MIB / 2;
 const ARGUMENTS: [&str; 4] = ["--cache-size", "64MiB", "--cache-mib", "8"];
 

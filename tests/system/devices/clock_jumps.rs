@@ -1,4 +1,5 @@
-//! Tests clock jumps of days or years during transfers: fetches and pushes continue, and nothing is lost.
+//! Tests clock jumps of days or years during transfers: fetches and pushes continue, and nothing is
+//! lost.
 //!
 //! The tests run the real binary, with a separate clock for each machine.
 

@@ -1,5 +1,5 @@
-//! Tests faults between a device and its server: reads never return wrong bytes, every call returns in time,
-//! and the error message says what to do.
+//! Tests faults between a device and its server: reads never return wrong bytes, every call returns
+//! in time, and the error message says what to do.
 
 #![cfg(target_os = "linux")]
 
@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 /// The number of scripts that continuously send requests as the same user.
 const SCRIPTS: usize = 4;
 
-/// Starts a fake server that handles every request with `respond`. Returns its address and a request
-/// counter.
+/// Starts a fake server that handles every request with `respond`. Returns its address and a
+/// request counter.
 fn fake_server(respond: fn(&mut dyn Write) -> std::io::Result<()>) -> (SocketAddr, Arc<AtomicU64>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = listener.local_addr().expect("the address is bound");
@@ -119,7 +119,8 @@ fn device_works_while_its_user_is_rate_limited() {
             .client()
             .metric("larder_requests_delayed_total")
     };
-    // Use up the burst of 1,000 requests. Then keep exceeding the rate limit until the server stops.
+    // Use up the burst of 1,000 requests. Then keep exceeding the rate limit until the server
+    // stops.
     for _ in 0..SCRIPTS {
         let mut script = world.server().client();
         let mut send = move || script.send("PROPFIND", "/dav/home/", &[("Depth", "0")], b"");
@@ -438,7 +439,8 @@ fn new_certificate_is_rejected_until_the_next_login() {
     device
         .run(&["push", &file.display().to_string(), "--wait"], 60)
         .ok();
-    // With a new certificate, this looks like a different server. The device must not send anything to it.
+    // With a new certificate, this looks like a different server. The device must not send anything
+    // to it.
     make_certificate(&cert, &key);
     signal(server.id(), libc::SIGHUP);
     let error = || device.json(&["push", &file.display().to_string()], 30)["error"].to_string();

@@ -1,5 +1,5 @@
-//! Tests fetches that a user requests: their order, pause, resume and cancel, and restarts of either side. A
-//! proxy between device and server counts the bytes and can stop them.
+//! Tests fetches that a user requests: their order, pause, resume and cancel, and restarts of
+//! either side. A proxy between device and server counts the bytes and can stop them.
 
 #![cfg(target_os = "linux")]
 
@@ -13,8 +13,8 @@ use std::fs;
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Allowance for bytes that are transferred twice. It is larger than the chunks of one request plus the
-/// chunks of all concurrent requests.
+/// Allowance for bytes that are transferred twice. It is larger than the chunks of one request plus
+/// the chunks of all concurrent requests.
 const SLACK_BYTES: u64 = 16 * MIB;
 
 /// Minimum time that a read waits on a device with the short read deadline.
@@ -229,8 +229,8 @@ fn fetch_survives_a_device_crash() {
     world.shut_down(device);
 }
 
-/// Checks this row of the plan that older clients follow: "| Prioritization | ✅ Mentioned | ✅ Priority levels
-/// 1-10 | Complete |"
+/// Checks this row of the plan that older clients follow: "| Prioritization | ✅ Mentioned | ✅
+/// Priority levels 1-10 | Complete |"
 #[test]
 fn higher_priorities_come_first() {
     let Some(world) = RemoteWorld::new() else {
@@ -268,9 +268,10 @@ fn higher_priorities_come_first() {
             .filter(|file| file["state"] == "done")
             .count()
     };
-    // The counts are ranges, because each file is one request and up to eight requests run at the same time,
-    // so files do not finish in exactly the order in which they start. At most 60 files fit in 15 MiB, and
-    // each of up to seven stalled high-priority requests leaves its share to a file of middle priority.
+    // The counts are ranges, because each file is one request and up to eight requests run at the
+    // same time, so files do not finish in exactly the order in which they start. At most 60 files
+    // fit in 15 MiB, and each of up to seven stalled high-priority requests leaves its share to a
+    // file of middle priority.
     for (mib, high, middle) in [(5, 9..=20, 0..=0), (15, 33..=40, 9..=27)] {
         world.proxy.pause_at(Some(mib * MIB));
         world.device.run(&["resume", "--down"], 30).ok();
@@ -314,8 +315,8 @@ fn reads_take_priority_over_fetches() {
         eventually(|| world.proxy.requests() > requests),
         "the read waits for the fetches"
     );
-    // Only data already in flight may arrive before the read completes. Release traffic in small steps, at 5
-    // MiB/s, so that a busy server has time to respond.
+    // Only data already in flight may arrive before the read completes. Release traffic in small
+    // steps, at 5 MiB/s, so that a busy server has time to respond.
     let released_at = Cell::new(Instant::now());
     let is_read = || {
         if released_at.get().elapsed() > Duration::from_millis(50) {

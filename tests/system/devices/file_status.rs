@@ -1,4 +1,5 @@
-//! Tests what other tools see of a mount of a server's project: file attributes, events, and the status line.
+//! Tests what other tools see of a mount of a server's project: file attributes, events, and the
+//! status line.
 
 #![cfg(target_os = "linux")]
 
@@ -143,8 +144,8 @@ fn events_report_changes_and_transfers() {
             .any(|event| event["event"] == "unnamed" && event["path"] == "/made"),
         "{events:?}"
     );
-    // The rename may have been sent before the listener noticed that it was pending, so write a new file.
-    // That also changes the count of sent bytes, which guarantees a `push` event.
+    // The rename may have been sent before the listener noticed that it was pending, so write a new
+    // file. That also changes the count of sent bytes, which guarantees a `push` event.
     fs::write(world.file("sent"), b"new bytes").expect("the file is written");
     events_until(&all, |event| {
         event["event"] == "push" && event["changes"] == 0

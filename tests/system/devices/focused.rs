@@ -1,5 +1,5 @@
-//! Tests focused sync between two real devices, using the examples from the plan that older clients follow.
-//! Comments quote that plan and name its functions.
+//! Tests focused sync between two real devices, using the examples from the plan that older clients
+//! follow. Comments quote that plan and name its functions.
 
 #![cfg(target_os = "linux")]
 
@@ -15,8 +15,8 @@ use std::time::Instant;
 
 const TIMEOUT_S: u64 = 300;
 
-/// Two devices: the world's device receives chunks, and a peer serves them. The peer connects to the server
-/// without a proxy.
+/// Two devices: the world's device receives chunks, and a peer serves them. The peer connects to
+/// the server without a proxy.
 struct Pair {
     world: RemoteWorld,
     serving: TestEnv,
@@ -47,12 +47,13 @@ impl Pair {
         Some(pair)
     }
 
-    /// Uploads files to the server and reads them into the serving peer's cache. Returns once the receiver
-    /// has a Bloom filter that covers them, and leaves the receiver disconnected from the server.
+    /// Uploads files to the server and reads them into the serving peer's cache. Returns once the
+    /// receiver has a Bloom filter that covers them, and leaves the receiver disconnected from the
+    /// server.
     fn seed_peer(&self, files: &[(&str, &[u8])]) {
-        // Add three small marker files last. Once the receiver can read them without the server, its Bloom
-        // filter is up to date. An outdated filter may give a false positive for one marker, but is unlikely
-        // to for all three.
+        // Add three small marker files last. Once the receiver can read them without the server,
+        // its Bloom filter is up to date. An outdated filter may give a false positive for one
+        // marker, but is unlikely to for all three.
         let markers = [(); 3].map(|()| hex::encode(&self.world.random_bytes(16)));
         let marked = markers
             .iter()
@@ -138,8 +139,8 @@ impl Pair {
     }
 }
 
-/// "Example 1: Request and Track File Download", "5 MB file sync in <10s on localhost", "50 MB file sync in
-/// <60s on localhost". From the two tables "Comparison with Ideal Protocol":
+/// "Example 1: Request and Track File Download", "5 MB file sync in <10s on localhost", "50 MB file
+/// sync in <60s on localhost". From the two tables "Comparison with Ideal Protocol":
 ///
 /// ```text
 /// | Dedicated `sync-file` event | ✅ Specified | ✅ Implemented | Complete |
@@ -154,7 +155,8 @@ impl Pair {
 fn requested_file_arrives_from_a_peer_in_rounds() {
     let Some(pair) = Pair::new() else { return };
     let [small, large] = [5, 50].map(|mib| pair.world.random_bytes(mib * MIB));
-    // The server stays unreachable, because a single stall of the peer would make it the faster source.
+    // The server stays unreachable, because a single stall of the peer would make it the faster
+    // source.
     pair.seed_peer(&[("5MB", &small), ("50MB", &large)]);
     for (name, mib, limit_s, body) in [("5MB", 5, 10, small), ("50MB", 50, 60, large)] {
         let before = [pair.counter("rounds"), pair.counter("received_bytes")];
@@ -192,8 +194,8 @@ fn requested_file_arrives_from_a_peer_in_rounds() {
     pair.finish();
 }
 
-/// Starts a rate-limited fetch of a file from the serving peer, with the server unreachable. Returns the
-/// expected content once `percent` percent has arrived.
+/// Starts a rate-limited fetch of a file from the serving peer, with the server unreachable.
+/// Returns the expected content once `percent` percent has arrived.
 fn start_fetch(pair: &Pair, percent: u64) -> Vec<u8> {
     let body = pair.world.random_bytes(32 * MIB);
     pair.seed_peer(&[("film", &body)]);
@@ -241,7 +243,8 @@ fn wait_until_idle(pair: &Pair) -> u64 {
     received
 }
 
-/// "Example 2: Pause and Resume", "Pause download at 50% progress", "Verify no slices arrive while paused"
+/// "Example 2: Pause and Resume", "Pause download at 50% progress", "Verify no slices arrive while
+/// paused"
 ///
 /// ```text
 /// | Control (pause/resume) | ❌ Not specified | ✅ Added | Enhancement |
@@ -332,15 +335,16 @@ fn read_does_not_wait_for_a_focused_sync() {
 fn the_last_percent_takes_three_round_trips() {
     let Some(pair) = Pair::new() else { return };
     let mut body = pair.world.random_bytes(scaled(96).min(1024) * MIB);
-    // Read from the peer. If the device measured the local server now, it would later prefer the server as
-    // the faster source.
+    // Read from the peer. If the device measured the local server now, it would later prefer the
+    // server as the faster source.
     pair.seed_peer(&[("disk", &body)]);
     assert!(eventually(|| pair
         .world
         .read("disk")
         .is_ok_and(|read| read == body)));
     pair.reconnect();
-    // Change one chunk in a hundred. Also change the length, which shows which version a device has.
+    // Change one chunk in a hundred. Also change the length, which shows which version a device
+    // has.
     (0..body.len())
         .step_by(32 << 20)
         .skip(1)
@@ -378,8 +382,8 @@ fn the_last_percent_takes_three_round_trips() {
     pair.finish();
 }
 
-/// Returns the total size of the chunks of `body` that contain an edit: one flipped byte every 32 MiB, and
-/// the byte appended at the end.
+/// Returns the total size of the chunks of `body` that contain an edit: one flipped byte every
+/// 32 MiB, and the byte appended at the end.
 fn missing_bytes(body: &[u8]) -> u64 {
     let mut end = 0;
     let mut missing = 0;

@@ -1,5 +1,5 @@
-//! Tests that the server gets chunks from device caches: chunks that it has lost, and chunks of a published
-//! file whose host device is offline.
+//! Tests that the server gets chunks from device caches: chunks that it has lost, and chunks of a
+//! published file whose host device is offline.
 
 #![cfg(target_os = "linux")]
 

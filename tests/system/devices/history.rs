@@ -1,5 +1,6 @@
-//! Tests the history through real frontends: what a device knows about it, and that views of the past, restores
-//! and undos are exact whichever frontend made the changes. `larder-drive` has a more thorough model test.
+//! Tests the history through real frontends: what a device knows about it, and that views of the
+//! past, restores and undos are exact whichever frontend made the changes. `larder-drive` has a
+//! more thorough model test.
 
 #![cfg(target_os = "linux")]
 
@@ -67,8 +68,8 @@ fn mounted_tree(root: &Path) -> Option<Snapshot> {
     Some(tree)
 }
 
-/// Makes a random change in the mount `root`, or through WebDAV if there is none. Many changes are impossible,
-/// for example because their folder does not exist, and fail without any effect.
+/// Makes a random change in the mount `root`, or through WebDAV if there is none. Many changes are
+/// impossible, for example because their folder does not exist, and fail without any effect.
 fn change(random: &mut Random, client: &mut Client, root: Option<&Path>, content: &str) {
     let mut path = || *random.choose(&["a", "b", "c", "a/a", "a/b", "b/a", "a/a/c"]);
     let (from, to) = (path(), path());

@@ -1,5 +1,5 @@
-//! Tests that programs which scan whole trees cause no fetches, and that the causes of all other fetches are
-//! recorded.
+//! Tests that programs which scan whole trees cause no fetches, and that the causes of all other
+//! fetches are recorded.
 
 #![cfg(target_os = "linux")]
 
@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 fn cat_named(world: &RemoteWorld, name: &str) -> PathBuf {
     let path = world.device.path(name);
     let cat = fs::canonicalize("/usr/bin/cat").expect("the program exists");
-    // A symlink is enough, because the process gets the name of the link. A copy could still be open for
-    // writing in a child process of another test, and then it cannot be executed.
+    // A symlink is enough, because the process gets the name of the link. A copy could still be
+    // open for writing in a child process of another test, and then it cannot be executed.
     let _ = fs::remove_file(&path);
     std::os::unix::fs::symlink(cat, &path).expect("the link is created");
     path

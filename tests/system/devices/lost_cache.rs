@@ -1,5 +1,5 @@
-//! Tests a device whose cache is lost or whose disk is full: reads never return wrong bytes, no call hangs,
-//! acknowledged but unsent changes survive, and the device recovers as soon as it can.
+//! Tests a device whose cache is lost or whose disk is full: reads never return wrong bytes, no
+//! call hangs, acknowledged but unsent changes survive, and the device recovers as soon as it can.
 
 #![cfg(target_os = "linux")]
 
@@ -88,8 +88,9 @@ fn delete_part(data: &Path, part: &str) {
 /// The parts of a device's data; "" means all.
 const PARTS: [&str; 4] = ["index", "segments", "superblock", ""];
 
-/// Mounts again after a loss. An index without its segments is rejected, because the segments may contain
-/// unsent changes. If the superblock is missing too, the segments are considered permanently lost.
+/// Mounts again after a loss. An index without its segments is rejected, because the segments may
+/// contain unsent changes. If the superblock is missing too, the segments are considered
+/// permanently lost.
 fn mount_after_loss(world: &RemoteWorld, lost: &str) -> Server {
     if lost == "segments" {
         let rejected = world
@@ -325,8 +326,9 @@ fn unstored_file_reuses_the_space_of_deleted_files() {
     world.shut_down(device);
 }
 
-/// Writes a new file while the device's disk is full. The file is created before the disk is filled, because
-/// otherwise there might be no space for its name, and thus no file to store or lose.
+/// Writes a new file while the device's disk is full. The file is created before the disk is
+/// filled, because otherwise there might be no space for its name, and thus no file to store or
+/// lose.
 fn write_on_full_disk(world: &RemoteWorld, name: &str, body: &[u8]) -> std::io::Result<()> {
     let mut file = File::create(world.file(name))?;
     file.sync_all()?;

@@ -1,6 +1,6 @@
-//! Tests a mount of a server's project: all names appear at once, and content is fetched only when a program
-//! reads it. Server and device are two processes, with a proxy between them that counts, cuts and corrupts
-//! the traffic.
+//! Tests a mount of a server's project: all names appear at once, and content is fetched only when
+//! a program reads it. Server and device are two processes, with a proxy between them that counts,
+//! cuts and corrupts the traffic.
 
 #![cfg(target_os = "linux")]
 
@@ -109,7 +109,8 @@ fn reading_the_start_of_a_100_gb_file_fetches_little() {
     let Some(world) = RemoteWorld::in_own_network() else {
         return;
     };
-    // The file repeats the same 25 MiB, but each page of its manifest starts with a different chunk.
+    // The file repeats the same 25 MiB, but each page of its manifest starts with a different
+    // chunk.
     let prefix = world.random_bytes(25 * MIB);
     let path = world.server_env.mount_point().join("huge");
     fs::write(&path, &prefix).expect("the file is written");

@@ -1,6 +1,6 @@
-//! Tests programs on one device that mounts a server's project, while no other client writes. The device must
-//! never conflict with itself, deleted files must not come back, and in the end the server must have the same
-//! files as the device.
+//! Tests programs on one device that mounts a server's project, while no other client writes. The
+//! device must never conflict with itself, deleted files must not come back, and in the end the
+//! server must have the same files as the device.
 
 #![cfg(target_os = "linux")]
 
@@ -28,7 +28,8 @@ fn tree(top: &Path) -> BTreeMap<PathBuf, String> {
     })
 }
 
-/// Panics unless all changes are sent, there are no conflict copies, and another device sees the same files.
+/// Panics unless all changes are sent, there are no conflict copies, and another device sees the
+/// same files.
 #[track_caller]
 fn assert_converged(world: &World, device: &Device) {
     device.push();

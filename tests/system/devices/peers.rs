@@ -265,8 +265,9 @@ fn fetch_falls_back_from_slow_or_dead_peers() {
     run_command(&seeder, &["limit", "--up", "64KiB/s"]);
     let reader = world.device();
     wait_for_peers(&reader.env, 1);
-    // A device requests Bloom filters only while it fetches, and uses the server as long as a filter is late
-    // or outdated. Repeat the download until the reader has a filter that covers the file.
+    // A device requests Bloom filters only while it fetches, and uses the server as long as a
+    // filter is late or outdated. Repeat the download until the reader has a filter that covers the
+    // file.
     let is_peer_tried = eventually(|| {
         run_command(
             &reader,
@@ -342,8 +343,8 @@ fn limits_set_on_the_server_apply_between_peers() {
     world.shut_down(vec![seeder, reader]);
 }
 
-/// Removes a user while that user's device is receiving or serving 1 MiB/s. The device is cut off from the
-/// server, so it does not learn of the removal.
+/// Removes a user while that user's device is receiving or serving 1 MiB/s. The device is cut off
+/// from the server, so it does not learn of the removal.
 fn check_revocation(guest_is_seeder: bool) {
     let Some(world) = World::new() else { return };
     let video = put(&world, "film", 32 * MIB);

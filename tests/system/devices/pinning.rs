@@ -1,5 +1,5 @@
-//! Tests files that rules pin to a device: they are fetched, follow changes by others, are not evicted, and
-//! are released once they are unpinned.
+//! Tests files that rules pin to a device: they are fetched, follow changes by others, are not
+//! evicted, and are released once they are unpinned.
 
 #![cfg(target_os = "linux")]
 
@@ -39,8 +39,8 @@ fn wait_until_cached(world: &RemoteWorld, name: &str) {
     );
 }
 
-/// Starts a device for a server with a pinned folder `kept` that contains files of several sizes. Returns the
-/// files, and the device.
+/// Starts a device for a server with a pinned folder `kept` that contains files of several sizes.
+/// Returns the files, and the device.
 fn start_with_pinned_folder(world: &RemoteWorld) -> (Vec<(String, Vec<u8>)>, Server) {
     world.send("MKCOL", "kept", &[]);
     world.send("MKCOL", "kept/below", &[]);
@@ -269,8 +269,8 @@ fn admin_why_names_the_excluding_rule() {
         "{explanation}"
     );
     assert_eq!(explanation["placement"], "Not shown on this device");
-    // Poll, because the command does not wait until the kernel has dropped the name from its cache, which can
-    // take a while on a busy machine.
+    // Poll, because the command does not wait until the kernel has dropped the name from its cache,
+    // which can take a while on a busy machine.
     let is_missing =
         || errno(fs::metadata(world.file("Videos/film"))) == Some(Errno::NOENT.raw_os_error());
     assert!(eventually(is_missing), "the film is still visible");

@@ -1,5 +1,5 @@
-//! Tests that changes on a device arrive at the server, whatever happens in between, and that two devices
-//! keep each other's changes.
+//! Tests that changes on a device arrive at the server, whatever happens in between, and that two
+//! devices keep each other's changes.
 
 #![cfg(target_os = "linux")]
 
@@ -332,7 +332,8 @@ fn rapidly_changing_folder_converges() {
     let one = world.device();
     let two = world.device();
     fs::create_dir(one.path("busy")).expect("folder was created");
-    // Mimic applications that lock a file by creating a lock file, then rename it over the original.
+    // Mimic applications that lock a file by creating a lock file, then rename it over the
+    // original.
     for round in 0..larder_testkit::scaled(500) {
         let lock = format!("busy/config{}.lock", round % 3);
         let config = format!("busy/config{}", round % 3);
@@ -396,8 +397,8 @@ fn writes_to_an_open_file_survive_changes_by_others() {
     two.write("new", b"another");
     fs::rename(two.path("new"), two.path("replaced")).expect("the file is renamed");
     two.write("changed", b"theirs");
-    // Do not read through the mount or start a process here. Either would close a handle of these files, and
-    // closing any handle commits the file's changes.
+    // Do not read through the mount or start a process here. Either would close a handle of these
+    // files, and closing any handle commits the file's changes.
     assert!(eventually(
         || world.get("replaced") == b"another" && world.get("changed") == b"theirs"
     ));

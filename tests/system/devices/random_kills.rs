@@ -1,6 +1,6 @@
-//! Kills a device with SIGKILL at random points, while programs use its mount, its changes are sent, and
-//! other users change files on the server. Acknowledged changes must survive, no read may return wrong bytes,
-//! and the server must receive everything in the end.
+//! Kills a device with SIGKILL at random points, while programs use its mount, its changes are
+//! sent, and other users change files on the server. Acknowledged changes must survive, no read may
+//! return wrong bytes, and the server must receive everything in the end.
 
 #![cfg(target_os = "linux")]
 
@@ -27,8 +27,8 @@ const SMALL_CACHE_ARGS: [&str; 4] = ["--cache-size", "64MiB", "--cache-mib", "8"
 const IN_MOUNT: u64 = 0;
 const ON_SERVER: u64 = 1;
 
-/// Runs all workers until the device is killed. Returns the number of acknowledged operations and the number
-/// of correct reads.
+/// Runs all workers until the device is killed. Returns the number of acknowledged operations and
+/// the number of correct reads.
 fn run_load_until_killed(
     world: &RemoteWorld,
     device: Server,
@@ -115,7 +115,8 @@ fn killed_device_loses_no_writes_and_serves_no_corrupt_data() {
             world.device.mount_and_kill(world.proxy.address(), uptime);
         }
         let device = world.mount();
-        // List the folder now: while offline, entries can be created only in a folder that was listed before.
+        // List the folder now: while offline, entries can be created only in a folder that was
+        // listed before.
         assert!(
             names(&world.device.mount_point()).contains(&"others".to_owned()),
             "after kill {kill}"
@@ -135,7 +136,8 @@ fn killed_device_loses_no_writes_and_serves_no_corrupt_data() {
                 &format!("on the server after kill {kill}"),
             );
         }
-        // Some devices are killed while offline. Their reads then use local data, and their changes wait.
+        // Some devices are killed while offline. Their reads then use local data, and their changes
+        // wait.
         let is_offline = kill > 0 && random.below(4) == 0;
         if is_offline {
             world.proxy.redirect(None);

@@ -1,5 +1,5 @@
-//! Tests selective sync rules. Excluded files are hidden from every client that authenticates as the device,
-//! immediately and no matter where the rules were changed.
+//! Tests selective sync rules. Excluded files are hidden from every client that authenticates as
+//! the device, immediately and no matter where the rules were changed.
 
 #![cfg(target_os = "linux")]
 
@@ -288,8 +288,8 @@ fn one_device_can_edit_the_rules_of_another() {
     world.send("MKCOL", "Videos", &[]);
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["Videos"]);
-    // The device passes its own id to `--device`, as if it were editing another device, so the change arrives
-    // through the change feed.
+    // The device passes its own id to `--device`, as if it were editing another device, so the
+    // change arrives through the change feed.
     let id = world.server_env.json(&["access", "list"], 30)[0]["id"]
         .as_str()
         .expect("there is an id")

@@ -1,4 +1,5 @@
-//! Tests schedules end to end by manipulating the clock: server tasks, and folder syncs on a device.
+//! Tests schedules end to end by manipulating the clock: server tasks, and folder syncs on a
+//! device.
 
 use crate::support::clock::MachineClock;
 use crate::support::http::{Client, JSON};
@@ -12,7 +13,8 @@ use std::time::{Duration, Instant};
 
 const SECS_PER_DAY: i64 = 86_400;
 
-/// Returns a time of day that is eleven to twelve hours away, so that it is not reached during the test.
+/// Returns a time of day that is eleven to twelve hours away, so that it is not reached during the
+/// test.
 fn far_time() -> String {
     let hour = (Clock::system().now().secs() / 3600 + 12) % 24;
     format!("{hour:02}:00")

@@ -1,5 +1,5 @@
-//! Tests a device and a server with different clocks: the times that stat(2) shows come from the machine that
-//! made the change, are the same everywhere, and do not change when they are sent.
+//! Tests a device and a server with different clocks: the times that stat(2) shows come from the
+//! machine that made the change, are the same everywhere, and do not change when they are sent.
 
 #![cfg(target_os = "linux")]
 
@@ -176,8 +176,8 @@ fn git_status_of_a_new_clone_is_clean_after_the_push() {
             &["clone", "--quiet", "--no-local", &from, "clone"],
         );
         settle(&world, &device, "cloned");
-        // `git diff-files` does not refresh the index, so it lists the files that git would have to read
-        // again.
+        // `git diff-files` does not refresh the index, so it lists the files that git would have to
+        // read again.
         assert_eq!(
             git(&device.path("docs/clone"), &["diff-files"]),
             "",

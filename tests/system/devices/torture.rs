@@ -1,10 +1,10 @@
-//! Runs random operations on two devices, on the server and over WebDAV, along with git commits, while
-//! processes are killed, frozen, disconnected or throttled. In the end all machines must show the same files,
-//! all changes must be sent, and every acknowledged write must be in the tree or in the history. Both
-//! exporters must reproduce the tree from the server's data directory.
+//! Runs random operations on two devices, on the server and over WebDAV, along with git commits,
+//! while processes are killed, frozen, disconnected or throttled. In the end all machines must show
+//! the same files, all changes must be sent, and every acknowledged write must be in the tree or in
+//! the history. Both exporters must reproduce the tree from the server's data directory.
 //!
-//! The first round uses the seed `LARDER_TEST_SEED`, and each further round increments it. The same seed
-//! gives the same choices, but not the same timing.
+//! The first round uses the seed `LARDER_TEST_SEED`, and each further round increments it. The same
+//! seed gives the same choices, but not the same timing.
 
 #![cfg(target_os = "linux")]
 
@@ -38,7 +38,8 @@ const ROUNDS: u64 = 1;
 const SECONDS: u64 = 10;
 /// Time limit of the checks after a round, in seconds.
 const CHECK_TIMEOUT_S: u64 = 600;
-/// Maximum time until all views agree and nothing is left to send, once the devices have sent their changes.
+/// Maximum time until all views agree and nothing is left to send, once the devices have sent their
+/// changes.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// In one out of this many rounds, only one device makes changes.
 const SINGLE_WRITER_EVERY: u64 = 3;
@@ -89,7 +90,8 @@ fn run_writers_under_faults(
     authors.chain(client.map(|client| client.author)).collect()
 }
 
-/// Sends all changes, and waits until both devices show the same files and have nothing more to send.
+/// Sends all changes, and waits until both devices show the same files and have nothing more to
+/// send.
 fn converged(world: &World, findings: &mut Findings) -> BTreeMap<PathBuf, EntryState> {
     for (device, label) in world.devices.iter().zip(["A", "B"]) {
         if let Err(why) = device.push() {
@@ -269,7 +271,8 @@ fn report(world: &World, authors: &[Author], stored: &StoredState) {
         .for_each(|author| println!("  outcomes: {:?}", author.outcomes));
 }
 
-/// Copies all data directories and logs of a round to the folder in `LARDER_TORTURE_KEEP`, for debugging.
+/// Copies all data directories and logs of a round to the folder in `LARDER_TORTURE_KEEP`, for
+/// debugging.
 fn save_artifacts(world: &World, seed: u64) {
     let Some(to) = support::setting("LARDER_TORTURE_KEEP") else {
         return;

@@ -1,5 +1,5 @@
-//! Tests that a server frozen by SIGSTOP blocks nothing outside its mount, such as `larder status`, listings
-//! elsewhere or `umount -l`.
+//! Tests that a server frozen by SIGSTOP blocks nothing outside its mount, such as `larder status`,
+//! listings elsewhere or `umount -l`.
 
 #![cfg(target_os = "linux")]
 
@@ -104,8 +104,8 @@ fn stuck_threads(process: i32) -> Vec<String> {
         .collect()
 }
 
-/// Asserts that no thread of a process stays in uninterruptible sleep. A thread that is only waiting for the
-/// disk resumes soon.
+/// Asserts that no thread of a process stays in uninterruptible sleep. A thread that is only
+/// waiting for the disk resumes soon.
 #[track_caller]
 fn assert_nothing_stuck(process: i32) {
     assert!(
@@ -121,7 +121,8 @@ fn thread_state(thread: &str) -> Option<char> {
     stat.rsplit(')').next()?.trim_start().chars().next()
 }
 
-/// Runs `work`, which must block on the server, in its own thread. Returns once the thread is blocked.
+/// Runs `work`, which must block on the server, in its own thread. Returns once the thread is
+/// blocked.
 #[track_caller]
 fn spawn_blocked<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
     let (started, is_started) = std::sync::mpsc::channel();
@@ -140,8 +141,8 @@ fn spawn_blocked<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -
     worker
 }
 
-/// Reads a file in a thread, retrying after each timeout until the read returns anything else. Returns once
-/// the read is blocked.
+/// Reads a file in a thread, retrying after each timeout until the read returns anything else.
+/// Returns once the read is blocked.
 #[track_caller]
 fn spawn_blocked_reader(path: PathBuf) -> JoinHandle<()> {
     let file = File::open(path).expect("the file opens");
@@ -178,7 +179,8 @@ fn changes_appear_while_reads_wait() {
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()).len(), CHANGES / 2);
     world.device.run(&["pause", "--all"], 30).ok();
-    // Many reads wait, each with locked pages in the kernel, while other files are open for writing.
+    // Many reads wait, each with locked pages in the kernel, while other files are open for
+    // writing.
     let waiting = (0..CHANGES)
         .step_by(10)
         .map(|number| world.file(&file_name(number)));
@@ -366,8 +368,8 @@ fn failing_disk_is_reported_and_blocks_nothing() {
     let server = env.start();
     fs::write(env.mount_point().join("before"), "kept").expect("the file is written");
     disk.fail();
-    // The first writes may still fit into the kernel's memory. But fsync must not succeed once the disk has
-    // failed.
+    // The first writes may still fit into the kernel's memory. But fsync must not succeed once the
+    // disk has failed.
     let write_and_sync = |number: u32| {
         let mut file = std::fs::File::create(env.mount_point().join(format!("f{number}")))?;
         file.write_all(&[7; 100_000])?;

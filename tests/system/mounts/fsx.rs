@@ -1,5 +1,5 @@
-//! Runs fsx, the file system exerciser, on the mount of `larder up`: random reads, writes, maps, truncations,
-//! holes and copies of one file, with each read compared to a model.
+//! Runs fsx, the file system exerciser, on the mount of `larder up`: random reads, writes, maps,
+//! truncations, holes and copies of one file, with each read compared to a model.
 
 #![cfg(target_os = "linux")]
 
@@ -31,8 +31,8 @@ const OPS: u64 = 4000;
 /// Operations per second on a slow machine, used to derive the time limit of a long run.
 const OPS_PER_S: u64 = 50;
 
-/// Runs `ops` operations on a file of at most `max_file_bytes` bytes, each on at most `max_op_bytes` bytes of
-/// it.
+/// Runs `ops` operations on a file of at most `max_file_bytes` bytes, each on at most
+/// `max_op_bytes` bytes of it.
 fn exercise(max_file_bytes: u32, max_op_bytes: u32, ops: u64) {
     let Some(program) = find_program("fsx") else {
         return skip("fsx is not installed");
@@ -44,7 +44,8 @@ fn exercise(max_file_bytes: u32, max_op_bytes: u32, ops: u64) {
     let env = TestEnv::new().with_mount(limit_s + 60);
     let server = env.start();
     let configuration = env.path("fsx.toml");
-    // Avoid empty operations: posix_fallocate(3) rejects a length of 0, which fsx reports as a failure.
+    // Avoid empty operations: posix_fallocate(3) rejects a length of 0, which fsx reports as a
+    // failure.
     let text =
         format!("flen = {max_file_bytes}\n[opsize]\nmin = 1\nmax = {max_op_bytes}\n{WEIGHTS}");
     std::fs::write(&configuration, text).expect("the file is written");

@@ -13,9 +13,9 @@ use std::process::Command;
 
 const TIMEOUT_S: u64 = 120;
 
-/// Emulates a container engine. Mounts the folder `argv[1]` at `argv[2]`, with ids starting at 0 mapped to
-/// ids starting at 100,000, and runs the script `argv[3]` there as root of a user namespace with the same
-/// mapping. Source: mount_setattr(2).
+/// Emulates a container engine. Mounts the folder `argv[1]` at `argv[2]`, with ids starting at 0
+/// mapped to ids starting at 100,000, and runs the script `argv[3]` there as root of a user
+/// namespace with the same mapping. Source: mount_setattr(2).
 const CONTAINER_SCRIPT: &str = r#"
 import ctypes, os, struct, subprocess, sys
 libc = ctypes.CDLL(None, use_errno=True)
@@ -45,8 +45,8 @@ const INNER_SCRIPT: &str = r#"
     if as_user sh -c 'echo three >>file'; then exit 1; fi
 "#;
 
-/// Runs [`INNER_SCRIPT`] in a container with a new folder of `mount` as its volume, and checks the stored
-/// owners.
+/// Runs [`INNER_SCRIPT`] in a container with a new folder of `mount` as its volume, and checks the
+/// stored owners.
 fn use_as_volume(mount: &Path) {
     let volume = mount.join("volume");
     fs::create_dir(&volume).expect("the folder is created");
@@ -93,8 +93,8 @@ fn mount_works_as_a_volume_in_a_user_namespace() {
     let mount = world.server_env.mount_point();
     use_as_volume(&mount);
 
-    // With ID mapping allowed, the kernel no longer reports the calling user. Even so, only root may truncate
-    // a file without clearing its setuid bit.
+    // With ID mapping allowed, the kernel no longer reports the calling user. Even so, only root
+    // may truncate a file without clearing its setuid bit.
     let script = "echo one >program; chmod 4777 program; truncate -s 2 program; stat -c %a program
         setpriv --reuid 70 --regid 70 --clear-groups truncate -s 1 program; stat -c %a program";
     let modes = run(

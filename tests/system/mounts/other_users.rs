@@ -1,4 +1,5 @@
-//! Tests what other users of the machine can do through mounts: only what the modes of the files allow.
+//! Tests what other users of the machine can do through mounts: only what the modes of the files
+//! allow.
 
 #![cfg(target_os = "linux")]
 
@@ -46,12 +47,12 @@ fn command_as(user: u32, program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Leaves a dead mount at `mount_point`, made by another user, whose source matches the source of a real
-/// drive.
+/// Leaves a dead mount at `mount_point`, made by another user, whose source matches the source of a
+/// real drive.
 fn plant_dead_mount(source: &Path, mount_point: &Path) {
     let (ours, theirs) = UnixStream::pair().expect("the sockets are created");
-    // SAFETY: the call only changes a flag of a descriptor that is open here, so that the child process
-    // inherits it.
+    // SAFETY: the call only changes a flag of a descriptor that is open here, so that the child
+    // process inherits it.
     assert_eq!(
         unsafe { libc::fcntl(theirs.as_raw_fd(), libc::F_SETFD, 0) },
         0
@@ -71,8 +72,8 @@ fn plant_dead_mount(source: &Path, mount_point: &Path) {
     mounting.env("_FUSE_COMMFD", theirs.as_raw_fd().to_string());
     let options = format!("fsname={},subtype=larder", source.display());
     support::process::run(mounting.args(["-o", &options, "--"]).arg(mount_point), 60).ok();
-    // The descriptor of the FUSE connection is still queued in the socket, so closing the socket closes the
-    // connection and leaves the mount dead.
+    // The descriptor of the FUSE connection is still queued in the socket, so closing the socket
+    // closes the connection and leaves the mount dead.
     drop((ours, theirs));
     assert!(is_mounted(mount_point));
 }

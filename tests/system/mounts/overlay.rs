@@ -7,8 +7,8 @@ use crate::support::{is_root, missing_requirement, process, skip};
 use std::fs;
 use std::process::Command;
 
-/// Makes every kind of change in an overlay over the folder `$2`, with the upper layer in the mount `$1`.
-/// Runs in its own mount namespace.
+/// Makes every kind of change in an overlay over the folder `$2`, with the upper layer in the mount
+/// `$1`. Runs in its own mount namespace.
 const SCRIPT: &str = r#"
 set -eu
 mkdir "$1/upper" "$1/work" "$2/merged"

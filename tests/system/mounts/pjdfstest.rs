@@ -1,5 +1,5 @@
-//! Runs the pjdfstest suite on the mount of `larder up`, as root and with access for other users. Whatever
-//! passes on ext4 must pass here.
+//! Runs the pjdfstest suite on the mount of `larder up`, as root and with access for other users.
+//! Whatever passes on ext4 must pass here.
 
 #![cfg(target_os = "linux")]
 
@@ -10,8 +10,8 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 
-/// Configures two test users, and a sleep long enough for timestamps to differ. Their resolution is a
-/// nanosecond here, and a 4 ms tick on ext4.
+/// Configures two test users, and a sleep long enough for timestamps to differ. Their resolution is
+/// a nanosecond here, and a 4 ms tick on ext4.
 const CONFIGURATION: &str = r#"
 [features]
 posix_fallocate = {}
@@ -24,10 +24,10 @@ naptime = 0.02
 entries = [["nobody", "nogroup"], ["daemon", "daemon"]]
 "#;
 
-/// Gives the suite the maximum number of hard links. For FUSE file systems, glibc's pathconf(3) returns 127,
-/// which the suite reads as unknown. Source: posix/fpathconf.c and sysdeps/unix/sysv/linux/pathconf.c of
-/// glibc. Only a scaled-up run does this, because making 65,000 links takes longer than all other cases.
-/// `posix::names` tests the same limit quickly.
+/// Gives the suite the maximum number of hard links. For FUSE file systems, glibc's pathconf(3)
+/// returns 127, which the suite reads as unknown. Source: posix/fpathconf.c and
+/// sysdeps/unix/sysv/linux/pathconf.c of glibc. Only a scaled-up run does this, because making
+/// 65,000 links takes longer than all other cases. `posix::names` tests the same limit quickly.
 const LINK_MAX_SHIM: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -39,8 +39,8 @@ long pathconf(const char *path, int name) {
 }
 "#;
 
-/// Skipped tests. Thirteen need a file system that can be remounted read-only, and two need a second file
-/// system. On ext4 in /tmp they are skipped, too.
+/// Skipped tests. Thirteen need a file system that can be remounted read-only, and two need a
+/// second file system. On ext4 in /tmp they are skipped, too.
 const SKIPPED: [&str; 15] = [
     "chmod::erofs_named",
     "chown::erofs_named",

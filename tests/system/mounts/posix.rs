@@ -25,8 +25,8 @@ fn errno<T: std::fmt::Debug>(result: std::io::Result<T>) -> i32 {
         .expect("it is an OS error")
 }
 
-/// Runs a shell script as the user `nobody`, with `mount` as its working directory. Returns true if it
-/// succeeded.
+/// Runs a shell script as the user `nobody`, with `mount` as its working directory. Returns true if
+/// it succeeded.
 fn as_nobody(mount: &support::mount::TestMount, script: &str) -> bool {
     let output = std::process::Command::new("setpriv")
         .args([

@@ -1,5 +1,5 @@
-//! Tests which privileges execve(2) grants to programs that entered a drive through each frontend, on mounts
-//! with and without `suid`.
+//! Tests which privileges execve(2) grants to programs that entered a drive through each frontend,
+//! on mounts with and without `suid`.
 
 #![cfg(target_os = "linux")]
 
@@ -45,8 +45,8 @@ fn program(program: &str) -> Vec<u8> {
         .expect("one of the programs exists")
 }
 
-/// Runs `file`, a copy of setpriv in the mount, as `nobody`, and tries to become root with it. Returns the
-/// resulting user id, or an empty string if that is denied.
+/// Runs `file`, a copy of setpriv in the mount, as `nobody`, and tries to become root with it.
+/// Returns the resulting user id, or an empty string if that is denied.
 fn try_become_root(mount: &TestMount, file: &str) -> String {
     let path = mount.path(file);
     run(
@@ -161,7 +161,8 @@ impl Privilege {
         }
     }
 
-    /// Returns the name of an installed program whose output shows whether it runs with this privilege.
+    /// Returns the name of an installed program whose output shows whether it runs with this
+    /// privilege.
     fn program(self) -> &'static str {
         if self == Privilege::Capability {
             "setpriv"
@@ -395,7 +396,8 @@ fn writes_and_chown_in_the_mount_clear_capabilities() {
         .into_iter()
         .enumerate()
     {
-        // The kernel does not know about the capabilities, because they were set directly on the drive.
+        // The kernel does not know about the capabilities, because they were set directly on the
+        // drive.
         let file = format!("file {number}");
         let node = create_executable(&mount, &root, &file, &setpriv, 0o777);
         grant_capability(&mount, &root, node);

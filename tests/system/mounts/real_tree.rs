@@ -1,5 +1,6 @@
-//! Tests the main use case with real data: the installed Rust toolchain is copied into the mount, downloaded
-//! over WebDAV, copied again without using more space, used to build, and survives a kill of the server.
+//! Tests the main use case with real data: the installed Rust toolchain is copied into the mount,
+//! downloaded over WebDAV, copied again without using more space, used to build, and survives a
+//! kill of the server.
 
 use crate::support;
 use crate::support::process::{ok, run};
@@ -79,8 +80,8 @@ fn copy(source: &Path, target: &Path) {
     );
 }
 
-/// Lists files that differ in content, mode, owner or time, or that exist on one side only. The flag `-i` is
-/// what makes rsync print them.
+/// Lists files that differ in content, mode, owner or time, or that exist on one side only. The
+/// flag `-i` is what makes rsync print them.
 fn differences(source: &Path, target: &Path, extra_args: &[&str]) -> Vec<String> {
     let folders = [
         format!("{}/", source.display()),
@@ -130,7 +131,8 @@ fn rclone(server: &Server, password: &str) -> Command {
     command
 }
 
-/// Returns the character that decides which rclone process copies a file: the last one before the extension.
+/// Returns the character that decides which rclone process copies a file: the last one before the
+/// extension.
 fn partition_char(path: &Path) -> char {
     let last = path
         .file_stem()
@@ -139,8 +141,8 @@ fn partition_char(path: &Path) -> char {
     last.filter(char::is_ascii_alphanumeric).unwrap_or('_')
 }
 
-/// Returns rclone filter patterns that partition the files below `source`, so that each file matches exactly
-/// one pattern.
+/// Returns rclone filter patterns that partition the files below `source`, so that each file
+/// matches exactly one pattern.
 fn partition_filters(source: &Path) -> Vec<String> {
     let mut counts: BTreeMap<char, usize> = BTreeMap::new();
     files_below(source)
@@ -172,8 +174,8 @@ fn partition_filters(source: &Path) -> Vec<String> {
     patterns
 }
 
-/// Downloads all files with several processes. Debian's rclone waits 10 ms between two requests, so one
-/// process needed nine minutes for 50,000 files.
+/// Downloads all files with several processes. Debian's rclone waits 10 ms between two requests, so
+/// one process needed nine minutes for 50,000 files.
 fn download(server: &Server, source: &Path, target: &Path) {
     let password = ok("rclone", &["obscure", PASSWORD], 20)
         .stdout
@@ -398,8 +400,8 @@ fn check_survives_kill(env: &TestEnv, server: Server, source: &Path) {
     server.stop();
 }
 
-/// Starts a copy into the mount, and kills the server once `file_count` files have been copied. Returns the
-/// files that had been closed by then, as paths relative to `source`.
+/// Starts a copy into the mount, and kills the server once `file_count` files have been copied.
+/// Returns the files that had been closed by then, as paths relative to `source`.
 fn copy_until_killed(
     source: &Path,
     mount: &Path,
@@ -425,8 +427,8 @@ fn copy_until_killed(
         .map_while(Result::ok)
     {
         if closed.len() == file_count && server.is_some() {
-            // Open the files only now, after cp has started. A child process closes the handles that it
-            // inherits, and close(2) would commit the files.
+            // Open the files only now, after cp has started. A child process closes the handles
+            // that it inherits, and close(2) would commit the files.
             open = Some(open_files(mount));
             server = None;
         }

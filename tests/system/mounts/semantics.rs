@@ -1,4 +1,5 @@
-//! Runs the examples in docs/semantics.md in mounts and, where the page says so, on a local disk with ext4.
+//! Runs the examples in docs/semantics.md in mounts and, where the page says so, on a local disk
+//! with ext4.
 
 #![cfg(target_os = "linux")]
 
@@ -21,7 +22,8 @@ struct Example {
     output: String,
 }
 
-/// Returns the examples on the page. A command begins with `$ `, and its continuation lines begin with `> `.
+/// Returns the examples on the page. A command begins with `$ `, and its continuation lines begin
+/// with `> `.
 fn examples() -> Vec<Example> {
     let mut examples: Vec<Example> = Vec::new();
     let mut scope = None;

@@ -1,4 +1,5 @@
-//! Tests a mount whose threads cannot get their own descriptors for the FUSE connection, as under qemu-user.
+//! Tests a mount whose threads cannot get their own descriptors for the FUSE connection, as under
+//! qemu-user.
 
 #![cfg(target_os = "linux")]
 

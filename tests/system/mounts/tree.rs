@@ -1,9 +1,10 @@
-//! Checks that concurrent changes of a folder tree are linearizable: several threads change it through the
-//! drive and through the kernel, over both backends. The results and the final tree must match some
-//! sequential order of all calls, in which no call comes before one that had returned when it began.
+//! Checks that concurrent changes of a folder tree are linearizable: several threads change it
+//! through the drive and through the kernel, over both backends. The results and the final tree
+//! must match some sequential order of all calls, in which no call comes before one that had
+//! returned when it began.
 //!
-//! Source: Herlihy, Wing, "Linearizability", 1990; the search: Wing, Gong, "Testing and verifying concurrent
-//! objects", 1993.
+//! Source: Herlihy, Wing, "Linearizability", 1990; the search: Wing, Gong, "Testing and verifying
+//! concurrent objects", 1993.
 
 #![cfg(target_os = "linux")]
 

@@ -1,5 +1,5 @@
-//! Tests that no file ends up in the folder underneath a mount unnoticed, either while the mount's server is
-//! dead or when the drive is mounted over existing files.
+//! Tests that no file ends up in the folder underneath a mount unnoticed, either while the mount's
+//! server is dead or when the drive is mounted over existing files.
 
 #![cfg(target_os = "linux")]
 
@@ -25,15 +25,15 @@ const TIME_LIMIT_S: u64 = 280;
 const KILLS: u32 = 5;
 /// Number of files that are written between two kills.
 const FILES_PER_KILL: usize = 20;
-/// Maximum number of files that land underneath a non-root mount when its server dies, during the few
-/// milliseconds in which one mount replaces another. There would be many more if nothing were mounted while
-/// the server restarts. A busy machine can exceed this limit, but is unlikely to do so after every kill, so
-/// only the best result counts.
+/// Maximum number of files that land underneath a non-root mount when its server dies, during the
+/// few milliseconds in which one mount replaces another. There would be many more if nothing were
+/// mounted while the server restarts. A busy machine can exceed this limit, but is unlikely to do
+/// so after every kill, so only the best result counts.
 const MAX_HIDDEN_FILES: u64 = 10;
 /// A user who is not root, and so mounts through fusermount3.
 const NOBODY: u32 = 65_534;
-/// Creates files that contain their number, until the stop file exists. Prints the numbers of the files that
-/// dd has synced.
+/// Creates files that contain their number, until the stop file exists. Prints the numbers of the
+/// files that dd has synced.
 const WRITER_SCRIPT: &str = r#"
 number=0
 while [ ! -e "$2" ]; do
@@ -92,7 +92,8 @@ impl Mounter {
         server
     }
 
-    /// Returns how many entries in the folder below the mount are hidden, as the server counts them.
+    /// Returns how many entries in the folder below the mount are hidden, as the server counts
+    /// them.
     fn hidden(&self) -> u64 {
         let mut command = self.command(&self.program);
         command.args(self.env.command(&["status", "--json"]).get_args());
@@ -169,8 +170,8 @@ fn kill_and_restart(user: u32, kill: impl Fn(i32)) {
     );
     match user {
         0 => assert_eq!(underneath, BTreeSet::new(), "written below the mount"),
-        // Without root, a dead mount is detached just before the next one is made. Files that are written in
-        // that moment are listed in the log.
+        // Without root, a dead mount is detached just before the next one is made. Files that are
+        // written in that moment are listed in the log.
         _ => {
             assert!(
                 fewest <= MAX_HIDDEN_FILES,
@@ -214,8 +215,8 @@ fn can_mount_as_other_users() -> bool {
     reason.map(|reason| skip(&reason)).is_none()
 }
 
-/// Changes one file through mmap and appends to another, without closing or syncing either. Once a write
-/// fails, prints the number of bytes that were acknowledged, and stays in the mount.
+/// Changes one file through mmap and appends to another, without closing or syncing either. Once a
+/// write fails, prints the number of bytes that were acknowledged, and stays in the mount.
 const BUSY_SCRIPT: &str = r#"
 import mmap, os, signal, sys
 os.chdir(sys.argv[1])
@@ -238,7 +239,8 @@ fn busy_mount_neither_delays_shutdown_nor_loses_writes() {
     if !can_mount_as_other_users() {
         return;
     }
-    // Only root can abort a connection on a machine where `fusectl` is not mounted, such as a container.
+    // Only root can abort a connection on a machine where `fusectl` is not mounted, such as a
+    // container.
     for user in [NOBODY, 0] {
         let mounter = Mounter::new(user);
         let mount_point = mounter.env.mount_point();
@@ -458,8 +460,8 @@ fn shutdown_does_not_unmount_a_reused_device_number() {
     let server = env.start();
     signal(server.id(), libc::SIGSTOP);
     detach(&env.mount_point());
-    // The kernel assigns the lowest free device number. Mount several disks, because other tests free numbers
-    // too.
+    // The kernel assigns the lowest free device number. Mount several disks, because other tests
+    // free numbers too.
     let others: Vec<PathBuf> = (0..8)
         .map(|number| env.path(&format!("disk{number}")))
         .collect();

@@ -1,4 +1,5 @@
-//! Tests mounting a server URL without a project, which shows each of the user's projects as a folder.
+//! Tests mounting a server URL without a project, which shows each of the user's projects as a
+//! folder.
 
 use super::team::{add_project, add_user};
 use crate::support::http::Client;
@@ -15,7 +16,8 @@ use std::process::Command;
 /// Time limit for a command and for all mounts of a test environment, in seconds.
 const TIMEOUT_SECS: u64 = 300;
 
-/// A server with the projects `home` and `photos_id`, and a device of anna, who is a member of both.
+/// A server with the projects `home` and `photos_id`, and a device of anna, who is a member of
+/// both.
 struct Team {
     env: TestEnv,
     server: Server,
@@ -69,8 +71,8 @@ impl Team {
         folders
     }
 
-    /// Returns the status of each project's mount, as `larder status` shows it for the folder. Returns `None`
-    /// unless the processes of all mounts respond.
+    /// Returns the status of each project's mount, as `larder status` shows it for the folder.
+    /// Returns `None` unless the processes of all mounts respond.
     fn states(&self) -> Option<Vec<Value>> {
         let dir = self.device.mount_point().display().to_string();
         let output = self.device.run(&["status", &dir, "--json"], TIMEOUT_SECS);
@@ -168,7 +170,8 @@ fn device_commands_cover_all_projects() {
         process::run(command.current_dir(&dir), TIMEOUT_SECS)
     };
     fs::write(team.file("photos/f"), "mine").expect("the file is written");
-    // The list comes from the server, which never sees a file that is deleted before it is uploaded.
+    // The list comes from the server, which never sees a file that is deleted before it is
+    // uploaded.
     team.device
         .run(&["push", &dir, "--wait"], TIMEOUT_SECS)
         .ok();

@@ -1,5 +1,5 @@
-//! Tests that the history records the user and device behind each change, in every frontend, and that one
-//! command undoes a user's changes.
+//! Tests that the history records the user and device behind each change, in every frontend, and
+//! that one command undoes a user's changes.
 
 use super::team::add_user;
 use crate::support::http::{Client, JSON};

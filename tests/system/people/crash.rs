@@ -1,6 +1,6 @@
-//! Kills the server with SIGKILL while users change projects, members, roles, invitations, share links and
-//! uploads. Acknowledged changes must survive, and a request that is retried because its response was lost
-//! must have no further effect.
+//! Kills the server with SIGKILL while users change projects, members, roles, invitations, share
+//! links and uploads. Acknowledged changes must survive, and a request that is retried because its
+//! response was lost must have no further effect.
 
 use crate::support::http::{Client, JSON, TestResponse};
 use crate::support::scaled;
@@ -20,8 +20,8 @@ const CHUNK_BYTES: usize = 5000;
 /// The roles that successive operations cycle through.
 const ROLES: [&str; 3] = ["viewer", "editor", "owner"];
 
-/// A sequence of operations of one kind. An operation's number determines what it does, and every operation
-/// can be retried.
+/// A sequence of operations of one kind. An operation's number determines what it does, and every
+/// operation can be retried.
 struct Workload {
     name: &'static str,
     /// Performs the operation with this number.
@@ -81,7 +81,8 @@ impl Clients {
         }
     }
 
-    /// Sends a create request with the idempotency key `key`. Repeating the key returns the same response.
+    /// Sends a create request with the idempotency key `key`. Repeating the key returns the same
+    /// response.
     fn create(&mut self, path: &str, key: &str, body: &Value) -> io::Result<TestResponse> {
         let headers = [JSON, ("Idempotency-Key", key)];
         self.owner
@@ -193,8 +194,8 @@ fn expected_role(ops_done: u64) -> Value {
     json!(ROLES[(ops_done % 3) as usize])
 }
 
-/// Cycles through four steps: the owner creates an invitation that two users can use, anna accepts it, the
-/// owner removes her, and the owner revokes the invitation.
+/// Cycles through four steps: the owner creates an invitation that two users can use, anna accepts
+/// it, the owner removes her, and the owner revokes the invitation.
 fn invite(clients: &mut Clients, number: u64) -> io::Result<TestResponse> {
     let path = "/api/projects/invited/invites";
     let key = format!("invitation-{}", number / 4);
@@ -269,8 +270,8 @@ fn expected_shares(ops_done: u64) -> Value {
     }
 }
 
-/// Returns the API base path of an upload, and starts the upload if it does not exist yet. All uploads target
-/// the same file.
+/// Returns the API base path of an upload, and starts the upload if it does not exist yet. All
+/// uploads target the same file.
 fn upload_path(clients: &mut Clients, upload: u64) -> io::Result<String> {
     let body = json!({
         "file_name": "uploaded",
@@ -309,14 +310,15 @@ fn chunk(upload: u64) -> Vec<u8> {
     format!("{upload:>CHUNK_BYTES$}").into_bytes()
 }
 
-/// Returns how many uploads were published, whether the file has the content of the last of them, and how
-/// many chunks of the next upload have arrived.
+/// Returns how many uploads were published, whether the file has the content of the last of them,
+/// and how many chunks of the next upload have arrived.
 fn uploads(clients: &mut Clients, ops_done: u64) -> Value {
     let [upload, step] = [ops_done / (CHUNKS + 1), ops_done % (CHUNKS + 1)];
     let mut chunks = 0;
     if step > 0 {
         let path = upload_path(clients, upload).expect("the server responds");
-        // Resuming publishes the file if the server was killed after the last chunk but before publishing.
+        // Resuming publishes the file if the server was killed after the last chunk but before
+        // publishing.
         let resumed = clients
             .owner
             .ok("POST", &format!("{path}/resume"), &[JSON], b"{}")
@@ -352,8 +354,8 @@ fn expected_uploads(ops_done: u64) -> Value {
     ])
 }
 
-/// Checks that each acknowledged operation took effect exactly once. The next, unacknowledged operation may
-/// also have taken effect.
+/// Checks that each acknowledged operation took effect exactly once. The next, unacknowledged
+/// operation may also have taken effect.
 #[track_caller]
 fn check(server: &Server, ops_done: &[u64]) {
     let mut clients = Clients::new(server);
@@ -370,8 +372,8 @@ fn check(server: &Server, ops_done: &[u64]) {
     }
 }
 
-/// Performs operations of one kind until the server is gone. The first operation may be a retry. Returns the
-/// total number of acknowledged operations.
+/// Performs operations of one kind until the server is gone. The first operation may be a retry.
+/// Returns the total number of acknowledged operations.
 fn perform(
     workload: &Workload,
     mut clients: Clients,
@@ -396,8 +398,8 @@ fn perform(
     number
 }
 
-/// Performs operations of all kinds concurrently, and kills the server after `op_count` of them. Returns the
-/// number of acknowledged operations of each kind.
+/// Performs operations of all kinds concurrently, and kills the server after `op_count` of them.
+/// Returns the number of acknowledged operations of each kind.
 fn run_until_killed(server: Server, ops_done: &[u64], op_count: u64) -> Vec<u64> {
     let (ack_sender, acks) = mpsc::channel();
     std::thread::scope(|scope| {

@@ -1,5 +1,5 @@
-//! Tests the authorization matrix of the frontends other than the REST API. `larder-server` has a similar
-//! table for the REST endpoints.
+//! Tests the authorization matrix of the frontends other than the REST API. `larder-server` has a
+//! similar table for the REST endpoints.
 
 use super::team::{add_project, add_user, observable};
 use crate::support::eventually;
@@ -11,18 +11,18 @@ use std::path::Path;
 use std::time::Duration;
 
 const LOCK: &str = "<lockinfo xmlns='DAV:'><lockscope><exclusive/></lockscope><locktype><write/></locktype></lockinfo>";
-/// Lifetime of the token that is meant to expire. It must be long enough that the token has not already
-/// expired when the server creates it.
+/// Lifetime of the token that is meant to expire. It must be long enough that the token has not
+/// already expired when the server creates it.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(15);
 
-/// The expected status for each caller, in this order: anonymous, a viewer, an editor, the owner, an admin
-/// who is not a member, the owner of another project, and three of the owner's tokens (expired, revoked and
-/// read-only).
+/// The expected status for each caller, in this order: anonymous, a viewer, an editor, the owner,
+/// an admin who is not a member, the owner of another project, and three of the owner's tokens
+/// (expired, revoked and read-only).
 type Row = [u16; 9];
 
-/// Requests for a project's files. The URLs contain the project id, which by itself grants no access.
-/// `{door}` stands for the URL prefix of the frontend. `{new}` is an unused name, and is also the destination
-/// of COPY and MOVE.
+/// Requests for a project's files. The URLs contain the project id, which by itself grants no
+/// access. `{door}` stands for the URL prefix of the frontend. `{new}` is an unused name, and is
+/// also the destination of COPY and MOVE.
 const FILE_REQUESTS: [(&str, Row); 8] = [
     (
         "PROPFIND {door}/{project}/{file}",
@@ -63,7 +63,8 @@ const OTHER_REQUESTS: [(&str, Row); 33] = [
         "PROPFIND /dav/",
         [401, 207, 207, 207, 207, 207, 401, 401, 207],
     ),
-    // A destination in a project that the caller cannot see is treated as being on another server (502).
+    // A destination in a project that the caller cannot see is treated as being on another server
+    // (502).
     (
         "COPY /dav/home/source",
         [401, 403, 201, 201, 502, 502, 401, 401, 403],
@@ -231,8 +232,9 @@ impl Frontends {
         }
     }
 
-    /// Returns the status that each caller gets, using a separate file per caller. A response for something
-    /// hidden from the caller must be identical to the response for something that never existed.
+    /// Returns the status that each caller gets, using a separate file per caller. A response for
+    /// something hidden from the caller must be identical to the response for something that never
+    /// existed.
     #[track_caller]
     fn statuses(&mut self, frontend: &str, line: &str) -> Row {
         let Self {

@@ -1,5 +1,5 @@
-//! Tests published folders: an owner shares a folder without uploading it, and members read the files from
-//! the owner's device.
+//! Tests published folders: an owner shares a folder without uploading it, and members read the
+//! files from the owner's device.
 
 mod changes;
 mod direct;
@@ -98,8 +98,8 @@ fn stored_bytes(folder: &Path) -> u64 {
     entries.map(|entry| size(entry.path())).sum()
 }
 
-/// Returns a rate limit of 0, which pauses uploads, for the day that is `days_ahead` days from now. It also
-/// covers the days before and after, so that it applies in every time zone.
+/// Returns a rate limit of 0, which pauses uploads, for the day that is `days_ahead` days from now.
+/// It also covers the days before and after, so that it applies in every time zone.
 fn pause_around(days_ahead: i64) -> String {
     // January 1, 1970 was a Thursday.
     let today = Clock::system().now().secs() / DAY_SECS + 3;
@@ -160,8 +160,8 @@ fn members_read_a_published_folder_from_its_owner() {
     ));
     assert!(eventually(|| sharing.has_file("/dav/home/shared/later")));
 
-    // While the owner is offline, the file is still listed, and the error tells a reader which device hosts
-    // it.
+    // While the owner is offline, the file is still listed, and the error tells a reader which
+    // device hosts it.
     drop(publisher);
     let get_offline_file = || {
         server
@@ -482,8 +482,8 @@ fn a_pinned_folder_is_published_without_its_content() {
         .owner
         .run(&["rules", "add", "pin", "shared"], 60)
         .ok();
-    // With this rule, a mount on the same device would fetch the video immediately. The publisher must not do
-    // so, or the content would be uploaded to the server.
+    // With this rule, a mount on the same device would fetch the video immediately. The publisher
+    // must not do so, or the content would be uploaded to the server.
     let is_uploaded = || sharing.video_meta()["residency"] != "online-only";
     assert!(
         !within(Duration::from_secs(3), is_uploaded),
@@ -555,8 +555,8 @@ fn owner_edits_do_not_overwrite_changes_by_others() {
     let path = "/dav/home/shared/notes";
     assert!(eventually(|| sharing.read(path) == b"to do"));
     sharing.server.client().ok("PUT", path, &[], b"by others");
-    // Publishes a new file. Once it shows up, the publisher must have compared the folder after the earlier
-    // changes.
+    // Publishes a new file. Once it shows up, the publisher must have compared the folder after the
+    // earlier changes.
     let publish_later = |name: &str| {
         fs::write(sharing.folder.join(name), name).expect("the file is written");
         assert!(

@@ -1,5 +1,5 @@
-//! Tests that revoking access also cuts off what a client is using at that moment: transfers, streams, and
-//! files that are not cached on the device.
+//! Tests that revoking access also cuts off what a client is using at that moment: transfers,
+//! streams, and files that are not cached on the device.
 
 use crate::support::http::{Client, JSON};
 use crate::support::remote::{MIB, RemoteWorld, errno, names};
@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 
 /// The promised time within which a revocation takes effect.
 const REVOCATION_TARGET: Duration = Duration::from_secs(1);
-/// The hard limit, even on a busy machine. It is below the 30 s after which the server drops an idle client
-/// anyway.
+/// The hard limit, even on a busy machine. It is below the 30 s after which the server drops an
+/// idle client anyway.
 pub(super) const REVOCATION_TIMEOUT: Duration = Duration::from_secs(25);
 /// Headers of an upload whose body is never completed.
 pub(super) const UPLOAD_HEADERS: &str = "Content-Length: 1000000\r\nExpect: 100-continue\r\n";
@@ -84,8 +84,8 @@ pub(super) fn device_client(device: &TestEnv, address: SocketAddr) -> Client {
     Client::bearer(address, login["token"].as_str().expect("there is a token"))
 }
 
-/// Revokes a device that is using every kind of access, and returns how long the last of them keeps working.
-/// Returns zero without testing anything if this machine cannot mount.
+/// Revokes a device that is using every kind of access, and returns how long the last of them keeps
+/// working. Returns zero without testing anything if this machine cannot mount.
 fn remove_busy_device() -> Duration {
     let Some(world) = RemoteWorld::new() else {
         return Duration::ZERO;

@@ -1,5 +1,5 @@
-//! Tests that a user's role decides what they may do in a mount of a server's project, even though their uid
-//! differs from machine to machine.
+//! Tests that a user's role decides what they may do in a mount of a server's project, even though
+//! their uid differs from machine to machine.
 
 #![cfg(target_os = "linux")]
 
@@ -14,8 +14,8 @@ use std::process::Command;
 
 /// Time limit of a mount in these tests, in seconds.
 const TIMEOUT_SECS: u64 = 300;
-/// User ids on the users' own machines, and on the server. fusermount3 mounts only for ids that have a user
-/// name, which the first two have on Debian.
+/// User ids on the users' own machines, and on the server. fusermount3 mounts only for ids that
+/// have a user name, which the first two have on Debian.
 const EDITOR_UID: u32 = 65_534;
 const VIEWER_UID: u32 = 2;
 const SERVER_UID: u32 = 65_533;

@@ -1,4 +1,5 @@
-//! Tests `larder send` and `larder receive`. `faults` interrupts them, and `strangers` attacks them.
+//! Tests `larder send` and `larder receive`. `faults` interrupts them, and `strangers` attacks
+//! them.
 
 mod faults;
 mod strangers;
@@ -21,8 +22,8 @@ const TIMEOUT_S: u64 = 120;
 /// The size of a file with many parts.
 const FILE_BYTES: usize = 12 * MIB + 5;
 
-/// A server, a sending device, and a receiving machine without any setup. Sender and receiver each have their
-/// own proxy.
+/// A server, a sending device, and a receiving machine without any setup. Sender and receiver each
+/// have their own proxy.
 struct World {
     home: TestEnv,
     server: Server,

@@ -215,8 +215,8 @@ fn device_login(
         .finish(60)
 }
 
-/// Runs `larder access create` on a device, with this password and extra arguments, to create an app password
-/// on the server.
+/// Runs `larder access create` on a device, with this password and extra arguments, to create an
+/// app password on the server.
 fn create_token_from_device(
     env: &TestEnv,
     server: &Server,
@@ -230,7 +230,8 @@ fn create_token_from_device(
         .finish(60)
 }
 
-/// Creates a new TOTP secret, and returns a request body with the code that an authenticator app would show.
+/// Creates a new TOTP secret, and returns a request body with the code that an authenticator app
+/// would show.
 fn first_code(user: &mut Client) -> String {
     let created = user.ok("POST", "/api/auth/totp", &[], b"").json();
     let secret = Secret::try_from_base32(created["secret"].as_str().expect("there is a secret"))
@@ -465,7 +466,8 @@ fn failed_logins_of_known_users_are_recorded() {
         ]
     );
     assert!(!events.to_string().contains(PASSWORD), "{events}");
-    // For tools such as fail2ban, the log has a line for each attempt, even if the user does not exist.
+    // For tools such as fail2ban, the log has a line for each attempt, even if the user does not
+    // exist.
     let log = env.log();
     for id in ids {
         let line = format!(
@@ -581,8 +583,8 @@ fn file_requests_are_delayed_at_the_rate_limit() {
     let listing = ("PROPFIND", "/dav/home/", 207);
     send(listing, 900);
     assert_eq!(delayed(), 0, "1,000 requests are free");
-    // After the burst, the limit is 100 requests per second. Check that each kind of request gets delayed,
-    // which shows that it counts against the limit.
+    // After the burst, the limit is 100 requests per second. Check that each kind of request gets
+    // delayed, which shows that it counts against the limit.
     for request in [
         listing,
         ("GET", "/remote.php/webdav/", 200),

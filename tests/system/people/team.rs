@@ -62,8 +62,8 @@ fn list_paths(client: &mut Client, path: &str) -> Vec<String> {
     paths.map(str::to_owned).collect()
 }
 
-/// Returns everything that a client can learn from a response, without the date and the request id, which
-/// always differ.
+/// Returns everything that a client can learn from a response, without the date and the request id,
+/// which always differ.
 pub(super) fn observable(response: TestResponse) -> (u16, Vec<(String, String)>, String) {
     let text = response.text();
     let differs = |name: &str| ["date", "x-request-id"].contains(&name);
@@ -100,8 +100,8 @@ fn only_members_can_see_a_project() {
         ["/dav/", "/dav/home/", "/dav/private/"]
     );
 
-    // The project can be addressed by its name in NFC (as on most systems), by its name in NFD (as on a Mac),
-    // or by its id.
+    // The project can be addressed by its name in NFC (as on most systems), by its name in NFD (as
+    // on a Mac), or by its id.
     let spellings = ["Fotos%20f%C3%BCr%20Anna", "Fotos%20fu%CC%88r%20Anna", &id];
     anna.ok("PUT", &format!("/dav/{id}/f"), &[], b"for members");
     for name in spellings {

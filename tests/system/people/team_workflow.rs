@@ -1,5 +1,5 @@
-//! Tests the main use case for a team: users are invited to a project and work on the same files through
-//! every frontend, while the server is killed and one user's device is revoked.
+//! Tests the main use case for a team: users are invited to a project and work on the same files
+//! through every frontend, while the server is killed and one user's device is revoked.
 
 use super::revoked::{InFlightRequest, REVOCATION_TIMEOUT, UPLOAD_HEADERS, device_client};
 use super::team::mount;
@@ -37,8 +37,8 @@ const REQUIRED_TOOLS: [&str; 8] = [
 const EDITOR: [&str; 2] = ["ed", "an editor's password"];
 const VIEWER: [&str; 2] = ["vic", "a viewer's password"];
 
-/// Returns a generous timeout for any external command, in seconds. A client that sends one request at a time
-/// needs many minutes for the 52,000 files of the whole toolchain.
+/// Returns a generous timeout for any external command, in seconds. A client that sends one request
+/// at a time needs many minutes for the 52,000 files of the whole toolchain.
 fn timeout_secs() -> u64 {
     if is_scaled_up() { 3600 } else { 300 }
 }
@@ -105,8 +105,8 @@ impl World {
         );
     }
 
-    /// The editor copies the tree `source` into the mount, and writes a file through each frontend. Every
-    /// frontend must show all files.
+    /// The editor copies the tree `source` into the mount, and writes a file through each frontend.
+    /// Every frontend must show all files.
     fn write_through_each_frontend(&self, source: &Path) {
         run(Command::new("cp")
             .arg("-r")
@@ -193,8 +193,8 @@ impl World {
         );
     }
 
-    /// Two clients sync the project in both directions, while an application on the device reads the largest
-    /// file.
+    /// Two clients sync the project in both directions, while an application on the device reads
+    /// the largest file.
     fn sync(&self, source: &Path, large: &[u8]) {
         let mut open_file = File::open(self.file("large")).expect("the file is in the mount");
         let mut bytes_read = vec![0; large.len() / 2];
@@ -288,8 +288,8 @@ impl World {
         .map(|(line, fields)| InFlightRequest::start(&device, line, fields));
 
         let tokens = editor.ok("GET", "/api/tokens", &[], b"").json();
-        // Look for the device's token specifically, because a client may have created an app password for
-        // itself.
+        // Look for the device's token specifically, because a client may have created an app
+        // password for itself.
         let mut tokens = tokens["items"].as_array().expect("there is a list").iter();
         let token = tokens
             .find(|token| token["kind"] == "device")

@@ -1,5 +1,5 @@
-//! Tests app passwords and the audit log, and that users and devices created by earlier releases keep their
-//! access.
+//! Tests app passwords and the audit log, and that users and devices created by earlier releases
+//! keep their access.
 
 use crate::support::clock::MachineClock;
 use crate::support::http::{Client, JSON};
@@ -27,8 +27,8 @@ fn text<'a>(response: &'a Value, field: &str) -> &'a str {
         .unwrap_or_else(|| panic!("no {field} in {response}"))
 }
 
-/// Returns two clients that use the app password in `created`. One sends it as the user's password, and the
-/// other as a bearer token.
+/// Returns two clients that use the app password in `created`. One sends it as the user's password,
+/// and the other as a bearer token.
 fn clients(server: &Server, created: &Value) -> [Client; 2] {
     let token = text(created, "token");
     [

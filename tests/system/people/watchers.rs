@@ -1,5 +1,5 @@
-//! Tests many clients that watch a project's events concurrently. Each must receive the events, and cost the
-//! server little memory.
+//! Tests many clients that watch a project's events concurrently. Each must receive the events, and
+//! cost the server little memory.
 
 use crate::support::http::{Client, JSON};
 use crate::support::server::{PASSWORD, Server, TestEnv};
@@ -15,8 +15,8 @@ const WATCHERS: usize = 1000;
 const PER_USER: usize = 50;
 /// Maximum server memory per idle watcher, in KiB.
 const MAX_KIB_PER_WATCHER: u64 = 30;
-/// How long to wait for freed memory to be returned, which normally takes seconds. It must stay below the 45
-/// s after which the server disconnects a silent client.
+/// How long to wait for freed memory to be returned, which normally takes seconds. It must stay
+/// below the 45 s after which the server disconnects a silent client.
 const MEMORY_RELEASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many watchers connect between two rounds of keepalive pongs.
 const BATCH_SIZE: usize = 200;

@@ -12,8 +12,8 @@ use std::process::Command;
 /// Timeout for running a client, in seconds. It is generous enough for the slowest client.
 const TIMEOUT_SECS: u64 = 200;
 
-/// Creates a small tree with typical pitfalls for clients: odd names, an empty file, a file of several
-/// chunks, and an old time.
+/// Creates a small tree with typical pitfalls for clients: odd names, an empty file, a file of
+/// several chunks, and an old time.
 fn tree(env: &TestEnv) -> PathBuf {
     let root = env.path("tree");
     std::fs::create_dir_all(root.join("sub dir/deep")).expect("the folders are created");

@@ -1,8 +1,8 @@
-//! Kills the server with SIGKILL at random points under a mixed load. Acknowledged changes must survive, and
-//! half-written files must never appear.
+//! Kills the server with SIGKILL at random points under a mixed load. Acknowledged changes must
+//! survive, and half-written files must never appear.
 //!
-//! Each worker owns a folder and tracks its possible states: the state after the last acknowledged operation,
-//! and the states that the in-flight operation may have produced.
+//! Each worker owns a folder and tracks its possible states: the state after the last acknowledged
+//! operation, and the states that the in-flight operation may have produced.
 
 use crate::support;
 use crate::support::process;
@@ -88,14 +88,15 @@ fn run_load_and_kill(
                 let exited = exited.clone();
                 scope.spawn(move || {
                     let operation_count = worker.work(address);
-                    // This fails if the receiver has already been dropped, which happens after the server is
-                    // killed.
+                    // This fails if the receiver has already been dropped, which happens after the
+                    // server is killed.
                     let _ = exited.send(());
                     operation_count
                 })
             })
             .collect();
-        // Workers exit when the server is gone. A worker that exits earlier has found a bug, and panics.
+        // Workers exit when the server is gone. A worker that exits earlier has found a bug, and
+        // panics.
         let early_exit = any_exited.recv_timeout(lifetime);
         server.kill();
         assert!(

@@ -1,5 +1,5 @@
-//! Tests desktop integration: the systemd user unit that mounts a server's project, and the emblems for GNOME
-//! Files. Also tests that a dead mount does not block the next one.
+//! Tests desktop integration: the systemd user unit that mounts a server's project, and the emblems
+//! for GNOME Files. Also tests that a dead mount does not block the next one.
 
 #![cfg(target_os = "linux")]
 
@@ -136,7 +136,8 @@ fn systemd_unit_mounts_a_project() {
             .replace("%I", "Shared");
         text.replace("%i", "Shared")
     };
-    // Like systemd: load the variables from the file, split the line into words, and replace the variables.
+    // Like systemd: load the variables from the file, split the line into words, and replace the
+    // variables.
     let variables = fs::read_to_string(line("EnvironmentFile")).expect("the file is read");
     let (name, project) = variables
         .trim()
@@ -308,8 +309,8 @@ fn gnome_files_shows_emblems() {
     ]);
     assert_eq!(actual, expected);
     world.proxy.redirect(Some(world.server().address()));
-    // The test cannot tell when the extension has subscribed to events, so it keeps changing the file until
-    // the extension reacts.
+    // The test cannot tell when the extension has subscribed to events, so it keeps changing the
+    // file until the extension reacts.
     let updated = std::thread::spawn(move || python.line(TIMEOUT_SECS));
     let changed = || {
         world.put("big", b"other");

@@ -1,5 +1,5 @@
-//! Tests a full disk and an exhausted quota. On a full disk, HTTP requests get 507 and writes to a mount get
-//! ENOSPC. No data is lost, and everything works again once there is space.
+//! Tests a full disk and an exhausted quota. On a full disk, HTTP requests get 507 and writes to a
+//! mount get ENOSPC. No data is lost, and everything works again once there is space.
 
 use crate::support;
 use crate::support::disk::{DISK_MIB, GROWN_DISK_MIB, SmallDisk, text};
@@ -159,7 +159,8 @@ fn failed_writes_free_their_space_and_df_is_accurate() {
     let initial = available_bytes(&mount);
     let too_large = random.bytes((DISK_MIB << 20) as usize);
 
-    // Both a write to the mount and an upload fail. Garbage collection must then start automatically.
+    // Both a write to the mount and an upload fail. Garbage collection must then start
+    // automatically.
     let mut copy = std::fs::File::create(mount.join("copy")).expect("the file is created");
     let copied = std::io::Write::write_all(&mut copy, &too_large).and_then(|()| copy.sync_all());
     assert!(
@@ -309,8 +310,8 @@ fn closed_file_is_stored_once_the_quota_is_raised() {
         "{listed}"
     );
     set_quota(body.len());
-    // The server must retry storing the file on its own, because no other file is closed in the meantime to
-    // trigger a retry.
+    // The server must retry storing the file on its own, because no other file is closed in the
+    // meantime to trigger a retry.
     assert!(
         support::eventually(|| not_stored() == "null"),
         "{}\n{}",

@@ -18,15 +18,15 @@ use std::time::Duration;
 const TIMEOUT_SECS: u64 = 300;
 /// File size, large enough to need many chunk requests.
 const FILE_BYTES: usize = 48 << 20;
-/// A rate slow enough that the download outlasts the first progress reports and leaves twenty seconds to send
-/// a command.
+/// A rate slow enough that the download outlasts the first progress reports and leaves twenty
+/// seconds to send a command.
 const SLOW_RATE: &str = "2MiB/s";
-/// A download that reports no progress for this long has stopped, because an active download reports progress
-/// every second.
+/// A download that reports no progress for this long has stopped, because an active download
+/// reports progress every second.
 const STALL_THRESHOLD: Duration = Duration::from_secs(3);
 
-/// A server with one file, and a proxy in front of it. This machine is logged in to the server through the
-/// proxy.
+/// A server with one file, and a proxy in front of it. This machine is logged in to the server
+/// through the proxy.
 struct World {
     env: TestEnv,
     server: Server,
@@ -101,7 +101,8 @@ impl World {
             .ok();
     }
 
-    /// Starts a rate-limited download. Once data is flowing, returns the process and its transfer id.
+    /// Starts a rate-limited download. Once data is flowing, returns the process and its transfer
+    /// id.
     fn start_slowly(&self) -> (RunningProcess, String) {
         self.limit(SLOW_RATE);
         let running = process::start(&mut self.download());

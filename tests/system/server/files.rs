@@ -1,5 +1,5 @@
-//! Tests file access through the REST API of a running server: parity with WebDAV, content hashes, and events
-//! over a WebSocket and through the example scripts.
+//! Tests file access through the REST API of a running server: parity with WebDAV, content hashes,
+//! and events over a WebSocket and through the example scripts.
 
 use crate::support::server::{LineProcess, Server, TestEnv};
 use crate::support::websocket::WebSocket;

@@ -1,5 +1,5 @@
-//! Sends malformed raw requests to the built binary. The client must promptly get an error and a closed
-//! connection, and the server must never panic, hang or send two responses to one request.
+//! Sends malformed raw requests to the built binary. The client must promptly get an error and a
+//! closed connection, and the server must never panic, hang or send two responses to one request.
 
 pub mod raw;
 pub mod slow;
@@ -135,8 +135,8 @@ fn garbage_in_fields_is_rejected() {
         "/elsewhere",
         "\u{fffd}",
         "/dav/home/a?\u{1}b",
-        // If these characters are not percent-encoded, they end the path, and the part before them would name
-        // a different file.
+        // If these characters are not percent-encoded, they end the path, and the part before them
+        // would name a different file.
         "/dav/home/other#1",
         "/dav/home/other?1",
         "/dav/home/#other",

@@ -1,8 +1,9 @@
-//! Tests valid requests from malicious members. A viewer, an editor and their devices must not be able to
-//! stall the server, exhaust its resources or take it over.
+//! Tests valid requests from malicious members. A viewer, an editor and their devices must not be
+//! able to stall the server, exhaust its resources or take it over.
 //!
-//! [`target::Target::attack`] checks the invariants that must hold during and after each attack: the server's
-//! memory barely grows, the owner is still served, and the work stops soon after the client disconnects.
+//! [`target::Target::attack`] checks the invariants that must hold during and after each attack:
+//! the server's memory barely grows, the owner is still served, and the work stops soon after the
+//! client disconnects.
 
 pub mod amplification;
 pub mod anonymous;

@@ -22,7 +22,8 @@ fn every_suite_passes_without_a_warning() {
     let server = env.start();
     let url = format!("http://{}/dav/home/", server.address());
     let mut command = Command::new("litmus");
-    // litmus writes its logs to the current directory. With -k it continues after a suite that failed.
+    // litmus writes its logs to the current directory. With -k it continues after a suite that
+    // failed.
     command
         .args(["-k", &url, "admin", PASSWORD])
         .current_dir(env.path("home"));

@@ -1,4 +1,5 @@
-//! Tests maintenance commands under concurrent reads and writes, and recovery from corrupted data files.
+//! Tests maintenance commands under concurrent reads and writes, and recovery from corrupted data
+//! files.
 
 use crate::support;
 use crate::support::http::Client;
@@ -118,7 +119,8 @@ impl Drop for StopGuard<'_> {
     }
 }
 
-/// Runs each maintenance command once, after creating data for garbage collection to move and to free.
+/// Runs each maintenance command once, after creating data for garbage collection to move and to
+/// free.
 fn maintain(env: &TestEnv, client: &mut Client, random: &mut Random, round: u64) {
     write_garbage(client, random);
     let number = |json: &serde_json::Value, key: &str| {
@@ -151,8 +153,8 @@ fn maintain(env: &TestEnv, client: &mut Client, random: &mut Random, round: u64)
     );
 }
 
-/// Fills the rest of the current segment, and more, with deleted data, because garbage collection skips the
-/// current segment.
+/// Fills the rest of the current segment, and more, with deleted data, because garbage collection
+/// skips the current segment.
 fn write_garbage(client: &mut Client, random: &mut Random) {
     for _ in 0..GARBAGE_FILES {
         client.ok(

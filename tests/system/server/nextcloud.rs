@@ -1,5 +1,5 @@
-//! Tests Nextcloud and ownCloud clients against a running server. Clients that are installed run for real,
-//! and others are covered by replaying their requests.
+//! Tests Nextcloud and ownCloud clients against a running server. Clients that are installed run
+//! for real, and others are covered by replaying their requests.
 
 mod history;
 mod phones;
@@ -249,7 +249,8 @@ fn login_flow_grants_an_app_password() {
         .expect("there is a password");
     let mut app = Client::new(server.address(), "admin", password);
     app.ok("PROPFIND", HOME, &[("Depth", "0")], b"");
-    // Use a separate connection, because revoking the password closes the other connections that use it.
+    // Use a separate connection, because revoking the password closes the other connections that
+    // use it.
     let mut logout_client = Client::new(server.address(), "admin", password);
     logout_client.ok("DELETE", "/ocs/v2.php/core/apppassword", &[], b"");
     assert_eq!(
@@ -333,8 +334,8 @@ fn favorites_from_all_projects_are_listed_together() {
     }
 }
 
-/// Builds the command that syncs the `synced` folder of the given test environment with all of a user's
-/// projects on the server at `address`. `login` is the user name and password.
+/// Builds the command that syncs the `synced` folder of the given test environment with all of a
+/// user's projects on the server at `address`. `login` is the user name and password.
 pub fn sync_command(
     program: &str,
     env: &TestEnv,
@@ -400,7 +401,8 @@ impl SyncClient<'_> {
     }
 }
 
-/// Tests a client with new files on both sides, renames, a conflict, and kills during a large upload.
+/// Tests a client with new files on both sides, renames, a conflict, and kills during a large
+/// upload.
 fn check_client(program: &'static str) {
     if let Some(reason) = missing_requirement(false, &[program]) {
         return skip(&reason);

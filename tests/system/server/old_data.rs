@@ -1,5 +1,6 @@
-//! Opens the drives, the device and the backup that each release wrote, as `docs/guide/upgrading.md`
-//! promises. The script `old_data/make` creates these fixtures and shows what they contain.
+//! Opens the drives, the device and the backup that each release wrote, as
+//! `docs/guide/upgrading.md` promises. The script `old_data/make` creates these fixtures and shows
+//! what they contain.
 
 use crate::support;
 use crate::support::clock::MachineClock;
@@ -49,7 +50,8 @@ impl Release {
     }
 }
 
-/// Runs `check` for every release, both now and ten years from now, which shows that no fixture expires.
+/// Runs `check` for every release, both now and ten years from now, which shows that no fixture
+/// expires.
 fn for_each_release(check: impl Fn(&Release)) {
     if let Some(reason) = support::missing_requirement(true, &["fusermount3", "rsync", "cc"]) {
         return support::skip(&reason);
@@ -209,7 +211,8 @@ fn drives_from_earlier_versions_are_intact() {
     });
 }
 
-/// Drives from before the first release are in use too. Their archive has no second project and no backup.
+/// Drives from before the first release are in use too. Their archive has no second project and no
+/// backup.
 #[test]
 fn drives_and_devices_from_before_the_first_release_are_intact() {
     if let Some(reason) = support::missing_requirement(true, &["fusermount3", "rsync", "cc"]) {

@@ -1,5 +1,5 @@
-//! Tests the files that ship with the binary: the systemd units, the helper for mount(8) and fstab, the
-//! Debian package and the Dockerfile.
+//! Tests the files that ship with the binary: the systemd units, the helper for mount(8) and fstab,
+//! the Debian package and the Dockerfile.
 
 mod adopt_drive;
 mod clean_root;
@@ -19,8 +19,8 @@ use std::time::Duration;
 /// Timeout in seconds for mounting, using a few files and unmounting.
 const TIMEOUT_SECS: u64 = 300;
 
-/// Maximum exposure score that systemd-analyze may give the service, in tenths of a point on its ten-point
-/// scale.
+/// Maximum exposure score that systemd-analyze may give the service, in tenths of a point on its
+/// ten-point scale.
 const MAX_EXPOSURE: u32 = 40;
 
 fn systemd_file(name: &str) -> PathBuf {
@@ -44,7 +44,8 @@ fn copy_unit(name: &str, to: &Path) {
 fn verify(arguments: &[&str], unit: &Path) -> ProcessOutput {
     let runtime = unit.parent().expect("the path has a parent");
     let mut command = Command::new("systemd-analyze");
-    // Verifying user units emulates the user's service manager, which needs its own runtime directory.
+    // Verifying user units emulates the user's service manager, which needs its own runtime
+    // directory.
     command
         .env("XDG_RUNTIME_DIR", runtime)
         .env("SYSTEMD_LOG_LEVEL", "warning");
@@ -137,14 +138,15 @@ fn units_can_read_the_boot_id() {
         "no-mount.conf",
     ] {
         let text = std::fs::read_to_string(systemd_file(unit)).expect("the unit is read");
-        // ProcSubset hides /proc/sys, including the boot id. Without the boot id, every start after a kill is
-        // as slow as after a power loss.
+        // ProcSubset hides /proc/sys, including the boot id. Without the boot id, every start after
+        // a kill is as slow as after a power loss.
         assert!(!text.contains("ProcSubset="), "{unit}");
     }
 }
 
-/// Runs a script as root in a mount namespace that differs from this machine only in that `mount.larder` and
-/// `larder` are installed. The namespace is needed because mount(8) looks for helpers only in /sbin.
+/// Runs a script as root in a mount namespace that differs from this machine only in that
+/// `mount.larder` and `larder` are installed. The namespace is needed because mount(8) looks for
+/// helpers only in /sbin.
 fn with_helper_installed(script: &str) {
     if let Some(reason) =
         support::missing_requirement(true, &["unshare", "mount", "umount", "findmnt"])
@@ -165,8 +167,8 @@ fn with_helper_installed(script: &str) {
             .expect("the file is copied");
     }
     std::os::unix::fs::symlink(binary(), installed.join("larder")).expect("the link is created");
-    // The watchdog runs inside the namespace, because the mount is visible only there. `umount -f` aborts the
-    // mount.
+    // The watchdog runs inside the namespace, because the mount is visible only there. `umount -f`
+    // aborts the mount.
     let prelude = "set -eux; cd $PLACE; mount --bind sbin /usr/sbin; mkdir data mnt home
         refused() { if \"$@\"; then exit 1; fi; }
         watch() { s=0; while [ $s -lt 100 ]; do kill -0 $$ || exit 0; sleep 1; s=$((s + 1)); done
@@ -338,8 +340,8 @@ impl Notifications {
         has_any
     }
 
-    /// Returns the next notification that is not a watchdog message. The watchdog runs on its own timer, so
-    /// its messages can arrive at any point, even before `READY=1`.
+    /// Returns the next notification that is not a watchdog message. The watchdog runs on its own
+    /// timer, so its messages can arrive at any point, even before `READY=1`.
     #[track_caller]
     fn next_state(&self) -> String {
         loop {

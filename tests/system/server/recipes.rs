@@ -1,5 +1,5 @@
-//! Runs Caddy, nginx, Samba and gocryptfs with the configurations in the guide. Only names, paths and ports
-//! are replaced.
+//! Runs Caddy, nginx, Samba and gocryptfs with the configurations in the guide. Only names, paths
+//! and ports are replaced.
 
 use crate::support::process::{self, ProcessOutput, RunningProcess, ok};
 use crate::support::server::{LineProcess, PASSWORD, TestEnv};
@@ -128,8 +128,9 @@ fn nginx_forwards_everything() {
     );
 }
 
-/// Uses a server through a proxy, both at the root and below a path. `configure` receives the folder of the
-/// certificate, the proxy's port and the path, and returns the contents of `proxy.conf`.
+/// Uses a server through a proxy, both at the root and below a path. `configure` receives the
+/// folder of the certificate, the proxy's port and the path, and returns the contents of
+/// `proxy.conf`.
 fn check_proxy(program: &str, arguments: &str, configure: impl Fn(&str, u16, &str) -> String) {
     if let Some(reason) = missing_requirement(false, &[program, "curl", "openssl", "python3"]) {
         return skip(&reason);

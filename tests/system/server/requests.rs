@@ -1,5 +1,5 @@
-//! Tests HTTP behavior that WebDAV clients depend on: responses to rejected uploads, and the folders above a
-//! drive.
+//! Tests HTTP behavior that WebDAV clients depend on: responses to rejected uploads, and the
+//! folders above a drive.
 
 use crate::support::http::{self, TestResponse};
 use crate::support::server::TestEnv;

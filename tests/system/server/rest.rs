@@ -1,4 +1,5 @@
-//! Tests the REST API of a running server, as used by applications and by local and remote CLI commands.
+//! Tests the REST API of a running server, as used by applications and by local and remote CLI
+//! commands.
 
 mod legacy_specs;
 mod spec_clients;
@@ -227,8 +228,8 @@ fn app_passwords_work_with_the_api() {
     env.assert_no_panic();
 }
 
-/// Blanks the fields that differ between two runs of the same command: ids, secrets, timestamps, and the user
-/// that a local command acts as. Null fields stay null.
+/// Blanks the fields that differ between two runs of the same command: ids, secrets, timestamps,
+/// and the user that a local command acts as. Null fields stay null.
 fn comparable(mut created: Value) -> Value {
     for field in [
         "id",

@@ -1,5 +1,5 @@
-//! Uses schemathesis to generate valid and invalid requests from the OpenAPI description of the REST API.
-//! Every response must conform to that description.
+//! Uses schemathesis to generate valid and invalid requests from the OpenAPI description of the
+//! REST API. Every response must conform to that description.
 
 use crate::support::server::{PASSWORD, TestEnv};
 use crate::support::{library, process, scaled};
@@ -10,8 +10,8 @@ use std::process::Command;
 const SCHEMATHESIS: &str = "LARDER_TEST_SCHEMATHESIS";
 /// Time budget for all requests, in seconds.
 const SECONDS: u64 = 15;
-/// The enabled checks. Whether valid requests succeed is not checked, because success depends on more than a
-/// request's shape.
+/// The enabled checks. Whether valid requests succeed is not checked, because success depends on
+/// more than a request's shape.
 const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_conformance,\
     response_headers_conformance,response_schema_conformance,negative_data_rejection,unsupported_method";
 

@@ -340,7 +340,8 @@ fn unzip_accepts_an_archive_beyond_four_gibibytes() {
         .parse()
         .expect("the text is a number");
 
-    // Between the first and last records are only zeros and block headers, so a sparse file saves disk space.
+    // Between the first and last records are only zeros and block headers, so a sparse file saves
+    // disk space.
     let archive = env.path("large.zip");
     let mut file = OpenOptions::new()
         .create_new(true)
@@ -372,8 +373,8 @@ fn unzip_accepts_an_archive_beyond_four_gibibytes() {
         file.write_all(&full_block).expect("the header is written");
     }
     drop(file);
-    // `last` is stored beyond the 4 GiB offset. Test only this file, because unzip reads byte by byte and
-    // would take minutes for the large one.
+    // `last` is stored beyond the 4 GiB offset. Test only this file, because unzip reads byte by
+    // byte and would take minutes for the large one.
     process::ok("unzip", &["-t", text(&archive), "last"], 60);
     // Python reads both files and verifies their checksums.
     let tested = process::ok("python3", &["-m", "zipfile", "-t", text(&archive)], 300).stdout;
@@ -410,8 +411,8 @@ fn parcel_is_deleted_after_its_download() {
             .json();
         file.status == 404 && deleted["items"] == json!([])
     };
-    // A busy machine can only make deletion slower, so it is enough for one of several parcels to meet the
-    // deadline.
+    // A busy machine can only make deletion slower, so it is enough for one of several parcels to
+    // meet the deadline.
     let is_in_time = (0..20).any(|_| {
         let link = parcel("film", None);
         // An interrupted download can be resumed, with the ranges in any order.

@@ -17,12 +17,13 @@ use std::time::Duration;
 const TIMEOUT_S: u64 = 1800;
 /// The number of connections that a browser opens.
 const CONNECTIONS: u64 = 6;
-/// Writes the kind of 24-megapixel JPEG that takes the most memory to decode: progressive, with full color
-/// resolution.
+/// Writes the kind of 24-megapixel JPEG that takes the most memory to decode: progressive, with
+/// full color resolution.
 const WRITE_PHOTO: &str = "import sys; from PIL import Image
 Image.new('RGB', (6000, 4000), 'teal').save(sys.argv[1], progressive=True, subsampling=0)";
 
-/// Returns an environment whose servers have `mib` of memory, and a photo. Skips the test otherwise.
+/// Returns an environment whose servers have `mib` of memory, and a photo. Skips the test
+/// otherwise.
 fn with_memory(mib: u64) -> Option<(TestEnv, Vec<u8>)> {
     let has_pillow = Path::new("/usr/lib/python3/dist-packages/PIL").exists();
     let Some(group) = MemoryGroup::new(mib << 20).filter(|_| has_pillow) else {

@@ -8,15 +8,15 @@ use std::process::Command;
 /// A 1×1 white image. Source: GIF89a.
 pub const GIF: &[u8] =
     b"GIF89a\x01\0\x01\0\x80\0\0\xff\xff\xff\0\0\0,\0\0\0\0\x01\0\x01\0\0\x02\x02D\x01\0;";
-/// A PDF with one blank page. Readers find its objects without a cross-reference table. Source: ISO 32000-1
-/// § 7.5.
+/// A PDF with one blank page. Readers find its objects without a cross-reference table. Source: ISO
+/// 32000-1 § 7.5.
 const PDF: &str = "%PDF-1.4\n1 0 obj <</Type/Catalog/Pages 2 0 R>> endobj\n\
     2 0 obj <</Type/Pages/Kids[3 0 R]/Count 1>> endobj\n\
     3 0 obj <</Type/Page/Parent 2 0 R/MediaBox[0 0 200 300]>> endobj\ntrailer <</Root 1 0 R>>\n%%EOF\n";
 /// Timeout for ffmpeg, in seconds.
 const TIMEOUT_S: u64 = 60;
-/// Runs a decoder under the system call filter of a unit, as this machine's systemd expands it. The arguments
-/// are the text of the unit, the binary, and the decoder's task.
+/// Runs a decoder under the system call filter of a unit, as this machine's systemd expands it. The
+/// arguments are the text of the unit, the binary, and the decoder's task.
 const UNDER_UNIT: &str = r#"
 import ctypes, os, re, subprocess, sys
 unit, binary, task = sys.argv[1:]
@@ -124,7 +124,8 @@ fn images_that_exceed_the_memory_limit_have_thumbnails() {
 
     let small = thumbnail(GIF);
     let length = (small.len() as u16 + 8).to_be_bytes();
-    // The frame and scan headers of a progressive 4:4:4 JPEG of 8192 by 8192 pixels. Source: T.81 § B.2.
+    // The frame and scan headers of a progressive 4:4:4 JPEG of 8192 by 8192 pixels. Source: T.81
+    // § B.2.
     let frame = b"\xff\xc2\0\x11\x08\x20\0\x20\0\x03\x01\x11\0\x02\x11\0\x03\x11\0";
     let scan = b"\xff\xda\0\x08\x01\x01\0\0\0\0";
     let large = [

@@ -1,4 +1,5 @@
-//! Tests uploads that are interrupted by killing the server or the client, or by dropping the connection.
+//! Tests uploads that are interrupted by killing the server or the client, or by dropping the
+//! connection.
 
 mod clients;
 mod folders;
@@ -85,7 +86,8 @@ impl World {
         format!("http://{}", self.proxy.address())
     }
 
-    /// Starts a client and waits until the proxy pauses its upload after `percent` percent of the file.
+    /// Starts a client and waits until the proxy pauses its upload after `percent` percent of the
+    /// file.
     #[track_caller]
     fn start_and_stall(&self, client: &mut Command, percent: usize) -> RunningProcess {
         let part = self.content.len() / 100 * percent;
@@ -98,7 +100,8 @@ impl World {
         running
     }
 
-    /// Kills a client in the middle of its upload, and checks that the next run sends only the rest.
+    /// Kills a client in the middle of its upload, and checks that the next run sends only the
+    /// rest.
     #[track_caller]
     fn check_resumption(&self, name: &str, client: impl Fn() -> Command) {
         let before = self.proxy.bytes_to_server();
@@ -109,7 +112,8 @@ impl World {
         assert_stored_once(&self.env, &self.server, name, &self.content);
     }
 
-    /// Checks that the file was sent only once since the byte count `before`, apart from interrupted chunks.
+    /// Checks that the file was sent only once since the byte count `before`, apart from
+    /// interrupted chunks.
     #[track_caller]
     fn check_sent(&self, before: u64) {
         let sent = self.proxy.bytes_to_server() - before;

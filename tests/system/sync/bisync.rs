@@ -1,5 +1,5 @@
-//! Tests that `larder sync` and `rclone bisync` produce the same result from the same non-conflicting
-//! changes.
+//! Tests that `larder sync` and `rclone bisync` produce the same result from the same
+//! non-conflicting changes.
 
 use super::{DAV, Device, TIMEOUT_SECS, assert_same};
 use crate::support::disk::text;
@@ -29,8 +29,8 @@ struct Change<'a> {
 }
 
 impl Change<'_> {
-    /// Applies the change on the device, or on the server in the folder `remote`. Returns the file's
-    /// resulting path, or `None` if it was deleted.
+    /// Applies the change on the device, or on the server in the folder `remote`. Returns the
+    /// file's resulting path, or `None` if it was deleted.
     fn apply(&self, device: &Device, server: &Server, remote: &str) -> Option<String> {
         let Self {
             path,
@@ -115,7 +115,8 @@ fn results_match_rclone_bisync() {
     let mut random = Random::seeded();
     for round in 0..ROUNDS {
         let change = |(number, path): (usize, &String)| {
-            // Change the size, because rclone compares only sizes and times, and times only to the second.
+            // Change the size, because rclone compares only sizes and times, and times only to the
+            // second.
             let text = format!("{number} {}", "changed ".repeat(round + 1));
             let to = format!("{}/moved-{round}-{number}", random.below(FOLDERS));
             let edit = Change {

@@ -1,8 +1,9 @@
 //! A case-insensitive, case-preserving file system. Only ASCII case is folded.
 //!
-//! The kernel treats two spellings of a name as the same file, so rename(2) from one to the other does
-//! nothing, as on other such file systems. Source: vfs_rename in Linux. Like FAT, this file system has no
-//! extended attributes and no holes, strips trailing dots from names, and rejects names such as `a:b`.
+//! The kernel treats two spellings of a name as the same file, so rename(2) from one to the other
+//! does nothing, as on other such file systems. Source: vfs_rename in Linux. Like FAT, this file
+//! system has no extended attributes and no holes, strips trailing dots from names, and rejects
+//! names such as `a:b`.
 //!
 //! A folder without any permission bits simulates a damaged folder, and cannot be listed.
 
@@ -30,7 +31,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How long the kernel may cache a reply. Zero, because the kernel does not know which names are equivalent.
+/// How long the kernel may cache a reply. Zero, because the kernel does not know which names are
+/// equivalent.
 const TTL: Duration = Duration::ZERO;
 
 /// A mounted disk. Dropping it unmounts it.
@@ -38,8 +40,8 @@ pub struct CaselessDisk {
     /// A record of the writes to this disk.
     pub writes: Arc<Mutex<Writes>>,
     _session: BackgroundSession,
-    /// Dropped last. Without the watchdog, this process could not exit while it is blocked on its own file
-    /// system.
+    /// Dropped last. Without the watchdog, this process could not exit while it is blocked on its
+    /// own file system.
     _watchdog: Watchdog,
 }
 
@@ -63,8 +65,8 @@ impl CaselessDisk {
     }
 }
 
-/// All items looked up so far, root first, opened with `O_PATH`. An item's inode number is its 1-based index,
-/// which survives renames and is never reused.
+/// All items looked up so far, root first, opened with `O_PATH`. An item's inode number is its
+/// 1-based index, which survives renames and is never reused.
 struct Items(Vec<File>);
 
 impl Items {
@@ -90,8 +92,8 @@ impl Items {
             .collect()
     }
 
-    /// Returns the spelling with which `name` was created in `folder`, or the name as it would be stored if
-    /// no such entry exists.
+    /// Returns the spelling with which `name` was created in `folder`, or the name as it would be
+    /// stored if no such entry exists.
     fn created_name(&self, folder: INodeNo, name: &OsStr) -> Result<OsString> {
         let name = fat_names::stored_name(name);
         let created = self
@@ -118,8 +120,8 @@ impl Items {
         self.attributes(INodeNo(position as u64 + 1))
     }
 
-    /// Returns the entries of a folder, sorted by inode number, so that removing an entry does not change the
-    /// order of the others.
+    /// Returns the entries of a folder, sorted by inode number, so that removing an entry does not
+    /// change the order of the others.
     fn entries(&mut self, folder: INodeNo) -> Result<Vec<(FileAttr, OsString)>> {
         if self.attributes(folder)?.perm == 0 {
             return Err(Errno::IO.into());

@@ -1,6 +1,6 @@
-//! Tests that a received file is durable before it is renamed into place, and that the rename is durable
-//! before the run finishes. Otherwise a power failure could leave an empty file, which the next run would
-//! send to the server.
+//! Tests that a received file is durable before it is renamed into place, and that the rename is
+//! durable before the run finishes. Otherwise a power failure could leave an empty file, which the
+//! next run would send to the server.
 
 use super::caseless_disk::CaselessDisk;
 use super::writes::{ROOT_INODE, Writes};
@@ -8,8 +8,8 @@ use super::{DAV, Device};
 use crate::support::mount::can_mount;
 use crate::support::server::TestEnv;
 
-/// Number of files that arrive together. With more than 16, a run syncs the whole file system at once, which
-/// a FUSE file system cannot observe.
+/// Number of files that arrive together. With more than 16, a run syncs the whole file system at
+/// once, which a FUSE file system cannot observe.
 const FILES: usize = 5;
 
 #[test]

@@ -1,5 +1,5 @@
-//! Kills sync runs on two devices of one server: half of them at random moments, and half in the middle of a
-//! request.
+//! Kills sync runs on two devices of one server: half of them at random moments, and half in the
+//! middle of a request.
 
 use super::times::attributes;
 use super::{Device, TIMEOUT_SECS, assert_same};
@@ -19,8 +19,8 @@ const OPTIONS: [&str; 2] = ["--max-delete", "100"];
 /// The names of the folders. `FILES` is the number of files in each.
 const FOLDERS: [&str; 4] = ["a", "b", "c", "a/d"];
 const FILES: u64 = 6;
-/// Maximum number of runs per planned kill. About half of all runs finish before they can be killed, and most
-/// do on a fast machine.
+/// Maximum number of runs per planned kill. About half of all runs finish before they can be
+/// killed, and most do on a fast machine.
 const MAX_RUNS_PER_KILL: u64 = 100;
 /// Maximum time until a run is killed at a random moment, in milliseconds.
 const MAX_LIFETIME_MS: u64 = 200;
@@ -30,7 +30,8 @@ const MAX_SENT_BYTES: u64 = 5000;
 /// A set of contents, each identified by its first line, which holds a unique name and the length.
 type Contents = BTreeSet<String>;
 
-/// Returns the first line of a file, or `None` if the file does not exist. Panics if the file is incomplete.
+/// Returns the first line of a file, or `None` if the file does not exist. Panics if the file is
+/// incomplete.
 fn read_id(path: &Path) -> Option<String> {
     let text = fs::read_to_string(path).ok()?;
     let (name, rest) = text.split_once('\n').expect("there is a first line");
@@ -42,8 +43,8 @@ fn read_id(path: &Path) -> Option<String> {
     Some(name.to_owned())
 }
 
-/// Makes a random change to a device's folder, as a user would. `expected` holds the contents that no user
-/// has removed.
+/// Makes a random change to a device's folder, as a user would. `expected` holds the contents that
+/// no user has removed.
 fn change(device: &Device, random: &mut Random, expected: &mut Contents) {
     let folder =
         |random: &mut Random| device.path(FOLDERS[random.below(FOLDERS.len() as u64) as usize]);
@@ -126,8 +127,8 @@ fn contents(device: &Device) -> Contents {
     contents
 }
 
-/// Starts a run and kills it, either in the middle of a request or at a random moment. Returns false if the
-/// run finished first.
+/// Starts a run and kills it, either in the middle of a request or at a random moment. Returns
+/// false if the run finished first.
 fn kill_run(device: &Device, proxy: &Proxy, random: &mut Random, in_request: bool) -> bool {
     if in_request {
         proxy.pause_sending_at(Some(proxy.bytes_to_server() + random.below(MAX_SENT_BYTES)));
@@ -179,8 +180,8 @@ fn killed_runs_lose_nothing_and_later_runs_finish_the_work() {
         killed += u64::from(kill_run(device, &proxy, &mut random, killed % 2 == 1));
     }
     println!("{killed} of {runs} runs were killed");
-    // Restart the server. Otherwise it might still carry out the last request of a killed run between the
-    // runs that follow.
+    // Restart the server. Otherwise it might still carry out the last request of a killed run
+    // between the runs that follow.
     proxy.redirect(None);
     server.stop();
     let server = env.start();

@@ -1,5 +1,5 @@
-//! Tests `larder sync` on an overlay file system, as in a container, and on a folder that contains other
-//! mounts.
+//! Tests `larder sync` on an overlay file system, as in a container, and on a folder that contains
+//! other mounts.
 
 use super::{DAV, Device, TIMEOUT_SECS, wrap_command};
 use crate::support::disk::text;
@@ -7,8 +7,8 @@ use crate::support::server::TestEnv;
 use crate::support::{is_root, missing_requirement, process, skip};
 use std::fs;
 
-/// Mounts an overlay on the folder `$2`, with layers on two file systems in `$1`, and runs the remaining
-/// arguments. Runs in its own mount namespace.
+/// Mounts an overlay on the folder `$2`, with layers on two file systems in `$1`, and runs the
+/// remaining arguments. Runs in its own mount namespace.
 const SCRIPT: &str = r#"
 set -eu
 layers=$1 folder=$2

@@ -1,4 +1,5 @@
-//! Tests that files and folders have the same permissions and timestamps on all devices of a server.
+//! Tests that files and folders have the same permissions and timestamps on all devices of a
+//! server.
 
 use super::Device;
 use crate::support::server::TestEnv;

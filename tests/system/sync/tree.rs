@@ -1,4 +1,5 @@
-//! Tests a large tree that users change on both sides: the next run transfers only what has changed.
+//! Tests a large tree that users change on both sides: the next run transfers only what has
+//! changed.
 
 use super::{Device, assert_same};
 use crate::support::scaled;
@@ -28,7 +29,8 @@ fn change(device: &Device, first: usize) {
     }
 }
 
-/// Syncs a folder. Returns how many items were sent, received and renamed, and the bytes sent and received.
+/// Syncs a folder. Returns how many items were sent, received and renamed, and the bytes sent and
+/// received.
 #[track_caller]
 fn sync_counts(device: &Device) -> [Value; 5] {
     let report = device.sync(&[]);

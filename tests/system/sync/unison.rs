@@ -1,5 +1,5 @@
-//! Tests that two devices using `larder sync` and two folders synced by Unison produce the same result from
-//! the same non-conflicting changes.
+//! Tests that two devices using `larder sync` and two folders synced by Unison produce the same
+//! result from the same non-conflicting changes.
 
 use super::{Device, TIMEOUT_SECS, assert_same};
 use crate::support::server::TestEnv;
@@ -13,8 +13,8 @@ const FOLDERS: u64 = 4;
 /// Number of rounds in which users change files and both tools sync them.
 const ROUNDS: usize = 3;
 
-/// Changes the file at `path` as a user would. `name` must be unique. Returns the file's resulting path, or
-/// `None` if it was deleted.
+/// Changes the file at `path` as a user would. `name` must be unique. Returns the file's resulting
+/// path, or `None` if it was deleted.
 fn change(device: &Device, path: &str, name: &str, kind: u64) -> Option<String> {
     let file = device.path(path);
     let move_to = |to: String| {

@@ -129,7 +129,8 @@ fn watch_survives_a_folder_being_rebuilt() {
     build();
     let running = watch(&device);
     assert_sent(&device, &server, "source");
-    // Remove all files atomically. A run that saw only the first few deletions would propagate them.
+    // Remove all files atomically. A run that saw only the first few deletions would propagate
+    // them.
     fs::rename(device.path("built"), device.env.path("cleaned")).expect("the folder is moved out");
     while !running
         .line(TIMEOUT_SECS)

@@ -46,9 +46,9 @@ impl MountWorker {
         }
     }
 
-    /// Opens the root of the mount, so that all paths can go through this descriptor. Once a dead mount is
-    /// detached, the ordinary path leads to the underlying folder, where no guarantees hold. Returns `None`
-    /// if the mount is already gone.
+    /// Opens the root of the mount, so that all paths can go through this descriptor. Once a dead
+    /// mount is detached, the ordinary path leads to the underlying folder, where no guarantees
+    /// hold. Returns `None` if the mount is already gone.
     fn open_root(&self) -> Option<File> {
         let root = File::open(&self.mount).ok()?;
         let parent = self
@@ -122,8 +122,8 @@ impl MountWorker {
         close(file)
     }
 
-    /// Writes a file with fsync in the middle. Data before the fsync must survive, whether the file is closed
-    /// or not.
+    /// Writes a file with fsync in the middle. Data before the fsync must survive, whether the file
+    /// is closed or not.
     fn write_and_sync(&mut self, name: &str) -> Result<()> {
         let first = Arc::new(new_content(&mut self.random));
         let second = new_content(&mut self.random);

@@ -1,5 +1,5 @@
-//! Simulates other users who upload and delete files on the server, while a reader reads those files through
-//! the mount of a device that gets killed.
+//! Simulates other users who upload and delete files on the server, while a reader reads those
+//! files through the mount of a device that gets killed.
 
 use crate::support::eventually;
 use crate::support::http::Client;
@@ -19,7 +19,8 @@ use std::time::Duration;
 
 /// Folder of the other users.
 const FOLDER: &str = "others";
-/// Maximum number of files that the other users keep. Together, these files exceed the device's cache.
+/// Maximum number of files that the other users keep. Together, these files exceed the device's
+/// cache.
 const MAX_FILES: usize = 20;
 /// Maximum size of a file, in bytes.
 const MAX_FILE_BYTES: u64 = 8 << 20;
@@ -84,8 +85,9 @@ impl OtherUsers {
         }
     }
 
-    /// Reads parts of files until the device is gone, and returns the number of reads. Each read must return
-    /// the correct bytes, unless the file was deleted or is too new to have reached the device.
+    /// Reads parts of files until the device is gone, and returns the number of reads. Each read
+    /// must return the correct bytes, unless the file was deleted or is too new to have reached the
+    /// device.
     pub fn read_until_killed(&self, mount: &Path, mut random: Random) -> usize {
         let Ok(root) = File::open(mount) else {
             return 0;
@@ -126,8 +128,8 @@ impl OtherUsers {
         }
     }
 
-    /// Returns true if this error is acceptable for a read of the file at `path`. `was_found` is true if an
-    /// earlier read has found the file.
+    /// Returns true if this error is acceptable for a read of the file at `path`. `was_found` is
+    /// true if an earlier read has found the file.
     fn is_acceptable(&self, error: &Error, path: &Path, was_found: bool) -> bool {
         let is_offline = self.may_be_offline.load(Ordering::SeqCst);
         match error.raw_os_error() {
@@ -169,8 +171,8 @@ impl OtherUsers {
     }
 }
 
-/// Returns true unless the device is alive and reports that the file is missing. If the device is gone, the
-/// next read reports that.
+/// Returns true unless the device is alive and reports that the file is missing. If the device is
+/// gone, the next read reports that.
 fn exists(path: &Path) -> bool {
     !path
         .metadata()
@@ -178,8 +180,9 @@ fn exists(path: &Path) -> bool {
         || is_mount_dead(path)
 }
 
-/// Returns true if the process behind the mount is gone. This queries an extended attribute, because those
-/// are not cached, whereas the kernel may keep a negative entry for an hour after the process dies.
+/// Returns true if the process behind the mount is gone. This queries an extended attribute,
+/// because those are not cached, whereas the kernel may keep a negative entry for an hour after the
+/// process dies.
 fn is_mount_dead(path: &Path) -> bool {
     let folder = path.parent().expect("the file is in a folder");
     let mut value = [0_u8; 32];

@@ -1,8 +1,8 @@
 //! Configures, starts and stops the servers under test.
 //!
-//! Every server listens on loopback and keeps its files under the scratch folder. Each is tuned for speed
-//! without giving up any guarantee of its default settings. Dropping the handle of a process terminates the
-//! process.
+//! Every server listens on loopback and keeps its files under the scratch folder. Each is tuned for
+//! speed without giving up any guarantee of its default settings. Dropping the handle of a process
+//! terminates the process.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -25,8 +25,8 @@ const ADMIN_AUTHORIZATION: &str = "Basic YWRtaW46bGFyZGVyLWJlbmNo";
 /// A server implementation to benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServerKind {
-    /// Larder. A PUT is durable once acknowledged, every request is authenticated, and every body is verified
-    /// against its hash.
+    /// Larder. A PUT is durable once acknowledged, every request is authenticated, and every body
+    /// is verified against its hash.
     Larder,
     /// dufs, the published crate.
     Dufs,
@@ -75,8 +75,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `command` and appends its output to `log`. The kernel terminates the process if the benchmark
-    /// dies.
+    /// Starts `command` and appends its output to `log`. The kernel terminates the process if the
+    /// benchmark dies.
     pub fn start(mut command: Command, log: &Path) -> io::Result<Process> {
         let log = File::options().create(true).append(true).open(log)?;
         command
@@ -139,10 +139,11 @@ impl Drop for Suspended<'_> {
     }
 }
 
-/// Makes the kernel send SIGTERM to this process when the benchmark dies, and clears the signal mask
-/// inherited from the benchmark.
+/// Makes the kernel send SIGTERM to this process when the benchmark dies, and clears the signal
+/// mask inherited from the benchmark.
 fn terminate_with_parent() -> io::Result<()> {
-    // SAFETY: the set is initialized by sigemptyset before it is read; both calls change only this process.
+    // SAFETY: the set is initialized by sigemptyset before it is read; both calls change only this
+    // process.
     let status = unsafe {
         let mut empty_set = std::mem::zeroed();
         libc::sigemptyset(&raw mut empty_set);
@@ -180,8 +181,8 @@ impl Server {
     /// Starts `kind` with its state in the folder `dir` and `flags` added to its command line.
     ///
     /// # Errors
-    /// Fails if the server cannot be started or does not respond in time. The message includes the end of its
-    /// log.
+    /// Fails if the server cannot be started or does not respond in time. The message includes the
+    /// end of its log.
     pub fn start(
         kind: ServerKind,
         executable: &Path,

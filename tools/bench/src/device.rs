@@ -1,5 +1,5 @@
-//! Starts clients that mount a server's project: a Larder device, or `rclone mount` against the same server's
-//! WebDAV endpoint.
+//! Starts clients that mount a server's project: a Larder device, or `rclone mount` against the
+//! same server's WebDAV endpoint.
 
 use std::fs;
 use std::io::{self, Write};
@@ -24,8 +24,8 @@ pub struct Device {
 }
 
 impl Device {
-    /// Logs in to `http://127.0.0.1:PORT` as a new device and mounts the project. `name` is the device's
-    /// folder.
+    /// Logs in to `http://127.0.0.1:PORT` as a new device and mounts the project. `name` is the
+    /// device's folder.
     ///
     /// # Errors
     /// Fails if the login fails or the mount does not appear in time.
@@ -126,7 +126,8 @@ impl LoggedInDevice {
 pub fn command(program: &Path, dir: &Path) -> Command {
     let mut command = Command::new(program);
     command.env("HOME", dir);
-    // Devices on the same machine would fetch from each other, but the benchmark measures the server.
+    // Devices on the same machine would fetch from each other, but the benchmark measures the
+    // server.
     command.env("LARDER_PEERS", "false");
     for name in ["XDG_DATA_HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR"] {
         command.env_remove(name);
@@ -159,8 +160,8 @@ pub fn rclone_command(rclone: &Path, port: u16, vendor: &str) -> io::Result<Comm
     Ok(command)
 }
 
-/// Mounts the server's WebDAV endpoint with rclone, with read caching enabled to match Larder. Returns `None`
-/// if rclone is not installed.
+/// Mounts the server's WebDAV endpoint with rclone, with read caching enabled to match Larder.
+/// Returns `None` if rclone is not installed.
 ///
 /// # Errors
 /// Fails if the mount does not appear in time.

@@ -1,5 +1,5 @@
-//! Benchmarks git in a remote mount. Each round uses new repositories, because the server would already have
-//! the chunks of earlier ones.
+//! Benchmarks git in a remote mount. Each round uses new repositories, because the server would
+//! already have the chunks of earlier ones.
 
 use std::fs;
 use std::io;
@@ -63,8 +63,8 @@ impl<'a> Git<'a> {
     /// Makes `folder` a repository and commits all its files.
     fn commit_all(&self, folder: &Path) -> io::Result<()> {
         self.run(folder, &["init", "-q"])?;
-        // Disable automatic garbage collection, or the commit would trigger a background repack that would
-        // run during the clone.
+        // Disable automatic garbage collection, or the commit would trigger a background repack
+        // that would run during the clone.
         self.run(folder, &["config", "gc.auto", "0"])?;
         self.run(folder, &["add", "."])?;
         self.run(folder, &["commit", "-qm", "all"])
@@ -120,8 +120,8 @@ pub fn status(
     Ok(())
 }
 
-/// Measures `git clone` into a mount that uploads the files concurrently, and into a mount that cannot upload
-/// because its server is suspended.
+/// Measures `git clone` into a mount that uploads the files concurrently, and into a mount that
+/// cannot upload because its server is suspended.
 pub fn clone(
     options: &Options,
     server: &Server,

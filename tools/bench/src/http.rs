@@ -1,7 +1,7 @@
 //! The load generator: a blocking HTTP/1.1 client with minimal overhead.
 //!
-//! The client shares CPU cores with the server under test, so it parses only the status, a few headers and
-//! the chunk sizes, and reads all bodies into one reused buffer.
+//! The client shares CPU cores with the server under test, so it parses only the status, a few
+//! headers and the chunk sizes, and reads all bodies into one reused buffer.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -73,8 +73,8 @@ impl Connection {
         Connection::connect_with(server, server.authorization.as_deref())
     }
 
-    /// Connects to `server`. If `authorization` is given, it is sent as the Authorization header of every
-    /// request.
+    /// Connects to `server`. If `authorization` is given, it is sent as the Authorization header of
+    /// every request.
     pub fn connect_with(server: &Server, authorization: Option<&str>) -> io::Result<Connection> {
         let stream = TcpStream::connect(("127.0.0.1", server.port))?;
         stream.set_nodelay(true)?;
@@ -335,8 +335,8 @@ impl Server {
     }
 }
 
-/// Runs `work` on `clients` concurrent connections. Returns the seconds until the last client finishes,
-/// excluding connection setup.
+/// Runs `work` on `clients` concurrent connections. Returns the seconds until the last client
+/// finishes, excluding connection setup.
 pub fn run_concurrently<F>(server: &Server, clients: usize, work: F) -> io::Result<f64>
 where
     F: Fn(usize, &mut Connection) -> io::Result<()> + Sync,
@@ -419,8 +419,8 @@ mod tests {
     #[test]
     fn bodies_are_read_to_their_declared_end() {
         let responses = &[
-            // Byte offset 15, the length of "content-length:", falls in the middle of a character in this
-            // line.
+            // Byte offset 15, the length of "content-length:", falls in the middle of a character
+            // in this line.
             "HTTP/1.1 200 OK\r\nX-File-Name: aé\r\ncontent-length: 4\r\n\r\nbody",
             "HTTP/1.1 207 Multi\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\nA;x=y\r\n0123456789\r\n\
              0\r\n\r\n",

@@ -25,7 +25,8 @@ pub fn fresh_seed() -> u64 {
     NEXT_SEED.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Fills `out` with incompressible bytes. The same seed gives the same bytes (splitmix64, about 6 GiB/s).
+/// Fills `out` with incompressible bytes. The same seed gives the same bytes (splitmix64, about 6
+/// GiB/s).
 pub fn fill(seed: u64, out: &mut [u8]) {
     let mut state = seed.wrapping_mul(0xD6E8_FEB8_6659_FD93);
     let mut next = || {
@@ -48,10 +49,12 @@ pub fn fresh_bytes(length: u64) -> Vec<u8> {
     bytes
 }
 
-/// Returns a page-aligned slice of `length` bytes within `memory`, like the buffers of cat(1) and cp(1).
+/// Returns a page-aligned slice of `length` bytes within `memory`, like the buffers of cat(1) and
+/// cp(1).
 ///
-/// glibc may place a large buffer 16 bytes past a page boundary. Some AMD processors copy cached pages into
-/// such a buffer at an eighth of the speed: 2.3 instead of 18 GiB/s on the benchmark machine.
+/// glibc may place a large buffer 16 bytes past a page boundary. Some AMD processors copy cached
+/// pages into such a buffer at an eighth of the speed: 2.3 instead of 18 GiB/s on the benchmark
+/// machine.
 pub fn page_aligned(memory: &mut Vec<u8>, length: usize) -> &mut [u8] {
     memory.resize(length + PAGE_BYTES, 0);
     let start = memory.as_ptr().align_offset(PAGE_BYTES);
@@ -89,8 +92,9 @@ pub fn sync_disk(path: &Path) -> io::Result<()> {
 
 /// Syncs the disk of `path`, and makes `bytes` of memory available by touching and freeing them.
 ///
-/// A virtual machine returns free pages to its host within seconds (free page reporting). The next access to
-/// them takes 2 s per GiB instead of 0.2 s. Without this step, a result would depend on what ran before it.
+/// A virtual machine returns free pages to its host within seconds (free page reporting). The next
+/// access to them takes 2 s per GiB instead of 0.2 s. Without this step, a result would depend on
+/// what ran before it.
 pub fn prepare(path: &Path, bytes: u64) -> io::Result<()> {
     sync_disk(path)?;
     let length = bytes as usize;
@@ -109,8 +113,8 @@ pub fn prepare(path: &Path, bytes: u64) -> io::Result<()> {
 /// Drops the kernel's page, dentry and inode caches.
 ///
 /// # Errors
-/// Returns the kernel's error, typically because only root may drop caches. Callers then skip the cold-cache
-/// rows.
+/// Returns the kernel's error, typically because only root may drop caches. Callers then skip the
+/// cold-cache rows.
 pub fn drop_caches(path: &Path) -> io::Result<()> {
     sync_disk(path)?;
     fs::write("/proc/sys/vm/drop_caches", "3")
@@ -213,7 +217,8 @@ pub fn cpu_seconds(root: u32) -> f64 {
     ticks as f64 / ticks_per_second as f64
 }
 
-/// Returns a number from `/proc/PID/stat`, or 0 if it is missing. `field` counts from 1, as proc(5) does.
+/// Returns a number from `/proc/PID/stat`, or 0 if it is missing. `field` counts from 1, as proc(5)
+/// does.
 fn stat_field(stat: &str, field: usize) -> u64 {
     // The command name, field 2, may contain spaces and parentheses.
     let rest = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
@@ -271,7 +276,8 @@ pub fn detach_mounts(folder: &Path) {
         if Path::new(&mount_point).starts_with(folder)
             && let Ok(mount_point) = CString::new(Path::new(&mount_point).as_os_str().as_bytes())
         {
-            // SAFETY: `mount_point` is a NUL-terminated string; a failure leaves the mount as it was.
+            // SAFETY: `mount_point` is a NUL-terminated string; a failure leaves the mount as it
+            // was.
             unsafe { libc::umount2(mount_point.as_ptr(), libc::MNT_DETACH) };
         }
     }
@@ -288,8 +294,8 @@ pub fn mounts() -> Vec<(String, u32)> {
     table.lines().filter_map(parse).collect()
 }
 
-/// Returns the directory that lists the kernel's FUSE connections. If fusectl is not mounted, mounts it under
-/// `scratch`.
+/// Returns the directory that lists the kernel's FUSE connections. If fusectl is not mounted,
+/// mounts it under `scratch`.
 pub fn fuse_control(scratch: &Path) -> io::Result<PathBuf> {
     let standard = Path::new("/sys/fs/fuse/connections");
     if mounts()

@@ -1,8 +1,8 @@
 //! Benchmarks Larder against other software: `cargo run --release -p larder-bench -- all`.
 //!
-//! A run starts every contender, gives each the same workloads in several interleaved rounds, and prints a
-//! Markdown table with medians, ratios and targets. This is a development tool, and no other package depends
-//! on it.
+//! A run starts every contender, gives each the same workloads in several interleaved rounds, and
+//! prints a Markdown table with medians, ratios and targets. This is a development tool, and no
+//! other package depends on it.
 
 mod contender;
 mod device;
@@ -142,7 +142,8 @@ fn measure(options: &Options) -> io::Result<()> {
 /// processes.
 fn clean_on_signal(scratch: &Path) -> io::Result<()> {
     let scratch = scratch.to_owned();
-    // SAFETY: sigemptyset initializes the set before it is read. Threads started later inherit the mask.
+    // SAFETY: sigemptyset initializes the set before it is read. Threads started later inherit the
+    // mask.
     let set = unsafe {
         let mut set = std::mem::zeroed();
         libc::sigemptyset(&raw mut set);

@@ -1,5 +1,5 @@
-//! Measures Larder's peak memory while uploading and downloading ten times `--size` over several streams. The
-//! peak is reset in between, so that uploads and downloads get separate rows.
+//! Measures Larder's peak memory while uploading and downloading ten times `--size` over several
+//! streams. The peak is reset in between, so that uploads and downloads get separate rows.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -52,7 +52,8 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     }
 }
 
-/// Uploads `total` incompressible bytes as files named `path-STREAM-FILE`. Returns the elapsed seconds.
+/// Uploads `total` incompressible bytes as files named `path-STREAM-FILE`. Returns the elapsed
+/// seconds.
 pub fn flood(server: &Server, path: &str, total: u64) -> io::Result<f64> {
     let length = total / CLIENTS as u64 / FILES_PER_STREAM;
     run_concurrently(server, CLIENTS, |stream, http| {

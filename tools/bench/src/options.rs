@@ -1,7 +1,8 @@
 //! Parses the benchmark's command line.
 //!
-//! Benchmarks are grouped into parts, and a new part also needs a match arm in `main.rs`. Workloads scale
-//! their file counts with `Options::count`, so that a run with a small `--size` finishes quickly.
+//! Benchmarks are grouped into parts, and a new part also needs a match arm in `main.rs`. Workloads
+//! scale their file counts with `Options::count`, so that a run with a small `--size` finishes
+//! quickly.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,8 +24,8 @@ const PARTS: [&str; 14] = [
     "webdav", "upload", "rest", "mount", "remote", "home", "tree", "sync", "send", "memory",
     "start", "throttle", "growth", "large",
 ];
-/// The workloads of the `growth` part. That part has no choice of contenders, so `--only` also selects these
-/// workloads.
+/// The workloads of the `growth` part. That part has no choice of contenders, so `--only` also
+/// selects these workloads.
 const GROWTH_WORKLOADS: [&str; 7] = [
     "writes", "cold", "mounted", "restore", "tail", "bulk", "takeover",
 ];
@@ -83,7 +84,8 @@ impl Options {
     /// Parses the command line, and builds `larder` if necessary.
     ///
     /// # Errors
-    /// `InvalidInput` for an unknown argument or a missing or malformed value; errors from the build.
+    /// `InvalidInput` for an unknown argument or a missing or malformed value; errors from the
+    /// build.
     pub fn parse(mut args: impl Iterator<Item = String>) -> io::Result<Options> {
         let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
         let mut options = Options {
@@ -168,7 +170,8 @@ impl Options {
         self.work.is_empty() || self.work.iter().any(|work| work == name)
     }
 
-    /// Prepares the machine for a timed step: syncs the disk and makes memory for twice `--size` available.
+    /// Prepares the machine for a timed step: syncs the disk and makes memory for twice `--size`
+    /// available.
     pub fn prepare_machine(&self) -> io::Result<()> {
         prepare(&self.scratch, 2 * self.size_bytes + EXTRA_MEMORY_BYTES)
     }
@@ -176,8 +179,8 @@ impl Options {
     /// Drops the kernel's caches, then prepares the machine for a timed step.
     ///
     /// # Errors
-    /// Returns the kernel's error, typically because only root may drop caches. Callers then skip the
-    /// cold-cache rows.
+    /// Returns the kernel's error, typically because only root may drop caches. Callers then skip
+    /// the cold-cache rows.
     pub fn prepare_cold(&self) -> io::Result<()> {
         drop_caches(&self.scratch)?;
         self.prepare_machine()
@@ -193,8 +196,8 @@ impl Options {
         self.names.unwrap_or_else(|| self.count(nominal))
     }
 
-    /// Returns the sizes for the `large` part in bytes: the disk, all files together, and the nonzero data in
-    /// those files.
+    /// Returns the sizes for the `large` part in bytes: the disk, all files together, and the
+    /// nonzero data in those files.
     pub fn large_sizes(&self) -> [u64; 3] {
         let disk = self.disk_bytes.unwrap_or(self.size_bytes);
         let drive = self.drive_bytes.unwrap_or(disk * LARGE_SIZE_FACTOR);

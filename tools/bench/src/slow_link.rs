@@ -1,6 +1,6 @@
-//! Simulates a slow network link with a TCP proxy that adds latency and a bandwidth limit in each direction.
-//! The proxy stands in for netem, which the benchmark machine's kernel lacks. Packet loss is left to the
-//! kernel, which drops packets between a device and the proxy.
+//! Simulates a slow network link with a TCP proxy that adds latency and a bandwidth limit in each
+//! direction. The proxy stands in for netem, which the benchmark machine's kernel lacks. Packet
+//! loss is left to the kernel, which drops packets between a device and the proxy.
 
 use std::io::{self, Read, Write};
 use std::mem::take;
@@ -14,12 +14,13 @@ use crate::machine::sleep;
 
 /// The size of one read.
 const READ_BYTES: usize = 16 << 10;
-/// Maximum bytes in flight per connection. Exceeds the bandwidth-delay product of 1 Gbit/s at 40 ms.
+/// Maximum bytes in flight per connection. Exceeds the bandwidth-delay product of 1 Gbit/s at
+/// 40 ms.
 const WINDOW_BYTES: usize = 8 << 20;
 
-/// Dropped packets per 1000 on the loopback interface. A loopback packet carries up to 64 KiB, as much as 45
-/// Ethernet packets. If Ethernet loses 0.1 % of its packets, at least one of 45 is lost with a probability of
-/// 4.4 %.
+/// Dropped packets per 1000 on the loopback interface. A loopback packet carries up to 64 KiB, as
+/// much as 45 Ethernet packets. If Ethernet loses 0.1 % of its packets, at least one of 45 is lost
+/// with a probability of 4.4 %.
 const LOSS_PER_MILLE: u32 = 44;
 
 /// A simulated link to a port.
@@ -69,8 +70,8 @@ impl PacketLoss {
 
 impl Drop for PacketLoss {
     fn drop(&mut self) {
-        // The rules were created successfully, so deleting them fails only if the benchmark has lost
-        // permission.
+        // The rules were created successfully, so deleting them fails only if the benchmark has
+        // lost permission.
         let _ = nft(&format!("delete table inet {}", self.table));
     }
 }
@@ -150,8 +151,8 @@ impl Direction {
 }
 
 impl SlowLink {
-    /// Starts a link to `port` with the round-trip time `rtt`, and optional limits in bytes per second:
-    /// first from `port` (down), then to it (up). The link runs until the process exits.
+    /// Starts a link to `port` with the round-trip time `rtt`, and optional limits in bytes per
+    /// second: first from `port` (down), then to it (up). The link runs until the process exits.
     pub fn start(port: u16, rtt: Duration, bytes_per_s: Option<[f64; 2]>) -> io::Result<SlowLink> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let down = Direction::new(rtt, bytes_per_s.map(|[down, _]| down));
@@ -168,8 +169,8 @@ impl SlowLink {
                 std::thread::spawn(move || {
                     // Opening a connection takes a round trip before the first byte.
                     sleep(rtt);
-                    // An error means that one side closed the connection, so there is nothing left to
-                    // forward.
+                    // An error means that one side closed the connection, so there is nothing left
+                    // to forward.
                     let _ = forward(&stream, port, &up, &down);
                 });
             }
@@ -177,7 +178,8 @@ impl SlowLink {
         Ok(link)
     }
 
-    /// While the link is bypassed, it forwards data without delay. This shortens steps that are not timed.
+    /// While the link is bypassed, it forwards data without delay. This shortens steps that are not
+    /// timed.
     pub fn set_bypassed(&self, is_bypassed: bool) {
         self.down.state().is_bypassed = is_bypassed;
         self.up.state().is_bypassed = is_bypassed;
@@ -230,8 +232,9 @@ fn spawn_relay(mut from: TcpStream, mut to: TcpStream, direction: Arc<Direction>
             if wire.send((arrival, packet)).is_err() || read == 0 {
                 return;
             }
-            // Like a router, the link queues about one round trip's worth of data, in addition to the half
-            // that is under way. Otherwise, a large response would hold up all other connections.
+            // Like a router, the link queues about one round trip's worth of data, in addition to
+            // the half that is under way. Otherwise, a large response would hold up all other
+            // connections.
             sleep(arrival.saturating_duration_since(Instant::now() + direction.rtt * 3 / 2));
         }
     });

@@ -1,6 +1,6 @@
-//! Measures Larder's recovery time after `kill -9` and its memory use, with a million files and 10 GiB of
-//! data. After each restart, the last file acknowledged before the kill must exist. Also measures how
-//! fast a lost index is rebuilt.
+//! Measures Larder's recovery time after `kill -9` and its memory use, with a million files and
+//! 10 GiB of data. After each restart, the last file acknowledged before the kill must exist. Also
+//! measures how fast a lost index is rebuilt.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -20,7 +20,8 @@ use crate::work_webdav::{CLIENTS, SMALL_BYTES};
 const FILES: usize = 1_000_000;
 /// Files per folder.
 pub const FOLDER_FILES: usize = 1000;
-/// Number of connections that populate the store. Higher than elsewhere, because setup is not measured.
+/// Number of connections that populate the store. Higher than elsewhere, because setup is not
+/// measured.
 const SETUP_CONNECTIONS: usize = 32;
 /// Files written before each kill, so that the log has records after the last checkpoint.
 const TAIL_FILES: usize = 5000;
@@ -109,8 +110,8 @@ struct Speeds {
     rebuild: f64,
 }
 
-/// Reads the log of the stopped server in `dir`, and then times a start without an index. Returns `None` if
-/// the kernel's caches cannot be emptied.
+/// Reads the log of the stopped server in `dir`, and then times a start without an index. Returns
+/// `None` if the kernel's caches cannot be emptied.
 fn rebuild(options: &Options, dir: &Path, table: &mut Table) -> io::Result<Option<Speeds>> {
     if let Err(error) = options.prepare_cold() {
         table.note(format!("index rebuild skipped: {error}"));

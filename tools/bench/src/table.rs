@@ -46,8 +46,8 @@ impl Table {
         }
     }
 
-    /// Returns the table as Markdown. Each row has Larder's median with its range, and each peer's median
-    /// with the factor by which Larder is better.
+    /// Returns the table as Markdown. Each row has Larder's median with its range, and each peer's
+    /// median with the factor by which Larder is better.
     pub fn markdown(&self) -> String {
         let mut text = String::from(HEADER);
         for row in ROWS
@@ -184,8 +184,8 @@ fn range(values: &[f64]) -> String {
     }
 }
 
-/// Formats the factor by which Larder is better, or Larder's relative time if the row has a `Goal::Time`
-/// target.
+/// Formats the factor by which Larder is better, or Larder's relative time if the row has a
+/// `Goal::Time` target.
 fn ratio(row: &Row, ours: f64, theirs: f64) -> String {
     let factor = advantage(row, ours, theirs);
     if row.goals.iter().any(|goal| matches!(goal, Goal::Time(..))) {
@@ -197,7 +197,8 @@ fn ratio(row: &Row, ours: f64, theirs: f64) -> String {
 
 /// Returns the factor by which Larder is better.
 fn advantage(row: &Row, ours: f64, theirs: f64) -> f64 {
-    // Clamp both values to at least 0.01, because smaller values are noise, and to avoid dividing by zero.
+    // Clamp both values to at least 0.01, because smaller values are noise, and to avoid dividing
+    // by zero.
     let ours = ours.max(0.01);
     let theirs = theirs.max(0.01);
     if row.lower_is_better() {

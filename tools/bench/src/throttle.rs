@@ -1,9 +1,9 @@
-//! Measures how accurately Larder enforces a rate limit in each direction, and how fairly streams share the
-//! limit.
+//! Measures how accurately Larder enforces a rate limit in each direction, and how fairly streams
+//! share the limit.
 //!
-//! Downloads are counted over a time window that starts after the initial burst. Uploads send a fixed amount
-//! and are timed until the response arrives, because data buffered in the sender's kernel has not reached the
-//! server yet.
+//! Downloads are counted over a time window that starts after the initial burst. Uploads send a
+//! fixed amount and are timed until the response arrives, because data buffered in the sender's
+//! kernel has not reached the server yet.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,8 +16,8 @@ use crate::options::Options;
 use crate::table::Table;
 use crate::work_webdav::{CLIENTS, start};
 
-/// Rates in bytes per second, their spelling on the command line, and the duration of one measurement in
-/// seconds.
+/// Rates in bytes per second, their spelling on the command line, and the duration of one
+/// measurement in seconds.
 const RATES: [(u64, &str, u64); 5] = [
     (64 << 10, "64KiB", 32),
     (MIB, "1MiB", 12),
@@ -116,7 +116,8 @@ fn download(server: &Server, streams: usize, seconds: u64) -> io::Result<Vec<f64
     Ok(rates)
 }
 
-/// Splits an upload of `total` bytes evenly across the streams. Returns the rate of each in bytes per second.
+/// Splits an upload of `total` bytes evenly across the streams. Returns the rate of each in bytes
+/// per second.
 fn upload(server: &Server, streams: usize, total: u64) -> io::Result<Vec<f64>> {
     let length = total / streams as u64;
     let nanoseconds: Vec<AtomicU64> = (0..streams).map(|_| AtomicU64::new(0)).collect();

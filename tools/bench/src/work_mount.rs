@@ -21,8 +21,8 @@ const SMALL_BYTES: usize = 4096;
 const FILES: usize = 10_000;
 /// Random accesses per round.
 const ACCESSES: usize = 50_000;
-/// Time limit for a loop of small operations. A slow contender's rate is based on the operations that it
-/// completed.
+/// Time limit for a loop of small operations. A slow contender's rate is based on the operations
+/// that it completed.
 const LOOP_TIME_LIMIT: Duration = Duration::from_secs(20);
 /// Timeout after which the watchdog aborts a workload.
 const WORK_TIMEOUT: Duration = Duration::from_secs(180);
@@ -108,8 +108,8 @@ fn sequential(
     read_back(file, Some(&bytes)).map(drop)
 }
 
-/// Reads all of `file` in large blocks and returns the elapsed seconds. Verifies the content against
-/// `expected`, if given.
+/// Reads all of `file` in large blocks and returns the elapsed seconds. Verifies the content
+/// against `expected`, if given.
 fn read_back(file: &Path, expected: Option<&[u8]>) -> io::Result<f64> {
     let mut buffer = Vec::new();
     let block = page_aligned(&mut buffer, BLOCK_BYTES);

@@ -1,5 +1,5 @@
-//! Benchmarks a device that mounts a server's project: time to first listing, reads, pushes, fetches and
-//! memory use. The `published` module covers device-hosted files.
+//! Benchmarks a device that mounts a server's project: time to first listing, reads, pushes,
+//! fetches and memory use. The `published` module covers device-hosted files.
 
 mod published;
 

@@ -1,6 +1,6 @@
-//! Benchmarks the REST API: the cost of authentication, and pagination of a large folder. [`work_watchers`]
-//! measures event delivery, and `schedules` measures how quickly a device can claim its next scheduled sync
-//! run.
+//! Benchmarks the REST API: the cost of authentication, and pagination of a large folder.
+//! [`work_watchers`] measures event delivery, and `schedules` measures how quickly a device can
+//! claim its next scheduled sync run.
 
 mod schedules;
 
@@ -16,20 +16,23 @@ use crate::work_upload::field;
 use crate::work_watchers::{self, members};
 use crate::work_webdav::{CLIENTS, start};
 
-/// Requests per client. This stays below the rate limit, which allows each user a burst of 6,000 requests.
+/// Requests per client. This stays below the rate limit, which allows each user a burst of 6,000
+/// requests.
 const READS: usize = 5000;
 /// The folder used for the pagination workload.
 const FOLDER: &str = "crowd";
-/// Number of connections that populate the folder. Higher than elsewhere, because setup is not measured.
+/// Number of connections that populate the folder. Higher than elsewhere, because setup is not
+/// measured.
 const SETUP_CONNECTIONS: usize = 4 * CLIENTS;
 /// Files added per request.
 const BATCH: usize = 100;
 /// Number of distinct file sizes.
 const SIZES: usize = 16;
-/// Maximum number of attempts to get the first page in a sort order. During each attempt, the server scans
-/// the folder for up to 10 s.
+/// Maximum number of attempts to get the first page in a sort order. During each attempt, the
+/// server scans the folder for up to 10 s.
 const MAX_FIRST_PAGE_ATTEMPTS: usize = 60;
-/// Number of large, untimed pages between two timed ones, so that the samples span the whole folder.
+/// Number of large, untimed pages between two timed ones, so that the samples span the whole
+/// folder.
 const UNTIMED_PAGES: usize = 9;
 /// The row id and sort key of each pagination benchmark.
 const ORDERS: [(&str, &str); 3] = [
@@ -55,8 +58,8 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     Ok(())
 }
 
-/// Measures the cost of authentication using the invitation endpoint, which reads the same records and
-/// returns the same bytes for anonymous and authenticated clients.
+/// Measures the cost of authentication using the invitation endpoint, which reads the same records
+/// and returns the same bytes for anonymous and authenticated clients.
 fn logins(options: &Options, table: &mut Table) -> io::Result<()> {
     let Some(server) = start(options, ServerKind::Larder, &[], table)? else {
         return Ok(());
@@ -174,8 +177,8 @@ fn add_file_delta(number: usize) -> String {
     format!("{{\"op\":\"add\",\"path\":\"{FOLDER}/{number:07}\",\"content\":\"{content}\"}}")
 }
 
-/// Requests the first page until it succeeds, and returns the elapsed seconds. The server responds with 503
-/// while it is still sorting the folder.
+/// Requests the first page until it succeeds, and returns the elapsed seconds. The server responds
+/// with 503 while it is still sorting the folder.
 fn time_first_page(http: &mut Connection, listing: &str) -> io::Result<f64> {
     let started = Instant::now();
     for _ in 0..MAX_FIRST_PAGE_ATTEMPTS {
@@ -190,8 +193,8 @@ fn time_first_page(http: &mut Connection, listing: &str) -> io::Result<f64> {
     )))
 }
 
-/// Pages through a whole folder and returns the latency of the 100-file pages in milliseconds, excluding the
-/// first page.
+/// Pages through a whole folder and returns the latency of the 100-file pages in milliseconds,
+/// excluding the first page.
 fn read_pages(http: &mut Connection, listing: &str) -> io::Result<Vec<f64>> {
     time_first_page(http, listing)?;
     let mut latencies_ms = Vec::new();

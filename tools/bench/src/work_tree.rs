@@ -50,7 +50,8 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
     Ok(())
 }
 
-/// Measures ext4 and all mounts. The mounts are backed by `server` if given, and otherwise by local folders.
+/// Measures ext4 and all mounts. The mounts are backed by `server` if given, and otherwise by local
+/// folders.
 fn run_round(options: &Options, server: Option<&Server>, table: &mut Table) {
     let rows = if server.is_some() {
         REMOTE_ROWS
@@ -72,7 +73,8 @@ fn run_round(options: &Options, server: Option<&Server>, table: &mut Table) {
     }
 }
 
-/// Mounts the project on `server`, or a local folder. Returns `None` if a required binary is missing.
+/// Mounts the project on `server`, or a local folder. Returns `None` if a required binary is
+/// missing.
 fn mount(
     options: &Options,
     name: &'static str,
@@ -132,8 +134,8 @@ fn measure(
     fs::remove_dir_all(&source)
 }
 
-/// Creates `files` text files under `root`, half of them smaller than 4 KiB. Every call uses the same sizes
-/// but new content.
+/// Creates `files` text files under `root`, half of them smaller than 4 KiB. Every call uses the
+/// same sizes but new content.
 pub fn make_tree(root: &Path, files: usize) -> io::Result<()> {
     let mut sizes = OffsetRng::new(1);
     for n in 0..files {

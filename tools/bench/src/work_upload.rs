@@ -1,5 +1,5 @@
-//! Compares resumable uploads with a plain PUT of the same size to the same server. Each upload uses new
-//! data, which is read back and deleted outside the timed section.
+//! Compares resumable uploads with a plain PUT of the same size to the same server. Each upload
+//! uses new data, which is read back and deleted outside the timed section.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};

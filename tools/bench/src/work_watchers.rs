@@ -1,5 +1,5 @@
-//! Measures how quickly an event reaches everyone watching a project, and how much memory delivery takes.
-//! `work_rest` and `schedules` also use this module to create their users.
+//! Measures how quickly an event reaches everyone watching a project, and how much memory delivery
+//! takes. `work_rest` and `schedules` also use this module to create their users.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -18,8 +18,8 @@ use crate::work_upload::field;
 
 /// Members who receive the events, each over a WebSocket.
 const WATCHERS: usize = 1000;
-/// Events per round. Including pauses, a round must finish within 45 s, after which the server disconnects a
-/// silent client.
+/// Events per round. Including pauses, a round must finish within 45 s, after which the server
+/// disconnects a silent client.
 const EVENTS: usize = 20;
 /// Pause before each event, so that the previous event can reach all watchers.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -75,8 +75,8 @@ pub fn add_member(admin: &mut Connection, name: &str) -> io::Result<String> {
     ))
 }
 
-/// Opens a WebSocket for each of `members`. Returns the milliseconds from the start of each upload until its
-/// event reached each member.
+/// Opens a WebSocket for each of `members`. Returns the milliseconds from the start of each upload
+/// until its event reached each member.
 fn watch(server: &Server, members: &[String]) -> io::Result<Vec<f64>> {
     let watchers = members.iter().map(|member| Watcher::open(server, member));
     let watchers = watchers.collect::<io::Result<Vec<_>>>()?;

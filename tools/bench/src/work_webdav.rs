@@ -1,7 +1,7 @@
 //! Benchmarks WebDAV. In each round, the servers take turns handling the same requests.
 //!
-//! All servers stay running throughout. The disk is synced before each timed step, so that no contender pays
-//! for the previous one's dirty data.
+//! All servers stay running throughout. The disk is synced before each timed step, so that no
+//! contender pays for the previous one's dirty data.
 
 mod locks;
 
@@ -21,7 +21,8 @@ pub const CLIENTS: usize = 8;
 pub const SMALL_BYTES: usize = 4096;
 /// Small downloads per round.
 const SMALL_GETS: usize = 20_000;
-/// Time limit for the small downloads. A slow contender's rate is based on the downloads that it completed.
+/// Time limit for the small downloads. A slow contender's rate is based on the downloads that it
+/// completed.
 const GETS_TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Small uploads per round.
 const SMALL_PUTS: usize = 4000;
@@ -106,8 +107,8 @@ fn prepare(options: &Options, server: &Server) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a folder of `entries` tiny files: directly on disk if the server stores plain files, otherwise by
-/// PUT.
+/// Creates a folder of `entries` tiny files: directly on disk if the server stores plain files,
+/// otherwise by PUT.
 fn populate(server: &Server, folder: &str, entries: usize) -> io::Result<()> {
     if let Some(files) = &server.files {
         let folder = files.join(folder.trim_matches('/'));
@@ -175,8 +176,8 @@ fn bench_large_file(
     sync_disk(&options.scratch)?;
     let synced_seconds = start.elapsed().as_secs_f64();
     table.record("put", name, mib / response_seconds);
-    // Larder's data is already durable when it responds, so its `put_synced` row uses the same time as its
-    // `put` row.
+    // Larder's data is already durable when it responds, so its `put_synced` row uses the same time
+    // as its `put` row.
     table.record(
         "put_synced",
         name,
@@ -211,7 +212,8 @@ fn bench_large_file(
         .map(drop)
 }
 
-/// Downloads a file and compares every byte. This also warms the caches for the first timed download.
+/// Downloads a file and compares every byte. This also warms the caches for the first timed
+/// download.
 pub fn verify_download(server: &Server, path: &str, expected: &[u8]) -> io::Result<()> {
     let mut offset = 0;
     let length = Connection::connect(server)?.get(path, &mut |block| {
@@ -316,8 +318,9 @@ fn bench_listings(options: &Options, server: &Server, table: &mut Table) -> io::
         http.propfind(folder, PROPFIND, &mut response)?;
         let seconds = start.elapsed().as_secs_f64();
         let response_tags = response.windows(9).filter(|w| w == b"response>").count();
-        // There is one response element for the folder and one for each entry. Both tags of an element
-        // usually match, but Apache's opening tag has attributes, so only its closing tag does.
+        // There is one response element for the folder and one for each entry. Both tags of an
+        // element usually match, but Apache's opening tag has attributes, so only its closing tag
+        // does.
         if response_tags != entries + 1 && response_tags != 2 * (entries + 1) {
             return Err(io::Error::other(format!(
                 "{folder}: {response_tags} response tags for {entries} entries"

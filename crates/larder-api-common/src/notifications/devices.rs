@@ -1,8 +1,8 @@
 //! Tracks which devices are online, meaning that they have an open notification stream.
 //!
-//! The server requests status reports over these streams, but only while a user is viewing the device's
-//! status or has work for it. Reports and pending commands are kept in memory and dropped with their stream,
-//! so the limit on the number of streams also bounds their memory use.
+//! The server requests status reports over these streams, but only while a user is viewing the
+//! device's status or has work for it. Reports and pending commands are kept in memory and dropped
+//! with their stream, so the limit on the number of streams also bounds their memory use.
 
 use larder_core::ProjectNumber;
 use larder_rest_proto::{DeviceCommand, DeviceReport};
@@ -13,8 +13,8 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Maximum number of commands queued per stream. They are delivered in the response to the device's next
-/// report.
+/// Maximum number of commands queued per stream. They are delivered in the response to the device's
+/// next report.
 const MAX_COMMANDS: usize = 16;
 /// How long to wait for a report before requesting it again.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -91,8 +91,8 @@ impl OnlineDevices {
         reports
     }
 
-    /// Queues a command for a device, for one project or for all of them. Returns false if no stream accepted
-    /// the command.
+    /// Queues a command for a device, for one project or for all of them. Returns false if no
+    /// stream accepted the command.
     pub fn send_command(
         &self,
         device: &str,
@@ -112,7 +112,8 @@ impl OnlineDevices {
         is_accepted
     }
 
-    /// Requests a report about `project`, so that the device learns from the response which files to fetch.
+    /// Requests a report about `project`, so that the device learns from the response which files
+    /// to fetch.
     pub fn request_report(&self, device: &str, project: ProjectNumber) {
         for stream in self.0.lock().device_streams(device) {
             if stream.project == project {
@@ -121,8 +122,8 @@ impl OnlineDevices {
         }
     }
 
-    /// Stores a report, and returns the project and the queued commands of its stream. Returns `None` if the
-    /// device has no stream with the stream number that the report quotes.
+    /// Stores a report, and returns the project and the queued commands of its stream. Returns
+    /// `None` if the device has no stream with the stream number that the report quotes.
     pub fn store_report(
         &self,
         device: &str,
@@ -160,7 +161,8 @@ impl DeviceStream {
         self.wake.notified().await;
     }
 
-    /// Takes the pending report request, if any, and returns the stream number to send in the event.
+    /// Takes the pending report request, if any, and returns the stream number to send in the
+    /// event.
     pub(super) fn take_request(&self) -> Option<u64> {
         let mut table = self.devices.0.lock();
         std::mem::take(&mut table.streams.get_mut(&self.key)?.is_event_due).then_some(self.key.1)

@@ -1,7 +1,7 @@
 //! Decides which events a device receives, and when.
 //!
-//! A stream must close when its caller loses access, so access is checked on every heartbeat and after every
-//! change of permissions.
+//! A stream must close when its caller loses access, so access is checked on every heartbeat and
+//! after every change of permissions.
 
 use super::StreamSlot;
 use super::devices::DeviceStream;
@@ -40,7 +40,8 @@ pub struct Listener {
     caller: Caller,
     /// The last cursor sent. Starts as `None` if the device's own cursor is no longer valid.
     last_sent_cursor: Option<Cursor>,
-    /// The version of the rules that the device has, or `None` if it does not subscribe to rule changes.
+    /// The version of the rules that the device has, or `None` if it does not subscribe to rule
+    /// changes.
     rules: Option<u64>,
     /// True if there may be something to send.
     may_have_events: bool,
@@ -56,8 +57,8 @@ pub struct Listener {
 
 /// Returns the end of the feed, and whether there are changes after `after`.
 ///
-/// The end of the feed also advances with every uploaded chunk, so that alone does not justify an event.
-/// Devices would keep requesting changes without finding any.
+/// The end of the feed also advances with every uploaded chunk, so that alone does not justify an
+/// event. Devices would keep requesting changes without finding any.
 pub fn check_feed(drive: &Drive, after: Option<&Cursor>) -> Result<(Cursor, bool)> {
     let Some(after) = after else {
         return Ok((drive.catalog().latest_cursor()?, true));
@@ -173,8 +174,8 @@ impl Listener {
 
     /// Waits until the stream has something to do, or returns `None` when it should close.
     ///
-    /// After [`StreamAction::Commit`], either call [`Listener::notifications`], or read the feed directly and
-    /// call [`Listener::mark_read`].
+    /// After [`StreamAction::Commit`], either call [`Listener::notifications`], or read the feed
+    /// directly and call [`Listener::mark_read`].
     ///
     /// # Cancel safety
     /// This method is cancel safe: if the future is dropped, the next call returns the same result.
@@ -214,8 +215,8 @@ impl Listener {
         }
     }
 
-    /// Records that the client has received the changes from the first `commits` commits. If there have been
-    /// more commits since, another check is scheduled.
+    /// Records that the client has received the changes from the first `commits` commits. If there
+    /// have been more commits since, another check is scheduled.
     pub fn mark_read(&mut self, commits: u64) {
         self.may_have_events = *self.commits.borrow_and_update() != commits;
         self.next = Instant::now() + MIN_EVENT_INTERVAL;
@@ -223,8 +224,8 @@ impl Listener {
 
     /// Returns an event if there are new changes, changed rules, or a pending report request.
     pub async fn notifications(&mut self) -> Result<Option<WireNotification>> {
-        // Mark the current commit count as seen before reading the feed. A commit in between then causes an
-        // extra event rather than a missing one.
+        // Mark the current commit count as seen before reading the feed. A commit in between then
+        // causes an extra event rather than a missing one.
         self.commits.borrow_and_update();
         let drive = self.project.drive.clone();
         let last_sent_cursor = self.last_sent_cursor.clone();
@@ -259,7 +260,8 @@ impl Listener {
         Ok(Some(event))
     }
 
-    /// Returns true if the device and its user still exist, and the user may still read the project.
+    /// Returns true if the device and its user still exist, and the user may still read the
+    /// project.
     async fn may_listen(&self) -> Result<bool> {
         let services = self.project.services().clone();
         let caller = self.caller.clone();

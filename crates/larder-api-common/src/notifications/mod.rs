@@ -1,9 +1,9 @@
-//! Notification streams. This module wakes a project's open streams when the project changes, and limits
-//! their number. Each API decides what its streams send.
+//! Notification streams. This module wakes a project's open streams when the project changes, and
+//! limits their number. Each API decides what its streams send.
 //!
-//! `listener` decides when a stream has something to do, and `session` runs a listener over a `socket`.
-//! `devices` tracks which devices are online and requests reports from them. `transfers` forwards the
-//! progress of transfers, which is not part of any change feed.
+//! `listener` decides when a stream has something to do, and `session` runs a listener over a
+//! `socket`. `devices` tracks which devices are online and requests reports from them. `transfers`
+//! forwards the progress of transfers, which is not part of any change feed.
 
 mod devices;
 mod listener;
@@ -32,8 +32,9 @@ use tokio::time::Instant;
 /// How long a user with too many open streams should wait before a retry, in seconds.
 const RETRY_AFTER_S: u64 = 30;
 
-/// How long a cached end of the feed is reused. It must be refreshed eventually, because the log may discard
-/// the data that follows an old position, which makes that position unusable as a cursor.
+/// How long a cached end of the feed is reused. It must be refreshed eventually, because the log
+/// may discard the data that follows an old position, which makes that position unusable as a
+/// cursor.
 const FEED_END_MAX_AGE: Duration = Duration::from_secs(60);
 
 /// Counts the commits of a project.
@@ -46,8 +47,8 @@ pub struct CommitNotifier {
 }
 
 impl CommitNotifier {
-    /// Starts counting the commits of `drive`, and the changes to the server's records, which are reported
-    /// through `home`.
+    /// Starts counting the commits of `drive`, and the changes to the server's records, which are
+    /// reported through `home`.
     pub(crate) fn new(drive: &Drive, home: &Drive) -> Self {
         let commits = watch::Sender::new(0);
         let counter = commits.clone();
@@ -72,10 +73,12 @@ impl CommitNotifier {
 
     /// Returns the end of the change feed of `drive`, which must be this project's drive.
     ///
-    /// The result is cached between commits, even though the log grows with every login. Members who start
-    /// reading at the end therefore get the same cursor, and can share the same pages of the feed.
+    /// The result is cached between commits, even though the log grows with every login. Members
+    /// who start reading at the end therefore get the same cursor, and can share the same pages of
+    /// the feed.
     pub fn feed_end(&self, drive: &Drive) -> Result<Cursor> {
-        // Read the counter first, so that a commit in between causes the end to be read again next time.
+        // Read the counter first, so that a commit in between causes the end to be read again next
+        // time.
         let commits = *self.commits.borrow();
         let mut last = self.feed_end.lock();
         if let Some(end) = &*last
@@ -131,8 +134,8 @@ impl Api {
         self.acquire_slot_for_key(&caller.user, caller)
     }
 
-    /// Like [`Api::acquire_slot`], but for a peer discovery connection. A mount has one of these alongside
-    /// each notification stream, so they are counted separately.
+    /// Like [`Api::acquire_slot`], but for a peer discovery connection. A mount has one of these
+    /// alongside each notification stream, so they are counted separately.
     ///
     /// # Errors
     /// 429 if the user has reached the limit.

@@ -35,7 +35,8 @@ impl<S: EventSource> Session<S> {
     async fn send_events(&mut self) -> Result<Infallible, CloseReason> {
         loop {
             let action = {
-                // Created outside the inner loop, so that frequent transfer events do not restart it.
+                // Created outside the inner loop, so that frequent transfer events do not restart
+                // it.
                 let mut action = pin!(self.listener.wait());
                 loop {
                     tokio::select! {
@@ -63,8 +64,8 @@ impl<S: EventSource> Session<S> {
 }
 
 impl Listener {
-    /// Returns the response that upgrades the connection, and spawns a task that sends events from `source`
-    /// as they occur. If `transfers` is given, the task also sends transfer events.
+    /// Returns the response that upgrades the connection, and spawns a task that sends events from
+    /// `source` as they occur. If `transfers` is given, the task also sends transfer events.
     pub fn serve(
         self,
         upgrade: Upgrade,

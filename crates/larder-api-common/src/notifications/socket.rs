@@ -1,5 +1,5 @@
-//! The WebSocket transport used throughout the server: handshake, heartbeats and closing. Other modules
-//! define the messages. Source: RFC 6455.
+//! The WebSocket transport used throughout the server: handshake, heartbeats and closing. Other
+//! modules define the messages. Source: RFC 6455.
 
 use crate::failure::Failure;
 use crate::{Api, Body, response};
@@ -21,7 +21,8 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 use tracing::Instrument;
 
-/// Maximum message size for a client that only listens, in bytes. Its control frames are at most 125 bytes.
+/// Maximum message size for a client that only listens, in bytes. Its control frames are at most
+/// 125 bytes.
 pub const MAX_CONTROL_BYTES: usize = 1024;
 /// Maximum number of bytes read from a connection at once.
 const MAX_READ_BYTES: usize = 128 << 10;
@@ -37,11 +38,12 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// Parses a WebSocket handshake. Returns `None` if the request is not a handshake, or if the connection
-    /// does not support upgrades.
+    /// Parses a WebSocket handshake. Returns `None` if the request is not a handshake, or if the
+    /// connection does not support upgrades.
     ///
     /// # Errors
-    /// 400 for an invalid handshake, and 426 for an unsupported version. Source: RFC 6455 § 4.2.1, § 4.2.2.
+    /// 400 for an invalid handshake, and 426 for an unsupported version. Source: RFC 6455 § 4.2.1,
+    /// § 4.2.2.
     pub fn from_request(head: &request::Parts) -> Result<Option<Self>, Failure> {
         let Some(on_upgrade) = head.extensions.get::<OnUpgrade>() else {
             return Ok(None);
@@ -80,8 +82,8 @@ impl Upgrade {
         }))
     }
 
-    /// Returns the response that upgrades the connection, and spawns a task that calls `serve`. A client
-    /// message larger than `max_message_bytes` closes the connection.
+    /// Returns the response that upgrades the connection, and spawns a task that calls `serve`. A
+    /// client message larger than `max_message_bytes` closes the connection.
     pub fn open<F>(
         self,
         api: &Api,
@@ -142,8 +144,8 @@ pub enum Received {
     Binary(Bytes),
 }
 
-/// An open WebSocket. Heartbeats are only sent while the caller is waiting in [`Socket::receive`], so time
-/// that the caller spends on other work does not count as client silence.
+/// An open WebSocket. Heartbeats are only sent while the caller is waiting in [`Socket::receive`],
+/// so time that the caller spends on other work does not count as client silence.
 pub struct Socket {
     stream: WebSocketStream<TokioIo<Upgraded>>,
     heartbeat: Duration,
@@ -170,8 +172,8 @@ impl Socket {
         let connection = TokioIo::new(connection);
         let mut stream =
             WebSocketStream::from_raw_socket(connection, Role::Server, Some(config)).await;
-        // Ping immediately, so that the client knows that frames are getting through. If this fails, so will
-        // the next call.
+        // Ping immediately, so that the client knows that frames are getting through. If this
+        // fails, so will the next call.
         let _ = stream.send(Message::Ping(Bytes::new())).await;
         Self {
             stream,
@@ -182,7 +184,8 @@ impl Socket {
         }
     }
 
-    /// Shortens the heartbeat interval so that a silent client is disconnected within `max_silence`.
+    /// Shortens the heartbeat interval so that a silent client is disconnected within
+    /// `max_silence`.
     pub fn limit_silence(&mut self, max_silence: Duration) {
         self.heartbeat = self.heartbeat.min(max_silence / MAX_MISSED_HEARTBEATS);
         self.next_heartbeat = Instant::now() + self.heartbeat;
@@ -196,8 +199,8 @@ impl Socket {
             .map_err(|_| CloseReason::Disconnected)
     }
 
-    /// Waits for a message or the next heartbeat. Returns a [`CloseReason`] if the client has disconnected or
-    /// been silent for three heartbeats, or if the server is shutting down.
+    /// Waits for a message or the next heartbeat. Returns a [`CloseReason`] if the client has
+    /// disconnected or been silent for three heartbeats, or if the server is shutting down.
     ///
     /// # Cancel safety
     /// This method is cancel safe: no message is lost if the future is dropped.
@@ -231,8 +234,8 @@ impl Socket {
             .map(|()| Received::Heartbeat)
     }
 
-    /// Sends heartbeats without reading, which applies back pressure to the client. Returns when the
-    /// connection fails or the server shuts down.
+    /// Sends heartbeats without reading, which applies back pressure to the client. Returns when
+    /// the connection fails or the server shuts down.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -251,8 +254,8 @@ impl Socket {
         }
     }
 
-    /// Like [`Socket::receive`], for a client that is not expected to send anything. Returns at the next
-    /// heartbeat, and ends the session if a message arrives.
+    /// Like [`Socket::receive`], for a client that is not expected to send anything. Returns at the
+    /// next heartbeat, and ends the session if a message arrives.
     pub async fn wait_for_heartbeat(&mut self) -> Result<(), CloseReason> {
         match self.receive().await? {
             Received::Heartbeat => Ok(()),

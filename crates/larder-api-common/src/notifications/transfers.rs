@@ -1,7 +1,7 @@
 //! Forwards the transfer events that a caller is allowed to see.
 //!
-//! These events are not part of the change feed, because progress is not stored. After losing its connection,
-//! a client has to read the state of its transfers again.
+//! These events are not part of the change feed, because progress is not stored. After losing its
+//! connection, a client has to read the state of its transfers again.
 
 use crate::ProjectAccess;
 use larder_core::{ProjectNumber, Role};
@@ -41,8 +41,8 @@ pub struct TransferNotice {
     pub data: TransferNoticeData,
 }
 
-/// A transfer event with the field names and units of older interfaces. Other applications depend on them, so
-/// they must not change.
+/// A transfer event with the field names and units of older interfaces. Other applications depend
+/// on them, so they must not change.
 #[derive(Clone, Debug, Serialize)]
 pub struct TransferNoticeData {
     transfer_id: String,
@@ -190,8 +190,8 @@ impl TransferFeed {
         }
     }
 
-    /// Returns the role that decides which transfers the caller may see. Anyone who is no longer an owner, or
-    /// was not one when the stream was opened, is not treated as an owner.
+    /// Returns the role that decides which transfers the caller may see. Anyone who is no longer an
+    /// owner, or was not one when the stream was opened, is not treated as an owner.
     fn role(&self) -> Role {
         match self
             .services

@@ -1,7 +1,7 @@
-//! A server that may become the primary of a drive. It takes over only once the current primary's lease is
-//! over, which means that the primary has released the drive, is known to be dead, or has not updated its row
-//! for long enough. That time is measured on this machine, starting from the response that first showed the
-//! row.
+//! A server that may become the primary of a drive. It takes over only once the current primary's
+//! lease is over, which means that the primary has released the drive, is known to be dead, or has
+//! not updated its row for long enough. That time is measured on this machine, starting from the
+//! response that first showed the row.
 
 use super::connection::{Connection, Database, Driver, Params, SHORT_TIMEOUT};
 use super::primary_lease::{LeaseTimes, PrimaryLease, Takeover, boot_time};
@@ -12,12 +12,12 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_postgres::Row;
 
-/// The schema version that this release supports. A later release may extend the schema while earlier
-/// releases are running, and raises `oldest` in `larder_schema` only if they must stop.
+/// The schema version that this release supports. A later release may extend the schema while
+/// earlier releases are running, and raises `oldest` in `larder_schema` only if they must stop.
 const SCHEMA_VERSION: i32 = 1;
 const HAS_TABLES: &str = "SELECT to_regclass('larder_schema') IS NOT NULL";
-/// Creates the tables. The advisory lock makes it safe for two servers to start at once. Compression is
-/// disabled for the `body` column, because encrypted data does not compress.
+/// Creates the tables. The advisory lock makes it safe for two servers to start at once.
+/// Compression is disabled for the `body` column, because encrypted data does not compress.
 const CREATE_TABLES: &str = "DO $$ BEGIN
     PERFORM pg_advisory_xact_lock(4918);
     CREATE TABLE IF NOT EXISTS larder_schema AS SELECT 1 AS version, 1 AS oldest;
@@ -39,8 +39,8 @@ const OLDEST_SUPPORTED_VERSION: &str = "SELECT max(oldest) FROM larder_schema";
 const ADD_DRIVE: &str = "INSERT INTO larder_drives (name) VALUES ($1) ON CONFLICT DO NOTHING";
 const READ_DRIVE: &str =
     "SELECT mark, generation, token, host, seat, beat, stop FROM larder_drives WHERE name = $1";
-/// Makes this server the primary, provided that the drive's row is unchanged since it was read. The statement
-/// is idempotent, so it can be retried if the response is lost.
+/// Makes this server the primary, provided that the drive's row is unchanged since it was read. The
+/// statement is idempotent, so it can be retried if the response is lost.
 const TAKE_OVER: &str = "UPDATE larder_drives
     SET generation = $4, token = $5, mark = $6, host = $7, seat = $8, beat = beat + 1
     WHERE name = $1 AND (token = $2 AND beat = $3 OR token = $5) RETURNING id, stop";
@@ -50,12 +50,12 @@ const TAKE_OVER: &str = "UPDATE larder_drives
 pub struct ServerIdentity {
     /// The server's host name, for display.
     pub host: String,
-    /// A fingerprint of the server's backup and keys that does not reveal them. It must be the same on all
-    /// servers of a drive.
+    /// A fingerprint of the server's backup and keys that does not reveal them. It must be the same
+    /// on all servers of a drive.
     pub fingerprint: String,
-    /// Identifies this server's instance lock, which is something that only one live process can hold, such
-    /// as a locked file within one boot. If the recorded primary has the same value, that process must be
-    /// dead, so there is no need to wait for its lease to expire.
+    /// Identifies this server's instance lock, which is something that only one live process can
+    /// hold, such as a locked file within one boot. If the recorded primary has the same value,
+    /// that process must be dead, so there is no need to wait for its lease to expire.
     pub instance_lock: String,
     /// The lease timing, which must be the same on all servers of a drive.
     pub times: LeaseTimes,
@@ -114,13 +114,15 @@ impl Candidate {
         })
     }
 
-    /// Polls the state of the drive's primary, creating the tables on first use of a database. After a failed
-    /// poll, the wait for the primary's lease to expire starts over, because the primary may have been unable
-    /// to reach the database too, or the database may have been rolled back.
+    /// Polls the state of the drive's primary, creating the tables on first use of a database.
+    /// After a failed poll, the wait for the primary's lease to expire starts over, because the
+    /// primary may have been unable to reach the database too, or the database may have been rolled
+    /// back.
     ///
     /// # Errors
-    /// `Unavailable` if the database is unreachable; `Denied` if it rejects the user; `Invalid` if the drive
-    /// has a different [`ServerIdentity::fingerprint`]; `Unsupported` if the schema requires a newer release.
+    /// `Unavailable` if the database is unreachable; `Denied` if it rejects the user; `Invalid` if
+    /// the drive has a different [`ServerIdentity::fingerprint`]; `Unsupported` if the schema
+    /// requires a newer release.
     pub fn poll(&mut self) -> Result<PrimaryState> {
         let last_observed = self.last_observed.take();
         let connection = self.connection.clone();
@@ -177,7 +179,8 @@ impl Candidate {
     /// Returns `None` unless the last [`Candidate::poll`] found the drive vacant and it still is.
     ///
     /// # Errors
-    /// `Unavailable` if the database is unreachable; `Unsupported` if the schema requires a newer release.
+    /// `Unavailable` if the database is unreachable; `Unsupported` if the schema requires a newer
+    /// release.
     pub fn take_over(&mut self, last_epoch: u32, token: [u8; 16]) -> Result<Option<PrimaryLease>> {
         let Some(ObservedRow { row, .. }) = self
             .last_observed

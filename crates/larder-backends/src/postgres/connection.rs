@@ -1,6 +1,6 @@
-//! Runs statements on whichever database host accepts writes. A statement that fails may still have taken
-//! effect, or may even take effect later. Every statement must therefore be safe to run twice, and safe to
-//! run after a statement that was issued later.
+//! Runs statements on whichever database host accepts writes. A statement that fails may still have
+//! taken effect, or may even take effect later. Every statement must therefore be safe to run
+//! twice, and safe to run after a statement that was issued later.
 
 use super::tls_stream::{Connector, PlainPassword};
 use super::url::PostgresUrl;
@@ -18,14 +18,15 @@ use tokio_postgres::{AsyncMessage, Client, Config, Row, Statement};
 
 /// The timeout for connecting to one host.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for a small statement. It is short enough that a lease can still be renewed after one
-/// statement hangs.
+/// The timeout for a small statement. It is short enough that a lease can still be renewed after
+/// one statement hangs.
 pub(super) const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The delay before a statement is retried.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Session settings that override the database's defaults. Commits wait for the disk and the synchronous
-/// standby. The timeouts let the database detect clients that have given up or disappeared, whose sessions
-/// would otherwise exhaust its connections and might hold the lock on a drive's row.
+/// Session settings that override the database's defaults. Commits wait for the disk and the
+/// synchronous standby. The timeouts let the database detect clients that have given up or
+/// disappeared, whose sessions would otherwise exhaust its connections and might hold the lock on a
+/// drive's row.
 const SESSION_SETTINGS: &str =
     "SET synchronous_commit = on; SET default_transaction_isolation = 'read committed';
     SET client_min_messages = warning; SET lock_timeout = 3000; SET statement_timeout = 0;
@@ -35,7 +36,8 @@ const SESSION_SETTINGS: &str =
 /// The parameters of a statement.
 pub(super) type Params<'a> = &'a [&'a (dyn ToSql + Sync)];
 
-/// The runtime thread that drives the connections. It can be used and dropped from any other thread.
+/// The runtime thread that drives the connections. It can be used and dropped from any other
+/// thread.
 pub(super) struct Driver(Option<Runtime>);
 
 impl Driver {
@@ -171,8 +173,8 @@ impl Session {
             .query(&self.prepared[sql], params)
             .await
             .map_err(convert_error)?;
-        // If a commit is canceled while waiting for the standby, PostgreSQL sends a warning but reports
-        // success.
+        // If a commit is canceled while waiting for the standby, PostgreSQL sends a warning but
+        // reports success.
         if self.has_warned.load(Ordering::SeqCst) {
             return Err(Error::unavailable("the database did not confirm a commit"));
         }
@@ -182,8 +184,8 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // Abort the connection's task, which could otherwise wait forever for a response from a host that is
-        // gone.
+        // Abort the connection's task, which could otherwise wait forever for a response from a
+        // host that is gone.
         self.task.abort();
     }
 }
@@ -220,8 +222,8 @@ impl Connection {
             if rows.is_ok() {
                 *idle_session = Some(session);
             } else {
-                // Try another host next. A replaced database primary still accepts connections, but its
-                // commits never complete.
+                // Try another host next. A replaced database primary still accepts connections, but
+                // its commits never complete.
                 database
                     .preferred_host
                     .store(session.host + 1, Ordering::Relaxed);

@@ -1,8 +1,10 @@
-//! One term as a drive's primary, with its lease and its WAL tail rows. A term that has ended never resumes.
+//! One term as a drive's primary, with its lease and its WAL tail rows. A term that has ended never
+//! resumes.
 //!
-//! A row counts as stored only after a commit by this process has succeeded. Seeing the row is not enough,
-//! because a commit whose session was terminated becomes visible before the synchronous standby has it. A
-//! statement with an unknown outcome is therefore sent again, which rewrites the drive's row.
+//! A row counts as stored only after a commit by this process has succeeded. Seeing the row is not
+//! enough, because a commit whose session was terminated becomes visible before the synchronous
+//! standby has it. A statement with an unknown outcome is therefore sent again, which rewrites the
+//! drive's row.
 
 use super::connection::{
     Connection, Database, Driver, Params, RETRY_DELAY, SHORT_TIMEOUT, with_timeout,
@@ -19,10 +21,11 @@ use tokio_postgres::Row;
 
 /// The timeout for a statement that reads or deletes a batch of rows (about 8 MiB).
 const LONG_TIMEOUT: Duration = Duration::from_secs(15);
-/// The lowest tolerated throughput in bytes per second. The timeout of an append is extended by the time that
-/// its bytes would take at this rate.
+/// The lowest tolerated throughput in bytes per second. The timeout of an append is extended by the
+/// time that its bytes would take at this rate.
 const MIN_BYTES_PER_S: u64 = 512 << 10;
-/// The timeout for releasing the drive. If the release fails, the next primary waits for the lease to expire.
+/// The timeout for releasing the drive. If the release fails, the next primary waits for the lease
+/// to expire.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Renews the lease. The condition on the stop column detects a database that has been rolled back.
@@ -37,9 +40,10 @@ const APPEND: &str = "WITH owned AS (
     ) SELECT true FROM owned";
 const RESET: &str = "UPDATE larder_drives SET stop = $4, beat = beat + 1
     WHERE name = $1 AND token = $2 AND stop IN ($3, $4) RETURNING true";
-/// Deletes the oldest WAL tail rows and returns their count. It does not lock the drive's row, so appends can
-/// continue. This is safe because a statement that still sees this primary's token must have started before
-/// the next failover, so the next primary will find the deleted bytes in the backup.
+/// Deletes the oldest WAL tail rows and returns their count. It does not lock the drive's row, so
+/// appends can continue. This is safe because a statement that still sees this primary's token must
+/// have started before the next failover, so the next primary will find the deleted bytes in the
+/// backup.
 const TRIM: &str = "WITH owned AS (
         SELECT name FROM larder_drives WHERE name = $1 AND token = $2
     ), deleted AS (
@@ -102,8 +106,8 @@ pub(super) struct Takeover {
     pub times: LeaseTimes,
 }
 
-/// The primary role for a drive. The lease is renewed in the background until the role is lost, released or
-/// dropped.
+/// The primary role for a drive. The lease is renewed in the background until the role is lost,
+/// released or dropped.
 pub struct PrimaryLease {
     driver: Arc<Driver>,
     lease: Arc<LeaseState>,
@@ -121,7 +125,8 @@ struct LeaseState {
     /// Why the term ended, once it has.
     end_reason: std::sync::OnceLock<String>,
     counts: Mutex<PrimaryStatus>,
-    /// Each kind of statement has its own connection, so that none is queued behind another's large transfer.
+    /// Each kind of statement has its own connection, so that none is queued behind another's large
+    /// transfer.
     renewals: Connection,
     appends: Connection,
     others: Connection,
@@ -145,9 +150,9 @@ impl PrimaryLease {
         Self { driver, lease }
     }
 
-    /// Returns how much longer no other server can become primary, or zero if the lease has expired. Never
-    /// blocks. An expired lease is regained if the database becomes reachable again before another server
-    /// takes over.
+    /// Returns how much longer no other server can become primary, or zero if the lease has
+    /// expired. Never blocks. An expired lease is regained if the database becomes reachable again
+    /// before another server takes over.
     pub fn remaining(&self) -> Duration {
         let valid = if self.lease.end_reason.get().is_some() {
             Duration::ZERO
@@ -157,7 +162,8 @@ impl PrimaryLease {
         valid.saturating_sub(self.lease.age())
     }
 
-    /// Returns the drive's id, which is the same for all primaries unless the database loses the drive.
+    /// Returns the drive's id, which is the same for all primaries unless the database loses the
+    /// drive.
     pub fn drive_id(&self) -> &str {
         &self.lease.takeover.id
     }
@@ -228,8 +234,8 @@ impl TailStore for PrimaryLease {
                     .others
                     .query_with_retry(READ_ROWS, params, LONG_TIMEOUT, lease.retry_deadline())
                     .await?;
-                // Confirm that we are still primary, because a newer primary may have deleted rows or added
-                // its own.
+                // Confirm that we are still primary, because a newer primary may have deleted rows
+                // or added its own.
                 lease
                     .execute_and_renew(&lease.others, RENEW, &[&lease.tail_end()], SHORT_TIMEOUT)
                     .await?;
@@ -306,8 +312,8 @@ impl LeaseState {
             ..
         } = self.takeover.times;
         while self.end_reason.get().is_none() {
-            // Sleep in short intervals and check the lease's age each time, because the sleep timer stops
-            // while the machine is suspended.
+            // Sleep in short intervals and check the lease's age each time, because the sleep timer
+            // stops while the machine is suspended.
             tokio::time::sleep(RETRY_DELAY.min(renew_interval)).await;
             if self.age() < renew_interval || self.end_reason.get().is_some() {
                 continue;
@@ -335,8 +341,8 @@ impl LeaseState {
         Ok(())
     }
 
-    /// Runs a statement that also renews the lease. The drive name and token are passed as its first two
-    /// parameters.
+    /// Runs a statement that also renews the lease. The drive name and token are passed as its
+    /// first two parameters.
     async fn execute_and_renew(
         &self,
         connection: &Connection,
@@ -419,7 +425,8 @@ impl LeaseState {
     }
 }
 
-/// Returns the time since boot. Unlike `Instant`, this keeps running while the machine is suspended.
+/// Returns the time since boot. Unlike `Instant`, this keeps running while the machine is
+/// suspended.
 pub(super) fn boot_time() -> Duration {
     clock_gettime(ClockId::Boottime)
         .try_into()

@@ -1,5 +1,5 @@
-//! Decides which database certificates to trust. Certificates are verified only with `sslmode=verify-full`,
-//! which has the same meaning as in libpq.
+//! Decides which database certificates to trust. Certificates are verified only with
+//! `sslmode=verify-full`, which has the same meaning as in libpq.
 
 use larder_core::{Error, Result};
 use larder_http::client::{system_certificates, tls_builder};

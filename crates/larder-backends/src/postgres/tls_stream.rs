@@ -1,9 +1,10 @@
-//! Adapts `rustls` for `tokio-postgres`, with channel binding for SCRAM. `tokio-postgres-rustls` provides
-//! this too, but pulls in a complete X.509 parser to read one field.
+//! Adapts `rustls` for `tokio-postgres`, with channel binding for SCRAM. `tokio-postgres-rustls`
+//! provides this too, but pulls in a complete X.509 parser to read one field.
 //!
-//! `tokio-postgres` sends the password in plain text to any server that asks for it, and has no option
-//! against that. This module therefore negotiates TLS itself, so that unencrypted connections also pass
-//! through [`Stream`], which refuses to send the password to a server whose certificate was not verified.
+//! `tokio-postgres` sends the password in plain text to any server that asks for it, and has no
+//! option against that. This module therefore negotiates TLS itself, so that unencrypted
+//! connections also pass through [`Stream`], which refuses to send the password to a server whose
+//! certificate was not verified.
 
 use super::tls::TlsMode;
 use super::url::PostgresUrl;
@@ -88,7 +89,8 @@ impl MakeTlsConnect<Socket> for Connector {
     type Error = Infallible;
 
     fn make_tls_connect(&mut self, host: &str) -> Result<Handshake, Infallible> {
-        // This is also called for connections without TLS, so the name is only checked in the handshake.
+        // This is also called for connections without TLS, so the name is only checked in the
+        // handshake.
         Ok(Handshake {
             connector: self.clone(),
             host: host.to_owned(),
@@ -142,8 +144,8 @@ impl TlsStream for Stream {
     }
 }
 
-/// Hashes a certificate with the hash function of its signature, or with SHA-256 in place of SHA-1. Returns
-/// `None` for other signatures, such as Ed25519. Source: RFC 5929 § 4.1.
+/// Hashes a certificate with the hash function of its signature, or with SHA-256 in place of SHA-1.
+/// Returns `None` for other signatures, such as Ed25519. Source: RFC 5929 § 4.1.
 fn end_point_hash(certificate: &[u8]) -> Option<Vec<u8>> {
     // RFC 5280 § 4.1: the signature algorithm follows the signed part, and starts with its OID.
     let (fields, _) = split_der(certificate)?;
@@ -164,7 +166,8 @@ fn end_point_hash(certificate: &[u8]) -> Option<Vec<u8>> {
     Some(digest::digest(hash, certificate).as_ref().to_vec())
 }
 
-/// Returns the content of the first DER value in `bytes`, and the bytes after it. Source: X.690 § 8.1.
+/// Returns the content of the first DER value in `bytes`, and the bytes after it. Source: X.690
+/// § 8.1.
 fn split_der(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     match bytes {
         [_, length @ 0..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => {
@@ -220,7 +223,8 @@ mod tests {
         CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_ED25519,
     };
 
-    /// Returns the skeleton of a certificate with the RSA signature algorithm 1.2.840.113549.1.1.`last`.
+    /// Returns the skeleton of a certificate with the RSA signature algorithm
+    /// 1.2.840.113549.1.1.`last`.
     fn rsa_certificate(last: u8) -> Vec<u8> {
         [
             &b"\x30\x13\x30\x00\x30\x0d\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x01"[..],

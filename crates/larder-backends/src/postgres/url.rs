@@ -62,8 +62,8 @@ impl FromStr for PostgresUrl {
             .ok_or_else(invalid_url)?;
         let (display, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, database) = display.split_once('/').ok_or_else(invalid_url)?;
-        // Reject a second `@`. It may be an unescaped part of the password, the rest of which would then be
-        // displayed as the host.
+        // Reject a second `@`. It may be an unescaped part of the password, the rest of which would
+        // then be displayed as the host.
         if rest.contains('@') || hosts.split(',').any(str::is_empty) {
             return Err(invalid_url());
         }
@@ -104,7 +104,8 @@ impl FromStr for PostgresUrl {
             if is_local && ssl_mode != SslMode::Require {
                 config.ssl_mode(SslMode::Disable);
             } else {
-                // This hands each new socket straight to `tls_stream`, which applies the real `ssl_mode`.
+                // This hands each new socket straight to `tls_stream`, which applies the real
+                // `ssl_mode`.
                 config
                     .ssl_mode(SslMode::Require)
                     .ssl_negotiation(SslNegotiation::Direct);

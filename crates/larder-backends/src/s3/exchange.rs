@@ -1,5 +1,5 @@
-//! A single S3 request and its response. A request times out only when it stops making progress, so slow
-//! connections still work.
+//! A single S3 request and its response. A request times out only when it stops making progress, so
+//! slow connections still work.
 
 use super::rejection::Rejection;
 use bytes::{Bytes, BytesMut};
@@ -116,8 +116,8 @@ impl Body for UploadBody {
         }
         let length = self.remaining.len().min(FRAME_BYTES);
         let frame = self.remaining.split_to(length);
-        // After the last frame, network buffers may still hold megabytes. Allow them as much time as the
-        // upload has taken so far.
+        // After the last frame, network buffers may still hold megabytes. Allow them as much time
+        // as the upload has taken so far.
         self.deadline.extend(if self.remaining.is_empty() {
             self.started.elapsed()
         } else {
@@ -151,7 +151,8 @@ pub(super) fn new_client(uses_tls: bool) -> Result<HttpClient> {
     HttpClient::new(verifier, OPTIONS)
 }
 
-/// Sends a request and reads the response. `range` is the byte range that the request asks for, if any.
+/// Sends a request and reads the response. `range` is the byte range that the request asks for, if
+/// any.
 pub(super) async fn exchange(
     client: HttpClient,
     request: Request<UploadBody>,
@@ -206,8 +207,8 @@ async fn read(mut body: ResponseBody, wanted: Range<u64>, deadline: &Deadline) -
     let mut bytes = BytesMut::with_capacity(announced.saturating_sub(wanted.start) as usize);
     body.set_limit(MAX_BODY_BYTES);
     let mut position = 0;
-    // Keep reading at exactly `wanted.end`, to reach the end of the body. A connection is reused only if its
-    // body was read to the end.
+    // Keep reading at exactly `wanted.end`, to reach the end of the body. A connection is reused
+    // only if its body was read to the end.
     while position <= wanted.end {
         let data = match body.next().await {
             Ok(Some(data)) => data,
@@ -226,8 +227,8 @@ async fn read(mut body: ResponseBody, wanted: Range<u64>, deadline: &Deadline) -
     Ok(bytes.freeze())
 }
 
-/// Converts a transport error. Only the root cause is reported, because the rest means nothing to a user.
-/// None of the causes contains the URL.
+/// Converts a transport error. Only the root cause is reported, because the rest means nothing to a
+/// user. None of the causes contains the URL.
 fn transport_error(error: TransportError) -> Error {
     let error: &(dyn std::error::Error + 'static) = &*error;
     if let Some(reason) = UntrustedCertificate::from_transport_error(error) {

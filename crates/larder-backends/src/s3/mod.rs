@@ -1,7 +1,7 @@
 //! A client for S3-compatible object stores. It uses only PUT, GET and DELETE on single objects.
 //!
-//! A request's URL contains its signature and session token, so it must never appear in an error or a log
-//! message.
+//! A request's URL contains its signature and session token, so it must never appear in an error or
+//! a log message.
 
 mod exchange;
 mod rejection;
@@ -27,20 +27,22 @@ use tokio::runtime::{Handle, Runtime};
 
 /// How long a request may go without making progress.
 const DEFAULT_STALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// A GET that has no response after this fraction of the stall timeout (3 s) is repeated, because a new
-/// request usually reaches a healthier server. The wait doubles each time, so that a slow store still works.
+/// A GET that has no response after this fraction of the stall timeout (3 s) is repeated, because a
+/// new request usually reaches a healthier server. The wait doubles each time, so that a slow store
+/// still works.
 const FIRST_GET_TIMEOUT_DIVISOR: u32 = 5;
 /// How long a call keeps retrying without making progress.
 const DEFAULT_RETRY_TIME: Duration = Duration::from_secs(30);
-/// The retry time until the store has been seen to work, and again after a call has given up. This reports a
-/// wrong endpoint quickly, and keeps readers from piling up during a long outage.
+/// The retry time until the store has been seen to work, and again after a call has given up. This
+/// reports a wrong endpoint quickly, and keeps readers from piling up during a long outage.
 const OUTAGE_RETRY_TIME: Duration = Duration::from_secs(1);
 /// The delay before the first retry. Each further delay is four times as long, up to the maximum.
 const FIRST_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// How often a waiting call checks whether it has been canceled.
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long a signature is valid. The clocks of this machine and of the store may differ by this much.
+/// How long a signature is valid. The clocks of this machine and of the store may differ by this
+/// much.
 const SIGNATURE_LIFETIME: Duration = Duration::from_secs(15 * 60);
 /// The number of runtime threads for network I/O and TLS.
 const THREADS: usize = 2;
@@ -56,11 +58,11 @@ pub struct S3Credentials {
     pub session_token: Option<String>,
 }
 
-/// A client for the objects under a prefix in a bucket. It can be used from any thread that may block, and
-/// dropped on any thread.
+/// A client for the objects under a prefix in a bucket. It can be used from any thread that may
+/// block, and dropped on any thread.
 ///
-/// Calls return early when the thread's work is [canceled](stop). A range that extends past the end of an
-/// object is truncated.
+/// Calls return early when the thread's work is [canceled](stop). A range that extends past the end
+/// of an object is truncated.
 pub struct S3 {
     url: S3Url,
     signer: Bucket,
@@ -77,8 +79,8 @@ pub struct S3 {
 
 /// The operation that a request performs.
 enum Action {
-    /// `md5` is base64-encoded. MD5 is used because all stores verify it, whereas some reject the cheaper
-    /// checksums.
+    /// `md5` is base64-encoded. MD5 is used because all stores verify it, whereas some reject the
+    /// cheaper checksums.
     Put {
         body: Bytes,
         md5: String,
@@ -91,7 +93,8 @@ impl S3 {
     /// Creates a client without connecting.
     ///
     /// # Errors
-    /// `Unavailable` if a thread cannot be started, or if HTTPS is needed and the system has no trusted CAs.
+    /// `Unavailable` if a thread cannot be started, or if HTTPS is needed and the system has no
+    /// trusted CAs.
     pub fn new(url: &S3Url, credentials: S3Credentials) -> Result<Self> {
         let signer = url.signer()?;
         let client = exchange::new_client(signer.base_url().scheme() == "https")?;
@@ -136,7 +139,8 @@ impl S3 {
         self
     }
 
-    /// Performs an action, retrying transient failures. Returns `None` if the object does not exist.
+    /// Performs an action, retrying transient failures. Returns `None` if the object does not
+    /// exist.
     fn call(&self, name: &str, action: &Action) -> Result<Option<Bytes>> {
         let key = self.url.key(name)?;
         let was_working = self.is_working.load(Ordering::Relaxed);
@@ -150,7 +154,8 @@ impl S3 {
             _ => self.stall_timeout,
         };
         let mut delay = FIRST_RETRY_DELAY;
-        // Time spent transferring does not count, or a slow connection would never get a second attempt.
+        // Time spent transferring does not count, or a slow connection would never get a second
+        // attempt.
         let mut idle_time = Duration::ZERO;
         let found = loop {
             stop::check()?;

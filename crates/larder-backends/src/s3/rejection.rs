@@ -1,5 +1,5 @@
-//! Turns S3 error responses into actionable errors. Only the status, error code and region are quoted,
-//! because the rest of a response can contain the signature and the session token.
+//! Turns S3 error responses into actionable errors. Only the status, error code and region are
+//! quoted, because the rest of a response can contain the signature and the session token.
 //!
 //! Source: "Error responses" in the Amazon S3 API reference.
 
@@ -7,8 +7,8 @@ use super::url::is_name;
 use http::{HeaderMap, StatusCode};
 use larder_core::Error;
 
-/// Phrases that stores use when a signature's timestamp is wrong. Their error codes do not distinguish this
-/// from other failures.
+/// Phrases that stores use when a signature's timestamp is wrong. Their error codes do not
+/// distinguish this from other failures.
 const CLOCK_SKEW_PHRASES: [&str; 5] = [
     "has expired",
     "not yet valid",
@@ -45,7 +45,8 @@ impl Rejection {
             || CLOCK_SKEW_PHRASES
                 .iter()
                 .any(|phrase| message.contains(phrase));
-        // Ceph and MinIO have codes for a full bucket. Backblaze B2 and Garage only say so in the message.
+        // Ceph and MinIO have codes for a full bucket. Backblaze B2 and Garage only say so in the
+        // message.
         let is_full = status == StatusCode::INSUFFICIENT_STORAGE
             || code.ends_with("QuotaExceeded")
             || ["storage cap exceeded", "quota is reached"]
@@ -60,8 +61,8 @@ impl Rejection {
         }
     }
 
-    /// Returns true if the store reports that the object does not exist. The status alone is not enough,
-    /// because a proxy may also return 404 when the store behind it is down.
+    /// Returns true if the store reports that the object does not exist. The status alone is not
+    /// enough, because a proxy may also return 404 when the store behind it is down.
     pub(super) fn is_missing(&self) -> bool {
         self.status == StatusCode::NOT_FOUND && self.code == "NoSuchKey"
     }
@@ -97,7 +98,8 @@ impl Rejection {
                 .with_hint("check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
             _ if self.is_clock_skew => unavailable("the clocks of this machine and the store differ")
                 .with_hint("set the clock, for example with `timedatectl set-ntp true`"),
-            // AWS also returns 403 for a missing object if the key is not allowed to list the bucket.
+            // AWS also returns 403 for a missing object if the key is not allowed to list the
+            // bucket.
             _ if matches!(self.status.as_u16(), 401 | 403) => denied("the store denies access").with_hint(
                 "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; the key needs s3:GetObject, \
                  s3:PutObject, s3:DeleteObject and s3:ListBucket",

@@ -1,5 +1,5 @@
-//! The URL of a prefix in a bucket. A valid URL never contains credentials, but errors never quote the input,
-//! because a user may have included them anyway.
+//! The URL of a prefix in a bucket. A valid URL never contains credentials, but errors never quote
+//! the input, because a user may have included them anyway.
 
 use larder_core::{Error, Result};
 use rusty_s3::{Bucket, UrlStyle};
@@ -11,8 +11,8 @@ const DEFAULT_REGION: &str = "us-east-1";
 /// The maximum prefix length. S3 allows 1,024 bytes for a whole object key.
 const MAX_PREFIX_BYTES: usize = 800;
 
-/// A prefix in a bucket: `s3://BUCKET/PREFIX?endpoint=URL&region=REGION&addressing=STYLE`. Only the bucket is
-/// required.
+/// A prefix in a bucket: `s3://BUCKET/PREFIX?endpoint=URL&region=REGION&addressing=STYLE`. Only the
+/// bucket is required.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct S3Url {
     bucket: String,
@@ -21,13 +21,15 @@ pub struct S3Url {
     /// `None` for AWS.
     endpoint: Option<String>,
     region: Option<String>,
-    /// `virtual` puts the bucket's name in the host name, and `path` puts it in the path. By default, only
-    /// AWS gets virtual-host addressing, because other stores need wildcard DNS for it.
+    /// `virtual` puts the bucket's name in the host name, and `path` puts it in the path. By
+    /// default, only AWS gets virtual-host addressing, because other stores need wildcard DNS for
+    /// it.
     addressing: Option<String>,
 }
 
 impl S3Url {
-    /// Fills in the endpoint and region if the URL does not specify them. Empty values are treated as `None`.
+    /// Fills in the endpoint and region if the URL does not specify them. Empty values are treated
+    /// as `None`.
     ///
     /// # Errors
     /// `Invalid` if a default that is used is not valid.
@@ -72,8 +74,8 @@ impl S3Url {
         let region = self.region();
         let domain_suffix = if region.starts_with("cn-") { ".cn" } else { "" };
         let aws = format!("https://s3.{region}.amazonaws.com{domain_suffix}");
-        // Use a virtual host name only if the bucket name is a single DNS label, because AWS's wildcard
-        // certificates cover only one label in front of the host.
+        // Use a virtual host name only if the bucket name is a single DNS label, because AWS's
+        // wildcard certificates cover only one label in front of the host.
         let is_label = self
             .bucket
             .bytes()

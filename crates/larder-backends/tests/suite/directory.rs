@@ -122,7 +122,8 @@ fn symlinks_are_not_followed() {
     assert_eq!(entry_count(scratch.path()), 1);
 }
 
-/// Opening a FIFO blocks until it has a writer, like a call on a network share whose server is down.
+/// Opening a FIFO blocks until it has a writer, like a call on a network share whose server is
+/// down.
 #[test]
 fn call_on_a_hung_file_system_can_be_canceled() {
     let (store, path, _scratch) = create();

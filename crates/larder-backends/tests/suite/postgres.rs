@@ -1,5 +1,5 @@
-//! Tests primary leases and WAL tails against a real PostgreSQL server that gets killed, paused, replaced and
-//! rolled back.
+//! Tests primary leases and WAL tails against a real PostgreSQL server that gets killed, paused,
+//! replaced and rolled back.
 
 use larder_backends::postgres::{Candidate, LeaseTimes, PostgresUrl, PrimaryLease, ServerIdentity};
 use larder_core::{ErrorKind, Result};
@@ -378,8 +378,8 @@ fn rejects_different_keys_and_newer_schemas() {
             },
         )
     };
-    // The fingerprint of a server that never stored a backup is not binding, so a server with a different one
-    // can still become primary.
+    // The fingerprint of a server that never stored a backup is not binding, so a server with a
+    // different one can still become primary.
     drop(take_over(&mut other()));
     let _primary = first_primary(&server.url());
     assert_eq!(error_kind(other().poll()), Some(ErrorKind::Invalid));

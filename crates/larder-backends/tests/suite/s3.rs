@@ -66,7 +66,8 @@ fn client_with_response(text: &'static str) -> S3 {
     ))
 }
 
-/// Starts a TCP proxy to `store` and returns its address. `intercept` sees the bytes in both directions.
+/// Starts a TCP proxy to `store` and returns its address. `intercept` sees the bytes in both
+/// directions.
 fn proxy_to(store: SocketAddr, intercept: fn(&mut [u8])) -> SocketAddr {
     listen(move |downstream| {
         let upstream = TcpStream::connect(store)?;
@@ -426,7 +427,8 @@ fn client_can_be_dropped_inside_a_task() {
     runtime.block_on(async { drop(client("s3://bucket?endpoint=http://localhost")) });
 }
 
-/// The test re-runs itself in a child process, because a process cannot safely change its own environment.
+/// The test re-runs itself in a child process, because a process cannot safely change its own
+/// environment.
 #[test]
 #[expect(
     clippy::disallowed_methods,

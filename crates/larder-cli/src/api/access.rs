@@ -1,5 +1,5 @@
-//! Connections for commands that transfer file content. They authenticate as a device, or with a temporary
-//! app password.
+//! Connections for commands that transfer file content. They authenticate as a device, or with a
+//! temporary app password.
 
 use super::api_server::{ApiServer, RunningServer};
 use super::parse_expiry;
@@ -28,8 +28,8 @@ impl<'a> ProjectAccess<'a> {
     /// Gets access to `project`. If an app password has to be created, it is limited to `scopes`.
     ///
     /// # Errors
-    /// `Unavailable` if no server is running for the local drive; `NotFound` if the project does not exist or
-    /// the user `admin` is not a member.
+    /// `Unavailable` if no server is running for the local drive; `NotFound` if the project does
+    /// not exist or the user `admin` is not a member.
     pub(super) fn acquire(server: &'a ApiServer, project: &str, scopes: Scopes) -> Result<Self> {
         server.resolve_project(project)?;
         match server.login() {

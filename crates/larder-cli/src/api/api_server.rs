@@ -1,7 +1,7 @@
 //! Sends REST API requests for the commands that manage users and projects.
 //!
-//! Requests go either over HTTP to a server that this machine is logged in to, or to the local drive. The
-//! same handlers serve both.
+//! Requests go either over HTTP to a server that this machine is logged in to, or to the local
+//! drive. The same handlers serve both.
 
 use crate::context::CliContext;
 use crate::project_path::{ProjectPath, ProjectSource};
@@ -36,12 +36,12 @@ const JOB_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The server that a command is about.
 #[derive(Args, Clone, Debug, Default)]
 pub struct ServerOption {
-    /// Server to use, which this machine must be logged in to [default: the local drive, or else the server
-    /// of the last login]
+    /// Server to use, which this machine must be logged in to [default: the local drive, or else
+    /// the server of the last login]
     #[arg(long, global = true, value_name = "URL")]
     server: Option<String>,
-    /// Authenticator or recovery code, if the server asks for your password and your account uses two-factor
-    /// authentication
+    /// Authenticator or recovery code, if the server asks for your password and your account uses
+    /// two-factor authentication
     #[arg(long, global = true, value_name = "CODE")]
     code: Option<String>,
 }
@@ -73,15 +73,16 @@ pub struct RunningServer {
     pub fingerprint: Option<String>,
 }
 
-/// A REST API object as returned by a server. Fields that an older server omits get their default values.
+/// A REST API object as returned by a server. Fields that an older server omits get their default
+/// values.
 #[derive(Serialize)]
 #[serde(transparent)]
 pub struct ApiObject<T> {
     /// The parsed object.
     #[serde(skip)]
     pub entry: T,
-    /// The raw fields, which `--json` prints. A newer server may send extra fields, and commands add their
-    /// own.
+    /// The raw fields, which `--json` prints. A newer server may send extra fields, and commands
+    /// add their own.
     pub fields: Map<String, Value>,
 }
 
@@ -108,8 +109,8 @@ impl<T> ApiObject<T> {
 enum ServerLocation {
     /// The drive in a data directory.
     Local(Box<StoreSettings>),
-    /// A local drive, for requests about the history of the given path. These requests do not need user
-    /// accounts, so the drive may be a mirror.
+    /// A local drive, for requests about the history of the given path. These requests do not need
+    /// user accounts, so the drive may be a mirror.
     History(Box<StoreSettings>, Vec<u8>),
     /// A remote server, reached over HTTP.
     Remote(Box<RegisteredServer>),
@@ -211,8 +212,8 @@ impl ServerOption {
     }
 }
 
-/// Tells the user which drive is being used when the choice is ambiguous: the local drive is not being
-/// served, and this machine is also logged in to a server.
+/// Tells the user which drive is being used when the choice is ambiguous: the local drive is not
+/// being served, and this machine is also logged in to a server.
 fn warn_if_ambiguous(context: &CliContext, store: &StoreSettings) {
     let is_chosen = context.options.data.is_some() || context.options.json;
     if let Some(last) = RegisteredServer::registered_urls()
@@ -232,7 +233,8 @@ fn warn_if_ambiguous(context: &CliContext, store: &StoreSettings) {
 fn local_drive(context: &CliContext) -> Result<Option<StoreSettings>> {
     let store = context.store()?;
     let is_local = context.options.data.is_some() || is_set_up(&store.data);
-    // With neither a drive nor a login, pick the drive, because its error explains how to create one.
+    // With neither a drive nor a login, pick the drive, because its error explains how to create
+    // one.
     Ok((is_local || RegisteredServer::registered_urls().is_empty()).then_some(store))
 }
 
@@ -242,7 +244,8 @@ impl ApiServer {
         ServerOption::default().api_server(ServerLocation::History(Box::new(store), path))
     }
 
-    /// Returns a server for the same local drive that also handles the requests that need user accounts.
+    /// Returns a server for the same local drive that also handles the requests that need user
+    /// accounts.
     pub fn with_accounts(self) -> Self {
         match self.location {
             ServerLocation::History(store, _) => Self {
@@ -282,8 +285,8 @@ impl ApiServer {
         Ok(Self { user, ..self })
     }
 
-    /// Authenticates every request with the user's password, because an admin's devices do not have admin
-    /// rights.
+    /// Authenticates every request with the user's password, because an admin's devices do not have
+    /// admin rights.
     pub fn with_password(self) -> Self {
         Self {
             always_use_session: true,
@@ -313,8 +316,8 @@ impl ApiServer {
         })
     }
 
-    /// Returns the URL that links for other people start with, or `None` if the local drive has no running
-    /// server. This is a loopback URL only if the server has no other.
+    /// Returns the URL that links for other people start with, or `None` if the local drive has no
+    /// running server. This is a loopback URL only if the server has no other.
     pub fn url_for_others(&self) -> Option<String> {
         let Some(login) = self.login() else {
             return self
@@ -334,8 +337,8 @@ impl ApiServer {
 
     /// Makes a relative `link` in `created` absolute by prepending the server's URL.
     ///
-    /// A server without a public URL returns relative links, because it does not know how others reach it.
-    /// Returns a warning if people on other machines may be unable to open the link.
+    /// A server without a public URL returns relative links, because it does not know how others
+    /// reach it. Returns a warning if people on other machines may be unable to open the link.
     pub fn make_link_absolute(&self, created: &mut Value) -> Option<&'static str> {
         let link = created["link"]
             .as_str()
@@ -354,8 +357,8 @@ impl ApiServer {
         }
     }
 
-    /// Reads a new password for another user from standard input. Over HTTP, the caller's own password is
-    /// read first.
+    /// Reads a new password for another user from standard input. Over HTTP, the caller's own
+    /// password is read first.
     ///
     /// # Errors
     /// Errors from [`prompt::password_from_stdin`] and [`prompt::password_change`].
@@ -372,8 +375,8 @@ impl ApiServer {
     /// Sends a request and returns the JSON response, or `null` if the response has no body.
     ///
     /// # Errors
-    /// `Denied` for a wrong password; `Unavailable` if the server is unreachable; errors returned by the
-    /// server.
+    /// `Denied` for a wrong password; `Unavailable` if the server is unreachable; errors returned
+    /// by the server.
     pub fn request(&self, method: &str, path: &str, body: Option<Value>) -> Result<Value> {
         let call = RestCall {
             method: method.to_owned(),
@@ -401,10 +404,11 @@ impl ApiServer {
         server.call(&call, Some(&session))
     }
 
-    /// Like [`ApiServer::request`], for a slow request that needs no password. Passes its phases to `report`.
+    /// Like [`ApiServer::request`], for a slow request that needs no password. Passes its phases to
+    /// `report`.
     ///
-    /// If `is_cancelable` is set, Ctrl-C cancels the request on a remote server, and no longer ends this process.
-    /// It must therefore be the command's last request.
+    /// If `is_cancelable` is set, Ctrl-C cancels the request on a remote server, and no longer ends
+    /// this process. It must therefore be the command's last request.
     ///
     /// # Errors
     /// Same as [`ApiServer::request`].
@@ -476,7 +480,8 @@ impl ApiServer {
         Ok(self.page(path, None, max)?.items)
     }
 
-    /// Returns up to `max` entries following the cursor `after`, and the cursor for the remaining entries.
+    /// Returns up to `max` entries following the cursor `after`, and the cursor for the remaining
+    /// entries.
     pub fn page<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -537,8 +542,8 @@ impl ApiServer {
         ))
     }
 
-    /// Resolves `project` to a name or ID that the server recognizes. An admin can also refer to other users'
-    /// projects by name.
+    /// Resolves `project` to a name or ID that the server recognizes. An admin can also refer to
+    /// other users' projects by name.
     ///
     /// # Errors
     /// `Invalid` if the name is empty or ambiguous; errors from [`ApiServer::request`].

@@ -42,7 +42,8 @@ impl AuditArgs {
     /// Lists one page of the audit log.
     ///
     /// # Errors
-    /// `Invalid` for a malformed time, an out-of-range limit or an unknown cursor; errors from the request.
+    /// `Invalid` for a malformed time, an out-of-range limit or an unknown cursor; errors from the
+    /// request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let Self {
             server,
@@ -85,8 +86,8 @@ impl AuditArgs {
     }
 }
 
-/// Adds project names to `events`. The list of deleted projects is only requested if a name is still missing
-/// after the live projects have been listed.
+/// Adds project names to `events`. The list of deleted projects is only requested if a name is
+/// still missing after the live projects have been listed.
 fn add_project_names(server: &ApiServer, events: &mut [ApiObject<Event>]) -> Result<()> {
     let mut names: BTreeMap<String, String> = BTreeMap::new();
     for path in ["/api/projects", "/api/projects?deleted=true"] {
@@ -170,7 +171,8 @@ fn subject(api_event: &ApiObject<Event>) -> String {
         object,
         ..
     } = &api_event.entry;
-    // Accounts belong to the server rather than a project, even though owners of `home` can see their events.
+    // Accounts belong to the server rather than a project, even though owners of `home` can see
+    // their events.
     let Some(project) = project.as_ref().filter(|_| !event.starts_with("user-")) else {
         return object.clone();
     };

@@ -34,11 +34,13 @@ pub struct CopyArgs {
     server: ServerOption,
     #[command(flatten)]
     unfinished: UnfinishedUploads,
-    /// Source files and folders, followed by the destination. One side is a local path, and the other is a
-    /// project path such as photos/2026. Downloads go to the current directory by default
+    /// Source files and folders, followed by the destination. One side is a local path, and the
+    /// other is a project path such as photos/2026. Downloads go to the current directory by
+    /// default
     #[arg(value_name = "PATH", required = true, conflicts_with_all = ["list", "cancel"])]
     paths: Vec<String>,
-    /// Delete each local file once it is stored and verified. Never replaces a different file in the project
+    /// Delete each local file once it is stored and verified. Never replaces a different file in
+    /// the project
     #[arg(long = "move", conflicts_with_all = ["list", "cancel"])]
     is_move: bool,
     /// Download priority, from 1 (lowest) to 10 (highest). A higher priority uses more connections
@@ -57,11 +59,12 @@ enum Direction {
 }
 
 impl CopyArgs {
-    /// Copies the files and prints each destination. Items that cannot be copied are reported and skipped,
-    /// and make the command exit with status 1.
+    /// Copies the files and prints each destination. Items that cannot be copied are reported and
+    /// skipped, and make the command exit with status 1.
     ///
     /// # Errors
-    /// `Invalid` for a path that is neither local nor in a project; errors from the uploads and downloads.
+    /// `Invalid` for a path that is neither local nor in a project; errors from the uploads and
+    /// downloads.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if self.unfinished.is_requested() {
             return self.unfinished.run(context, &self.server.find(context)?);
@@ -224,8 +227,8 @@ impl CopyArgs {
     }
 }
 
-/// Determines whether the command uploads or downloads, based on which side is local. `exists` checks whether
-/// a local path exists.
+/// Determines whether the command uploads or downloads, based on which side is local. `exists`
+/// checks whether a local path exists.
 fn direction(from: &[String], to: &str, exists: &dyn Fn(&Path) -> bool) -> Direction {
     if !is_local_path(to)
         && from

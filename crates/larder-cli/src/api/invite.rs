@@ -28,8 +28,8 @@ enum InviteCommand {
     Create {
         /// Project name or ID [default: your only project]
         project: Option<String>,
-        /// Role of the people who join: owners manage the project, editors read and write, and viewers only
-        /// read
+        /// Role of the people who join: owners manage the project, editors read and write, and
+        /// viewers only read
         #[arg(
             long,
             value_enum,

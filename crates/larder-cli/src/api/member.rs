@@ -21,7 +21,8 @@ pub enum MemberCommand {
         project: String,
         /// User name
         user: String,
-        /// Role of the user: owners manage the project, editors read and write, and viewers only read
+        /// Role of the user: owners manage the project, editors read and write, and viewers only
+        /// read
         #[arg(
             long,
             value_enum,
@@ -99,7 +100,8 @@ impl MemberCommand {
             }
             MemberCommand::Remove { project, user } => {
                 let members_path = members_path(&project)?;
-                // The DELETE request is idempotent and succeeds for non-members too, so check first.
+                // The DELETE request is idempotent and succeeds for non-members too, so check
+                // first.
                 let members: Vec<Member> = server.list(&members_path)?;
                 if !members
                     .iter()

@@ -1,4 +1,5 @@
-//! Commands that use a server's REST API, one module per command. `api_server` sends their requests.
+//! Commands that use a server's REST API, one module per command. `api_server` sends their
+//! requests.
 //!
 //! The REST API handles the requests and enforces permissions, even for the local drive.
 

@@ -1,5 +1,5 @@
-//! Decides which local paths `larder copy --move` must leave alone, because deleting them would damage
-//! a drive or delete files on a server.
+//! Decides which local paths `larder copy --move` must leave alone, because deleting them would
+//! damage a drive or delete files on a server.
 
 use crate::context::CliContext;
 use crate::sync_state::state_directory;
@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 
 /// The number of hexadecimal digits in an encryption key or a backup key.
 const KEY_DIGITS: usize = 64;
-/// Larger files are not checked for a key. This leaves room for an RSA key with its certificate chain.
+/// Larger files are not checked for a key. This leaves room for an RSA key with its certificate
+/// chain.
 const MAX_KEY_FILE_BYTES: u64 = 16 * 1024;
 
 /// The paths that are known to be in use, each with a description.
@@ -71,8 +72,8 @@ impl MoveGuard {
     }
 }
 
-/// Returns the certificates and secrets that any configuration file names. The server may use a different
-/// configuration file than this command does.
+/// Returns the certificates and secrets that any configuration file names. The server may use a
+/// different configuration file than this command does.
 fn configured_files(context: &CliContext) -> Vec<PathBuf> {
     let configs = [
         context.options.config.clone(),
@@ -127,7 +128,8 @@ fn recognize_pem(line: &str) -> Option<&'static str> {
 /// Recognizes a protected path by its content, which also works for the drives of other users.
 fn recognize(path: &Path) -> Option<&'static str> {
     let metadata = path.symlink_metadata().ok()?;
-    // Only the server knows where its key file is. A key inside the drive that it encrypts would be lost.
+    // Only the server knows where its key file is. A key inside the drive that it encrypts would be
+    // lost.
     if metadata.is_file() && metadata.len() <= MAX_KEY_FILE_BYTES {
         let text = fs::read_to_string(path).ok()?;
         let is_key = text.trim().len() == KEY_DIGITS
@@ -155,7 +157,8 @@ fn recognize(path: &Path) -> Option<&'static str> {
 fn recognize_marker(entry: &DirEntry) -> Option<&'static str> {
     let name = entry.file_name();
     let name = name.to_str()?;
-    // The desktop clients of Nextcloud and ownCloud keep their journal at the top of a synced folder.
+    // The desktop clients of Nextcloud and ownCloud keep their journal at the top of a synced
+    // folder.
     let is_journal =
         (name.starts_with(".sync_") || name.starts_with("._sync_")) && name.ends_with(".db");
     if (name == MARKER_FILE || is_journal) && entry.file_type().ok()?.is_file() {

@@ -19,17 +19,19 @@ pub struct PasswordArgs {
     /// Authenticator or recovery code, if your account uses two-factor authentication
     #[arg(long)]
     code: Option<String>,
-    /// Also revoke all your devices (including this one), app passwords, passkeys and linked identities
+    /// Also revoke all your devices (including this one), app passwords, passkeys and linked
+    /// identities
     #[arg(long)]
     revoke_devices: bool,
 }
 
 impl PasswordArgs {
-    /// Prompts for the current and new passwords, and changes the password. The two passwords can also be
-    /// given as two lines on standard input.
+    /// Prompts for the current and new passwords, and changes the password. The two passwords can
+    /// also be given as two lines on standard input.
     ///
     /// # Errors
-    /// `Denied` if this machine is not a device of the server; errors from [`prompt::password_change`] and
+    /// `Denied` if this machine is not a device of the server; errors from
+    /// [`prompt::password_change`] and
     /// [`change_password`](larder_daemon::remote::credentials::RegisteredServer::change_password).
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let server = target::server(self.url.as_deref())?;
@@ -52,8 +54,8 @@ impl PasswordArgs {
     }
 }
 
-/// Lists what still gives access to the account, because anyone who knew the old password could have added
-/// it.
+/// Lists what still gives access to the account, because anyone who knew the old password could
+/// have added it.
 fn format_access(changed: &ChangedPassword) -> String {
     let mut text = String::new();
     if !changed.credentials.is_empty() {

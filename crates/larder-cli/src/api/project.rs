@@ -32,14 +32,15 @@ enum ProjectCommand {
     Add {
         /// Project name (at most 100 bytes)
         name: String,
-        /// Owner of the project, whose quota its files count against [default: admin, or the logged-in user
-        /// with --server]
+        /// Owner of the project, whose quota its files count against [default: admin, or the
+        /// logged-in user with --server]
         #[arg(long, value_name = "USER")]
         owner: Option<String>,
         /// Storage quota, such as 50GiB
         #[arg(long, value_name = "SIZE")]
         quota: Option<String>,
-        /// Number of days to keep old versions and deleted files [default: the server's history-days]
+        /// Number of days to keep old versions and deleted files [default: the server's
+        /// history-days]
         #[arg(long, value_name = "DAYS")]
         keep_days: Option<u32>,
     },
@@ -59,12 +60,12 @@ enum ProjectCommand {
         /// Storage quota, such as 50GiB, or off
         #[arg(long, value_name = "SIZE")]
         quota: Option<String>,
-        /// Number of days to keep old versions and deleted files, or "default" for the server's history-days. A
-        /// reduction takes effect after 7 days
+        /// Number of days to keep old versions and deleted files, or "default" for the server's
+        /// history-days. A reduction takes effect after 7 days
         #[arg(long, value_name = "DAYS")]
         keep_days: Option<String>,
-        /// Let devices of different members download from each other on a local network. Any member can then
-        /// find out which files the others have opened
+        /// Let devices of different members download from each other on a local network. Any member
+        /// can then find out which files the others have opened
         #[arg(long, value_name = "BOOL")]
         member_peers: Option<bool>,
     },

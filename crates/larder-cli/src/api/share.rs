@@ -1,4 +1,5 @@
-//! `larder share`: manages share links, which give people without an account access to a file or folder.
+//! `larder share`: manages share links, which give people without an account access to a file or
+//! folder.
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::{format_expiry, parse_expiry, parse_size};
@@ -27,8 +28,8 @@ pub struct ShareArgs {
 enum ShareCommand {
     /// Create a share link for a file or folder
     ///
-    /// On a device that is logged in to a server, this asks for your password, so that a stolen device cannot
-    /// create links that keep working after the device is removed.
+    /// On a device that is logged in to a server, this asks for your password, so that a stolen
+    /// device cannot create links that keep working after the device is removed.
     Create(CreateArgs),
     /// List share links
     List {
@@ -168,7 +169,8 @@ impl CreateArgs {
     }
 }
 
-/// Prints the links of all projects that the user can edit. The server lists no links of other projects.
+/// Prints the links of all projects that the user can edit. The server lists no links of other
+/// projects.
 fn list_all(context: &CliContext, server: &ApiServer) -> Result<()> {
     let mut projects: Vec<Project> = server.list("/api/projects")?;
     projects.retain(|project| matches!(project.role, Some(Role::Owner | Role::Editor)));
@@ -204,7 +206,8 @@ fn format_created(share: &Share, generated: Option<&str>, note: Option<&str>) ->
     fields.to_string()
 }
 
-/// Formats a table of links. The path of a link into one of `projects` starts with that project's name.
+/// Formats a table of links. The path of a link into one of `projects` starts with that project's
+/// name.
 fn format_shares(shares: &[Share], projects: &[Project]) -> String {
     if shares.is_empty() {
         return "No share links. Create one with `larder share create`.\n".to_owned();

@@ -1,4 +1,5 @@
-//! `larder access`: manages devices and app passwords, which authenticate without the user's password.
+//! `larder access`: manages devices and app passwords, which authenticate without the user's
+//! password.
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::{format_expiry, parse_expiry};
@@ -33,7 +34,8 @@ enum AccessCommand {
         /// Name to show in lists, such as the name of the application
         #[arg(default_value = "app password")]
         name: String,
-        /// User that the app password belongs to [default: admin, or the logged-in user with --server]
+        /// User that the app password belongs to [default: admin, or the logged-in user with
+        /// --server]
         #[arg(long, value_name = "USER")]
         user: Option<String>,
         /// Permissions: read files, read and write files, or everything that the user can do
@@ -134,8 +136,8 @@ fn token_path(id: &str) -> String {
     format!("/api/tokens/{}", encoded(id))
 }
 
-/// Returns the devices and app passwords of `user`, or all that the caller may see, oldest first and
-/// optionally filtered by `kind`.
+/// Returns the devices and app passwords of `user`, or all that the caller may see, oldest first
+/// and optionally filtered by `kind`.
 pub(super) fn all_tokens(
     server: &ApiServer,
     user: Option<&str>,

@@ -79,7 +79,8 @@ impl TransfersArgs {
             return Ok(vec![project.clone()]);
         }
         let projects: Vec<Project> = server.list("/api/projects")?;
-        // Admins can list all projects, but can only access the files of projects that they are a member of.
+        // Admins can list all projects, but can only access the files of projects that they are a
+        // member of.
         let member_of = projects
             .into_iter()
             .filter(|project| project.role.is_some());
@@ -96,8 +97,8 @@ impl TransfersArgs {
                 transfers.push(transfer);
             }
         }
-        // Compare only the first 19 characters, which end at the seconds, because such timestamps sort
-        // correctly as text. Ties keep the server's order.
+        // Compare only the first 19 characters, which end at the seconds, because such timestamps
+        // sort correctly as text. Ties keep the server's order.
         transfers.sort_by_cached_key(|transfer| {
             Reverse(transfer.entry.requested_at.get(..19).map(str::to_owned))
         });

@@ -21,9 +21,9 @@ const MAX_PREVIEWED: usize = 10;
 
 /// Take back everything that a user or device did since a given time
 ///
-/// Undoes overwrites, renames, moves, new files and deletions, and keeps everyone else's work. Files that have
-/// been changed again since are listed and left alone, and the exit status is then 1. To bring back a single
-/// file or an earlier version, use `larder restore`.
+/// Undoes overwrites, renames, moves, new files and deletions, and keeps everyone else's work.
+/// Files that have been changed again since are listed and left alone, and the exit status is
+/// then 1. To bring back a single file or an earlier version, use `larder restore`.
 #[derive(Args, Debug)]
 pub struct UndoArgs {
     #[command(flatten)]
@@ -58,8 +58,8 @@ impl UndoArgs {
     /// Previews the undo, asks for confirmation, and runs it.
     ///
     /// # Errors
-    /// `Invalid` for a malformed time, or if there is no terminal and `--yes` is not given; `NotFound` if no
-    /// changes match; errors from the requests.
+    /// `Invalid` for a malformed time, or if there is no terminal and `--yes` is not given;
+    /// `NotFound` if no changes match; errors from the requests.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let project_path = ProjectPath::parse(&self.path)?;
         let server = self.server.find_for(context, &project_path)?;
@@ -116,7 +116,8 @@ impl UndoArgs {
     }
 }
 
-/// Undoes or previews `selection`, or takes back the last undo if there is none. Shows the progress meanwhile.
+/// Undoes or previews `selection`, or takes back the last undo if there is none. Shows the progress
+/// meanwhile.
 fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) -> Result<Value> {
     let method = if selection.is_some() {
         "POST"
@@ -148,7 +149,8 @@ fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) ->
     })
 }
 
-/// Decodes the response, and fails if no change matches. A mistyped name should not look like a success.
+/// Decodes the response, and fails if no change matches. A mistyped name should not look like a
+/// success.
 fn decode(response: &Value) -> Result<UndoResult> {
     let result: UndoResult = client::decode(response)?;
     if change_count(&result) == 0 && result.problem_count == 0 {

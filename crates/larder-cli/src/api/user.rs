@@ -1,5 +1,5 @@
-//! `larder user`: manages the users of a server. Passwords are generated or read from standard input, never
-//! taken from an argument.
+//! `larder user`: manages the users of a server. Passwords are generated or read from standard
+//! input, never taken from an argument.
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::token::all_tokens;
@@ -36,8 +36,8 @@ enum UserCommand {
         /// Name that other people see, such as "Anna Berg"
         #[arg(long, value_name = "NAME")]
         display_name: Option<String>,
-        /// Role in the home project: owners manage it and also become server admins, editors read and write,
-        /// and viewers only read
+        /// Role in the home project: owners manage it and also become server admins, editors read
+        /// and write, and viewers only read
         #[arg(
             long,
             value_enum,
@@ -97,7 +97,8 @@ enum UserCommand {
         /// Read the password from standard input instead of generating one
         #[arg(long)]
         password_stdin: bool,
-        /// Also revoke the user's devices and app passwords, in case the old password was compromised
+        /// Also revoke the user's devices and app passwords, in case the old password was
+        /// compromised
         #[arg(long)]
         revoke_devices: bool,
     },
@@ -287,8 +288,8 @@ fn format_users(users: &[User]) -> String {
         } else {
             json_name(server_role)
         };
-        // Files in `home` do not count against any user's quota, so "0 B" would wrongly suggest that the user
-        // has no files.
+        // Files in `home` do not count against any user's quota, so "0 B" would wrongly suggest
+        // that the user has no files.
         let used = if *used == 0 {
             "-".to_owned()
         } else {
@@ -305,11 +306,11 @@ fn format_users(users: &[User]) -> String {
     table.to_string()
 }
 
-/// Asks whether a password reset should also revoke the user's devices and app passwords, which would
-/// otherwise keep working. Returns false if there is no terminal or nothing to revoke.
+/// Asks whether a password reset should also revoke the user's devices and app passwords, which
+/// would otherwise keep working. Returns false if there is no terminal or nothing to revoke.
 ///
-/// The question is asked up front so that a single request can do both. A second request would need another
-/// two-factor code, or the new password.
+/// The question is asked up front so that a single request can do both. A second request would need
+/// another two-factor code, or the new password.
 fn confirm_revoke_tokens(server: &ApiServer, name: &str) -> Result<bool> {
     if !prompt::is_interactive() {
         return Ok(false);
@@ -326,7 +327,8 @@ fn confirm_revoke_tokens(server: &ApiServer, name: &str) -> Result<bool> {
     prompt::confirm("Revoke them too? Devices will have to log in again. [y/N] ")
 }
 
-/// Explains how to revoke the devices and app passwords of `name` that still work after a password reset.
+/// Explains how to revoke the devices and app passwords of `name` that still work after a password
+/// reset.
 fn remaining_tokens_note(name: &str, token_count: u64) -> String {
     let name = escape::line(name);
     format!(

@@ -1,7 +1,7 @@
 //! `larder conflicts`: lists or resolves conflicts in mounts and synced folders.
 //!
-//! `control::conflicts` handles mounts, and `sync::pairs` handles synced folders. A *pair* is a local folder
-//! together with the folder on a server that it is synced with.
+//! `control::conflicts` handles mounts, and `sync::pairs` handles synced folders. A *pair* is a
+//! local folder together with the folder on a server that it is synced with.
 
 use super::sync::pairs::SyncPair;
 use crate::context::CliContext;
@@ -23,8 +23,9 @@ use std::process::ExitCode;
 /// List or resolve conflicts between this device and the server
 #[derive(Args, Debug)]
 pub struct ConflictsArgs {
-    /// Folder in a mounted project or a synced folder; with --keep, either of the two conflicting files
-    /// [default: the current directory if it is in a mounted project, or else all mounts and synced folders]
+    /// Folder in a mounted project or a synced folder; with --keep, either of the two conflicting
+    /// files [default: the current directory if it is in a mounted project, or else all mounts and
+    /// synced folders]
     path: Option<PathBuf>,
     /// Resolve the conflict by keeping the server's version, the local version, or both
     #[arg(
@@ -109,8 +110,8 @@ impl ConflictsArgs {
             Err(error) => error.kind() != ErrorKind::NotFound,
         };
         let mut conflicts: Vec<Value> = Vec::new();
-        // Without a mount, skip this step only if there are synced folders to list instead. Otherwise run it,
-        // so that it reports that nothing is mounted.
+        // Without a mount, skip this step only if there are synced folders to list instead.
+        // Otherwise run it, so that it reports that nothing is mounted.
         if has_mount || self.path.is_some() || pairs.is_empty() {
             conflicts = conflicts_in_mounts(
                 folders?,
@@ -126,8 +127,8 @@ impl ConflictsArgs {
     }
 }
 
-/// Returns the conflicts in `folders`, each tagged with its mount point. `send` sends a request to a drive,
-/// and `mounts` pairs each data directory with its mount point.
+/// Returns the conflicts in `folders`, each tagged with its mount point. `send` sends a request to
+/// a drive, and `mounts` pairs each data directory with its mount point.
 ///
 /// # Errors
 /// The first error from `send`, because a list that omitted one mount would look complete.

@@ -49,8 +49,8 @@ impl DoctorArgs {
     }
 }
 
-/// Runs all checks. With `--data`, only that drive's mounts are checked instead of all mounts on this
-/// machine.
+/// Runs all checks. With `--data`, only that drive's mounts are checked instead of all mounts on
+/// this machine.
 fn check(context: &CliContext) -> Result<Vec<Finding>> {
     let settings = &context.store()?;
     let data = &settings.data;
@@ -67,8 +67,8 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     findings.extend([server(data), check_fuse(), check_open_file_limit()]);
     findings.extend(servers.iter().flat_map(check_server));
     findings.extend(check_drive(settings));
-    // Errors from the status request below are ignored, because an unresponsive process is already reported
-    // above.
+    // Errors from the status request below are ignored, because an unresponsive process is already
+    // reported above.
     let cluster_state = instance_lock::state(data);
     findings.extend(cluster_state.map(|message| Finding {
         check: "cluster",
@@ -277,11 +277,12 @@ fn server(data: &Path) -> Finding {
     }
 }
 
-/// Reports a drive that cannot be opened, because segments are missing or because an incompatible version
-/// wrote it. If the drive opens, reports any missing segments, or else the state of its backup. Does nothing
-/// while a process has the drive open.
+/// Reports a drive that cannot be opened, because segments are missing or because an incompatible
+/// version wrote it. If the drive opens, reports any missing segments, or else the state of its
+/// backup. Does nothing while a process has the drive open.
 ///
-/// Other errors are ignored, because this command may lack the key or permissions that the server has.
+/// Other errors are ignored, because this command may lack the key or permissions that the server
+/// has.
 fn check_drive(settings: &StoreSettings) -> Option<Finding> {
     if !contains_drive(&settings.data) || client::is_running(settings).unwrap_or(true) {
         return None;
@@ -326,8 +327,8 @@ fn check_notifications(status: NotifyStatus) -> Finding {
     }
 }
 
-/// Generates a thumbnail, unless this machine has no drive of its own. A running server does this itself,
-/// because systemd or a container may restrict it more than this command.
+/// Generates a thumbnail, unless this machine has no drive of its own. A running server does this
+/// itself, because systemd or a container may restrict it more than this command.
 fn check_thumbnails(settings: &StoreSettings, is_served: bool) -> Option<Finding> {
     let result = if is_served {
         client::send_to_running(settings, &ControlRequest::TestThumbnails)
@@ -368,8 +369,8 @@ fn describe_decoders(missing: &[&str]) -> String {
     }
 }
 
-/// Mentions that a drive has no backup, unless it only mirrors a server. This is not a failure, because the
-/// operator may protect the drive in another way, such as snapshots.
+/// Mentions that a drive has no backup, unless it only mirrors a server. This is not a failure,
+/// because the operator may protect the drive in another way, such as snapshots.
 fn suggest_backup(data: &Path) -> Option<Finding> {
     let is_unprotected =
         contains_drive(data) && !has_backup(data) && !data.join(ORIGIN_FILE).exists();
@@ -475,8 +476,8 @@ fn check_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Fin
     }
 }
 
-/// Asks a mount's process how many entries the mount hides. Returns `None` if the mount is untrusted or the
-/// process does not list it.
+/// Asks a mount's process how many entries the mount hides. Returns `None` if the mount is
+/// untrusted or the process does not list it.
 fn reported_hidden_entries(
     settings: &StoreSettings,
     mount: &mount_table::MountEntry,

@@ -1,4 +1,5 @@
-//! `larder admin events`: streams events from `control::events` until interrupted or until the server stops.
+//! `larder admin events`: streams events from `control::events` until interrupted or until the
+//! server stops.
 
 use super::status::not_running_error;
 use crate::context::CliContext;
@@ -17,7 +18,8 @@ use std::process::ExitCode;
 /// Stream changes, fetches and pushes as they happen
 #[derive(Args, Debug)]
 pub struct EventsArgs {
-    /// Show only events at or below this path, in a mount or in the drive [default: the whole drive]
+    /// Show only events at or below this path, in a mount or in the drive [default: the whole
+    /// drive]
     path: Option<PathBuf>,
 }
 

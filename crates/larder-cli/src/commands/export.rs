@@ -12,8 +12,9 @@ use std::process::ExitCode;
 
 /// Write all projects of a data directory out as plain files
 ///
-/// Needs no server, and only reads the data directory, so it also works on a snapshot or a failing disk. Each
-/// project becomes a folder with its current files. Exits with status 1 if anything could not be exported.
+/// Needs no server, and only reads the data directory, so it also works on a snapshot or a failing
+/// disk. Each project becomes a folder with its current files. Exits with status 1 if anything
+/// could not be exported.
 #[derive(Args, Debug)]
 pub struct ExportArgs {
     /// The data directory of the drive

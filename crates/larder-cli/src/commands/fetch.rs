@@ -1,4 +1,5 @@
-//! `larder fetch`: queues files for download and returns without waiting. Handled by `control::fetches`.
+//! `larder fetch`: queues files for download and returns without waiting. Handled by
+//! `control::fetches`.
 
 use crate::context::CliContext;
 use crate::output::{count, size};

@@ -1,7 +1,8 @@
 //! `larder versions`, `larder deleted` and `larder restore`.
 //!
-//! These commands use the REST API of the local drive or of a server. A device only knows the history that it
-//! has seen, so it uses its own history only if its server is unreachable or does not know the path.
+//! These commands use the REST API of the local drive or of a server. A device only knows the
+//! history that it has seen, so it uses its own history only if its server is unreachable or does
+//! not know the path.
 
 use crate::api::api_server::{ApiServer, ServerOption};
 use crate::api::undo::format_problems;
@@ -39,7 +40,8 @@ const LOCAL_HINT: &str =
 /// Selects the history to use on a device.
 #[derive(Args, Clone, Copy, Debug)]
 struct LocalOption {
-    /// On a device, use its own history instead of the server's. It has only what the device has seen
+    /// On a device, use its own history instead of the server's. It has only what the device has
+    /// seen
     #[arg(long)]
     local: bool,
 }
@@ -61,7 +63,8 @@ enum Source {
     ServerOnly,
     /// The server's history if possible, and otherwise the device's.
     Any,
-    /// Like `Any`, but a reachable server must have all changes, so that both agree on the previous version.
+    /// Like `Any`, but a reachable server must have all changes, so that both agree on the previous
+    /// version.
     InSync,
 }
 
@@ -70,7 +73,8 @@ enum Source {
 pub struct VersionsArgs {
     /// A path in a mount, or a project path such as photos/2026
     path: PathBuf,
-    /// Permanently remove all earlier versions of this file to free their space. The current version stays
+    /// Permanently remove all earlier versions of this file to free their space. The current
+    /// version stays
     #[arg(long, conflicts_with = "local")]
     purge: bool,
     #[command(flatten)]
@@ -80,8 +84,8 @@ pub struct VersionsArgs {
 /// List deleted files and folders that can be restored
 #[derive(Args, Debug)]
 pub struct DeletedArgs {
-    /// Folder to list, which may itself be deleted [default: the current directory if it is in a mount, or
-    /// else the root of the local drive or of each mounted project]
+    /// Folder to list, which may itself be deleted [default: the current directory if it is in a
+    /// mount, or else the root of the local drive or of each mounted project]
     path: Option<PathBuf>,
     /// Maximum number of entries
     #[arg(long, value_name = "N", default_value_t = 1000)]
@@ -89,8 +93,8 @@ pub struct DeletedArgs {
     /// Continue from this cursor, which is printed at the end of the previous page
     #[arg(long, value_name = "CURSOR", allow_hyphen_values = true)]
     after: Option<String>,
-    /// Permanently remove deleted files at or below PATH to free their space. Without PATH, this applies to
-    /// all projects
+    /// Permanently remove deleted files at or below PATH to free their space. Without PATH, this
+    /// applies to all projects
     #[arg(long, conflicts_with_all = ["limit", "after"])]
     purge: bool,
     #[command(flatten)]
@@ -99,13 +103,13 @@ pub struct DeletedArgs {
 
 /// Restore one file or folder from its history
 ///
-/// Brings back an earlier version, or a deleted file or folder. With --at, every file in a folder gets the
-/// content that it had then, and newer files stay. To take back the changes of one user or device, use
-/// `larder undo`.
+/// Brings back an earlier version, or a deleted file or folder. With --at, every file in a folder
+/// gets the content that it had then, and newer files stay. To take back the changes of one user or
+/// device, use `larder undo`.
 #[derive(Args, Debug)]
 pub struct RestoreArgs {
-    /// A path in a mount, or a project path. A folder is restored together with the files that were deleted
-    /// with it
+    /// A path in a mount, or a project path. A folder is restored together with the files that were
+    /// deleted with it
     path: PathBuf,
     /// Version number, as shown by `larder versions`
     #[arg(long, value_name = "N", conflicts_with = "at")]
@@ -212,7 +216,8 @@ impl DeletedArgs {
 }
 
 impl RestoreArgs {
-    /// Restores the file or folder, and prints what has changed. Fails if any path could not be restored.
+    /// Restores the file or folder, and prints what has changed. Fails if any path could not be
+    /// restored.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let at = self
             .at
@@ -285,9 +290,9 @@ impl PathHistory {
 
     /// Interprets `argument` as `PROJECT/PATH`.
     ///
-    /// Returns `None` for a local path or a path in a mount. Also returns `None` if the first component is
-    /// not a project and there is a local drive, because earlier releases looked up such paths in `home`, and
-    /// that should keep working.
+    /// Returns `None` for a local path or a path in a mount. Also returns `None` if the first
+    /// component is not a project and there is a local drive, because earlier releases looked up
+    /// such paths in `home`, and that should keep working.
     fn in_project(context: &CliContext, argument: &Path) -> Result<Option<Self>> {
         let Some(text) = argument.to_str().filter(|text| !is_local_path(text)) else {
             return Ok(None);
@@ -313,7 +318,8 @@ impl PathHistory {
         }
     }
 
-    /// Calls `send` with the server that has the history, and with the API path of the project there.
+    /// Calls `send` with the server that has the history, and with the API path of the project
+    /// there.
     fn request<T>(
         &self,
         context: &CliContext,
@@ -380,8 +386,8 @@ impl PathHistory {
         }
     }
 
-    /// Resolves `destination_path`, which must be in the same project. `original` is the argument that `self`
-    /// was created from.
+    /// Resolves `destination_path`, which must be in the same project. `original` is the argument
+    /// that `self` was created from.
     fn resolve_in_same_project(&self, original: &Path, destination_path: &Path) -> Result<String> {
         let Some(project) = &self.project else {
             return Ok(target::resolve_in_same_drive(original, destination_path)?.to_text());
@@ -396,8 +402,8 @@ impl PathHistory {
     }
 }
 
-/// Permanently removes deleted files and frees their space. Asks for confirmation on a terminal if this
-/// affects all projects.
+/// Permanently removes deleted files and frees their space. Asks for confirmation on a terminal if
+/// this affects all projects.
 fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
     let (store, path) = match path {
         Some(path) => context
@@ -423,8 +429,8 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Permanently removes the earlier versions of a file. On the server, also frees their space. Fails if the path
-/// still lists versions, which belong to other files.
+/// Permanently removes the earlier versions of a file. On the server, also frees their space. Fails
+/// if the path still lists versions, which belong to other files.
 fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode> {
     let history = PathHistory {
         server: history.server.with_accounts(),
@@ -474,8 +480,8 @@ fn collect_garbage(store: &StoreSettings) -> Result<u64> {
 }
 
 fn format_purged(what: &str, freed_bytes: u64) -> String {
-    // Nothing may have been freed yet, because space at the end of the log is only reclaimed once the disk is
-    // nearly full.
+    // Nothing may have been freed yet, because space at the end of the log is only reclaimed once
+    // the disk is nearly full.
     let freed = if freed_bytes == 0 {
         String::new()
     } else {

@@ -1,5 +1,5 @@
-//! `larder limit`: shows or changes bandwidth limits and the network mode. Handled by `control::limits`, even
-//! if no server is running.
+//! `larder limit`: shows or changes bandwidth limits and the network mode. Handled by
+//! `control::limits`, even if no server is running.
 
 use super::mount::shared_change::SharedChange;
 use crate::context::CliContext;
@@ -18,20 +18,23 @@ use std::process::ExitCode;
 /// Show or change the bandwidth limits of a server or a mount
 #[derive(Args, Debug)]
 pub struct LimitArgs {
-    /// Mount point of one project or of all projects [default: the drive in --data, or else all mounted projects]
+    /// Mount point of one project or of all projects [default: the drive in --data, or else all
+    /// mounted projects]
     mount: Option<PathBuf>,
-    /// Download limit (server to devices), such as 2MiB/s or off. It can include a schedule: "2MiB/s mon-fri
-    /// 08:00-18:00" or "08:00,2M 18:00,off"
+    /// Download limit (server to devices), such as 2MiB/s or off. It can include a schedule:
+    /// "2MiB/s mon-fri 08:00-18:00" or "08:00,2M 18:00,off"
     #[arg(long, value_name = "RATE", help_heading = "Limits")]
     down: Option<String>,
-    /// Upload limit (devices to server), in the same format. With 0, a device uploads nothing during --window
+    /// Upload limit (devices to server), in the same format. With 0, a device uploads nothing
+    /// during --window
     #[arg(long, value_name = "RATE", help_heading = "Limits")]
     up: Option<String>,
     /// Combined limit for both directions, in the same format
     #[arg(long, value_name = "RATE", conflicts_with_all = ["user", "device"])]
     #[arg(help_heading = "Limits")]
     total: Option<String>,
-    /// Apply the limits only during these local times, such as "mon-fri 08:00-18:00" [default: always]
+    /// Apply the limits only during these local times, such as "mon-fri 08:00-18:00" [default:
+    /// always]
     #[arg(long, value_name = "TIMES", help_heading = "Limits")]
     window: Option<String>,
     /// Set the limit for this user, across all their devices
@@ -108,8 +111,8 @@ impl LimitArgs {
             link: network_mode,
         };
         let mounts = existing(target::remotes())?.unwrap_or_default();
-        // Without arguments, also show the limits of all mounted projects. Skip this with `--json`, because
-        // scripts expect the limits of a single drive.
+        // Without arguments, also show the limits of all mounted projects. Skip this with `--json`,
+        // because scripts expect the limits of a single drive.
         if is_plain && context.options.data.is_none() && !context.options.json {
             let others = mounts
                 .iter()

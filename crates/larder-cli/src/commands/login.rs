@@ -1,4 +1,5 @@
-//! `larder login`: registers this machine as a device of a server. Stores a token, never the password.
+//! `larder login`: registers this machine as a device of a server. Stores a token, never the
+//! password.
 
 use crate::context::CliContext;
 use crate::{escape, output, prompt};
@@ -21,8 +22,8 @@ const NO_TERMINAL_HINT: &str =
 pub struct LoginArgs {
     /// Server address, such as drive.lan or https://host:4918
     url: String,
-    /// User name [default: the user of the last login; otherwise Larder prompts for it, or uses admin without
-    /// a terminal]
+    /// User name [default: the user of the last login; otherwise Larder prompts for it, or uses
+    /// admin without a terminal]
     #[arg(long, help_heading = "Authentication")]
     user: Option<String>,
     /// Read the password from standard input
@@ -41,7 +42,8 @@ pub struct LoginArgs {
     /// Trust only the certificates in this PEM file, for example for a self-signed server
     #[arg(long, value_name = "FILE", help_heading = "TLS")]
     ca: Option<PathBuf>,
-    /// Trust only the certificate with this SHA-256 fingerprint, which a self-signed server prints at startup
+    /// Trust only the certificate with this SHA-256 fingerprint, which a self-signed server prints
+    /// at startup
     #[arg(long, value_name = "HASH", conflicts_with = "ca", help_heading = "TLS")]
     fingerprint: Option<String>,
     /// Allow plain HTTP to another machine. Anyone on the network can then read passwords and files

@@ -14,8 +14,8 @@ use std::process::ExitCode;
 
 /// Log out of a server
 ///
-/// Removes this device from the server and deletes its saved token. The local data of mounts is kept, and any
-/// pending changes are uploaded after the next login.
+/// Removes this device from the server and deletes its saved token. The local data of mounts is
+/// kept, and any pending changes are uploaded after the next login.
 #[derive(Args, Debug)]
 pub struct LogoutArgs {
     /// Server URL, such as https://host:4918
@@ -23,11 +23,12 @@ pub struct LogoutArgs {
 }
 
 impl LogoutArgs {
-    /// Revokes this device on the server, then deletes the local token even if the server was unreachable.
+    /// Revokes this device on the server, then deletes the local token even if the server was
+    /// unreachable.
     ///
     /// # Errors
-    /// `Invalid` for a bad URL; `NotFound` if this machine is not logged in there; `Conflict` while a folder
-    /// is using the login; disk errors.
+    /// `Invalid` for a bad URL; `NotFound` if this machine is not logged in there; `Conflict` while
+    /// a folder is using the login; disk errors.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let url = parse_server_url(&self.url)?;
         if !RegisteredServer::is_registered(&url) {
@@ -58,7 +59,8 @@ impl LogoutArgs {
     }
 }
 
-/// Returns the mount points, published folders and synced folders that are using the login to `url`.
+/// Returns the mount points, published folders and synced folders that are using the login to
+/// `url`.
 fn folders_in_use(context: &CliContext, url: &str) -> Result<Vec<PathBuf>> {
     let mut remotes = existing(target::remotes())?.unwrap_or_default();
     if let Some(data) = &context.options.data {

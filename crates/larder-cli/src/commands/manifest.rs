@@ -15,7 +15,8 @@ use std::process::ExitCode;
 /// List the files stored on this device, with their hashes
 #[derive(Args, Debug)]
 pub struct ManifestArgs {
-    /// File or folder in a mount [default: the current directory, or else the root of the only mount]
+    /// File or folder in a mount [default: the current directory, or else the root of the only
+    /// mount]
     path: Option<PathBuf>,
     /// Also hash files larger than about 100 KiB, which requires reading them
     #[arg(long)]

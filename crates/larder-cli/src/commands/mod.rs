@@ -1,8 +1,9 @@
-//! Command implementations, one module per command. Most commands that use the REST API are in `api`.
+//! Command implementations, one module per command. Most commands that use the REST API are in
+//! `api`.
 //!
-//! A command only parses arguments and prints the response. The work is done by the process that has the
-//! drive open: `larder_daemon::control` talks to that process, and `larder_daemon` can turn the current
-//! process into one.
+//! A command only parses arguments and prints the response. The work is done by the process that
+//! has the drive open: `larder_daemon::control` talks to that process, and `larder_daemon` can turn
+//! the current process into one.
 
 pub mod completions;
 pub mod conflicts;

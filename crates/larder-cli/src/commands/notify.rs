@@ -13,11 +13,12 @@ use std::process::ExitCode;
 pub struct NotifyArgs {}
 
 impl NotifyArgs {
-    /// Sends the message from the server's process, whose user and sandbox decide whether a command works.
+    /// Sends the message from the server's process, whose user and sandbox decide whether a command
+    /// works.
     ///
     /// # Errors
-    /// `Invalid` if the server has no `notify` setting; `Unavailable` if no server is running, or if the
-    /// message was not delivered.
+    /// `Invalid` if the server has no `notify` setting; `Unavailable` if no server is running, or
+    /// if the message was not delivered.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let response = send_to_server(&context.store()?, &ControlRequest::TestNotification)?;
         context.show(&response, |status: NotifyStatus| {

@@ -1,5 +1,5 @@
-//! `larder pause`, `larder resume` and `larder admin cancel`, handled by `control::fetches`. Without a path,
-//! the request goes to every mount's process.
+//! `larder pause`, `larder resume` and `larder admin cancel`, handled by `control::fetches`.
+//! Without a path, the request goes to every mount's process.
 
 use super::fetch::send_to_mount;
 use super::mount::shared_change::SharedChange;
@@ -35,7 +35,8 @@ pub struct TransferSelection {
 }
 
 impl TransferSelection {
-    /// Applies `command` to the selected transfers, and prints the number of affected files in each mount.
+    /// Applies `command` to the selected transfers, and prints the number of affected files in each
+    /// mount.
     ///
     /// # Errors
     /// `Invalid` if the path is not in a remote mount, or when trying to cancel pushes; errors from

@@ -1,5 +1,5 @@
-//! `larder publish`: makes a local folder visible in a project, and uploads content only when someone reads
-//! it.
+//! `larder publish`: makes a local folder visible in a project, and uploads content only when
+//! someone reads it.
 
 use super::serve::plan;
 use crate::context::CliContext;
@@ -20,8 +20,8 @@ use std::process::ExitCode;
 
 /// Make a local folder available in a project without uploading it
 ///
-/// Members of the project see all files immediately. When someone opens a file, its content is streamed from
-/// this machine, so this command has to keep running.
+/// Members of the project see all files immediately. When someone opens a file, its content is
+/// streamed from this machine, so this command has to keep running.
 #[derive(Args, Debug)]
 pub struct PublishArgs {
     /// Local folder to publish
@@ -35,8 +35,9 @@ pub struct PublishArgs {
     /// Whether the server stores the content that others have read
     #[arg(long, value_name = "WHAT", value_enum, default_value = "cache")]
     keep_at_server: KeepAtServer,
-    /// Change nothing if the folder is empty or was replaced, and more than this percentage of the published
-    /// files is missing. This guards against an unmounted disk [default: 50, and at most 1000 files]
+    /// Change nothing if the folder is empty or was replaced, and more than this percentage of the
+    /// published files is missing. This guards against an unmounted disk [default: 50, and at most
+    /// 1000 files]
     #[arg(long, value_name = "PCT", value_parser = clap::value_parser!(u8).range(0..=100))]
     max_delete: Option<u8>,
     /// Run in the background
@@ -69,9 +70,9 @@ impl PublishArgs {
     /// Publishes the folder until this process exits.
     ///
     /// # Errors
-    /// `Invalid` if the folder is inside a Larder mount or the server is ambiguous; `Denied` if this machine
-    /// is not logged in or the user has read-only access; `Conflict` if the folder is already published;
-    /// errors from opening the drive and from the server.
+    /// `Invalid` if the folder is inside a Larder mount or the server is ambiguous; `Denied` if
+    /// this machine is not logged in or the user has read-only access; `Conflict` if the folder is
+    /// already published; errors from opening the drive and from the server.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let dir = local_folder(&self.dir)?;
         let RegisteredServer {
@@ -101,8 +102,8 @@ impl PublishArgs {
             percent: self.max_delete,
         };
         let keep = self.keep_at_server.into();
-        // Exclude private folders, including our own data directory. Publishing a change writes to that
-        // directory, which would in turn count as another change.
+        // Exclude private folders, including our own data directory. Publishing a change writes to
+        // that directory, which would in turn count as another change.
         let excluded = paths::private_folders(&dir, data.canonicalize().ok());
         let settings = PublishSettings {
             dir,
@@ -112,8 +113,8 @@ impl PublishArgs {
             login_hash,
             max_delete,
         };
-        // Do not fetch pinned files, or a pin rule would make this device fetch its own files through the
-        // server.
+        // Do not fetch pinned files, or a pin rule would make this device fetch its own files
+        // through the server.
         let store = StoreSettings {
             fetch_pinned: false,
             ..context.store_in(Some(data))?

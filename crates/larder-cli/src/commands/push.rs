@@ -1,5 +1,5 @@
-//! `larder push`: shows a device's unsent changes, and optionally waits for their upload. Handled by
-//! `control::status`.
+//! `larder push`: shows a device's unsent changes, and optionally waits for their upload. Handled
+//! by `control::status`.
 
 use crate::context::CliContext;
 use crate::output::{Fields, count, size};
@@ -19,8 +19,8 @@ use std::time::Duration;
 /// Upload pending changes now, and show what is still waiting
 #[derive(Args, Debug)]
 pub struct PushArgs {
-    /// Mount point, or a path in a mounted project [default: the current directory if it is in a mounted
-    /// project, or else all mounts]
+    /// Mount point, or a path in a mounted project [default: the current directory if it is in a
+    /// mounted project, or else all mounts]
     path: Option<PathBuf>,
     /// Wait until all changes are uploaded
     #[arg(long)]

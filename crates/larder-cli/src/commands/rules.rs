@@ -1,5 +1,5 @@
-//! `larder pin`, `larder unpin` and `larder rules`, handled by `control::rules`. `larder-policy` parses the
-//! rules.
+//! `larder pin`, `larder unpin` and `larder rules`, handled by `control::rules`. `larder-policy`
+//! parses the rules.
 
 use crate::context::CliContext;
 use crate::output::size;
@@ -80,8 +80,8 @@ impl RulesArgs {
     /// Applies the subcommand's change, if any, and prints the rules.
     ///
     /// # Errors
-    /// `Invalid` if the path is not in a remote mount or a rule is malformed; errors from applying the
-    /// change.
+    /// `Invalid` if the path is not in a remote mount or a rule is malformed; errors from applying
+    /// the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let change = self
             .command
@@ -167,8 +167,9 @@ fn response(
     Ok(ExitCode::SUCCESS)
 }
 
-/// Returns the data directory of the remote mount that contains the current directory, or else of the only
-/// remote mount. Returns `None` if there is no remote mount, in which case the default drive is used.
+/// Returns the data directory of the remote mount that contains the current directory, or else of
+/// the only remote mount. Returns `None` if there is no remote mount, in which case the default
+/// drive is used.
 fn default_mount_data() -> Result<Option<PathBuf>> {
     if let Ok((data, _)) = remote(Path::new(".")) {
         return Ok(Some(data));
@@ -182,8 +183,8 @@ fn default_mount_data() -> Result<Option<PathBuf>> {
     }
 }
 
-/// Joins shell arguments into one rule, quoting arguments that contain whitespace. A single argument is taken
-/// as the whole rule.
+/// Joins shell arguments into one rule, quoting arguments that contain whitespace. A single
+/// argument is taken as the whole rule.
 fn join_rule(words: &[String], no_subfolders: bool) -> String {
     let quoted = |word: &String| {
         if word.contains(char::is_whitespace) && words.len() > 1 {

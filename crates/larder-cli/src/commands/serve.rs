@@ -1,5 +1,5 @@
-//! Builds the plan for `larder up`, which `larder-daemon` then runs. `larder mount` and `larder publish` also
-//! use `plan`.
+//! Builds the plan for `larder up`, which `larder-daemon` then runs. `larder mount` and
+//! `larder publish` also use `plan`.
 
 use crate::context::CliContext;
 use crate::{escape, prompt};
@@ -22,8 +22,8 @@ use std::process::ExitCode;
 /// Serves the drive, and mounts it if `mount` is given.
 ///
 /// # Errors
-/// `Invalid` if the data directory mirrors a remote project; errors from opening the drive, its backup and
-/// the listening socket.
+/// `Invalid` if the data directory mirrors a remote project; errors from opening the drive, its
+/// backup and the listening socket.
 pub fn serve(
     context: &CliContext,
     options: &ServerOptions,
@@ -57,8 +57,8 @@ pub fn serve(
     }
     instance_lock::check_standalone(&store.data)?;
     if backup.url.is_some() {
-        // Check the port first: a server that cannot listen must not take over the backup from another
-        // server.
+        // Check the port first: a server that cannot listen must not take over the backup from
+        // another server.
         drop(http_server::reserve(http.listen)?);
     }
     let at = options.backup.at.as_deref();
@@ -124,8 +124,8 @@ pub fn plan(
 
 /// Returns the prefix for suggested commands about this drive, such as `larder --data DIR`.
 fn command_prefix(store: &StoreSettings) -> String {
-    // Compare with the drive that a plain `larder` command would use, because the user may run a suggested
-    // command without the current options and environment variables.
+    // Compare with the drive that a plain `larder` command would use, because the user may run a
+    // suggested command without the current options and environment variables.
     let default_store = Config::load(&GlobalOptions::default())
         .and_then(|config| config.store(&GlobalOptions::default()));
     let is_default = default_store.is_ok_and(|default_store| default_store.data == store.data);

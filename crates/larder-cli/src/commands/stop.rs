@@ -26,9 +26,9 @@ const EXIT_TIMEOUT: Timespec = Timespec {
 
 /// Stop the server that runs on this machine
 ///
-/// The server unmounts the drive and writes all data to disk, and this command waits until it has exited. If
-/// the system service runs the server, the service is stopped until the next boot. Exits with status 1 if no
-/// server is running.
+/// The server unmounts the drive and writes all data to disk, and this command waits until it has
+/// exited. If the system service runs the server, the service is stopped until the next boot. Exits
+/// with status 1 if no server is running.
 #[derive(Args, Debug)]
 pub struct StopArgs {}
 
@@ -36,7 +36,8 @@ impl StopArgs {
     /// Stops the server.
     ///
     /// # Errors
-    /// `NotFound` if no server is running; `Unavailable` if it does not exit in time; errors from systemd.
+    /// `NotFound` if no server is running; `Unavailable` if it does not exit in time; errors from
+    /// systemd.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let store = context.store()?;
         let service = Unit::System(SERVICE);
@@ -82,14 +83,16 @@ fn not_running_error(context: &CliContext, data: &Path) -> Error {
     error
 }
 
-/// Sends SIGTERM to `server_pid`, which has the drive open, and waits until all its data is durable.
+/// Sends SIGTERM to `server_pid`, which has the drive open, and waits until all its data is
+/// durable.
 ///
 /// # Errors
 /// `Denied` if the process does not belong to the owner of the drive; `Unavailable` on a timeout.
 pub(super) fn terminate(store: &StoreSettings, server_pid: Option<u32>) -> Result<()> {
     if let Some(pid) = server_pid.and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {
         let raw_pid = pid.as_raw_nonzero();
-        // The owner of the data directory could report any process ID, so check who owns the process.
+        // The owner of the data directory could report any process ID, so check who owns the
+        // process.
         let owner = |path: &Path| std::fs::metadata(path).map(|metadata| metadata.uid()).ok();
         let process_owner = owner(Path::new(&format!("/proc/{raw_pid}")));
         if process_owner.is_none() || process_owner != owner(&store.data) {

@@ -1,5 +1,5 @@
-//! `larder admin why`: explains which rule applies to a file and how much of it is stored locally. Handled by
-//! `control::residency`.
+//! `larder admin why`: explains which rule applies to a file and how much of it is stored locally.
+//! Handled by `control::residency`.
 
 use crate::context::CliContext;
 use crate::output::{Fields, count, size};

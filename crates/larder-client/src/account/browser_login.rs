@@ -1,5 +1,6 @@
-//! Registers this machine through a page that the user opens in a browser. This supports every login method
-//! of the web UI, including OpenID providers and passwordless logins. Follows Nextcloud's "Login flow v2".
+//! Registers this machine through a page that the user opens in a browser. This supports every
+//! login method of the web UI, including OpenID providers and passwordless logins. Follows
+//! Nextcloud's "Login flow v2".
 
 use crate::ApiClient;
 use crate::transfer::pause;
@@ -41,9 +42,9 @@ pub struct NewCredentials {
     pub token: String,
 }
 
-/// Registers a device named `device`. If `current_token` is given, that token is replaced with a new one
-/// instead. Calls `show_url` with the URL of the login page, then waits for the user to approve the device
-/// there.
+/// Registers a device named `device`. If `current_token` is given, that token is replaced with a
+/// new one instead. Calls `show_url` with the URL of the login page, then waits for the user to
+/// approve the device there.
 ///
 /// # Errors
 /// `Unavailable` if the user does not approve in time; connection errors.
@@ -68,8 +69,8 @@ pub fn register_in_browser(
             &headers,
             format!("token={}", encoded(&flow.poll.token)).into_bytes(),
         ) {
-            // Until the user approves, the response is not a regular API response, which shows up as one of
-            // these errors.
+            // Until the user approves, the response is not a regular API response, which shows up
+            // as one of these errors.
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Invalid) => {
                 pause(POLL_INTERVAL)
             }

@@ -1,5 +1,5 @@
-//! This machine's link to a user account. `browser_login` registers it as a device, and `own_projects`
-//! tracks the user's projects.
+//! This machine's link to a user account. `browser_login` registers it as a device, and
+//! `own_projects` tracks the user's projects.
 
 mod browser_login;
 mod own_projects;

@@ -1,5 +1,5 @@
-//! Tracks the projects that this device's user is a member of. Polls the server every minute, and saves the
-//! last list for offline use.
+//! Tracks the projects that this device's user is a member of. Polls the server every minute, and
+//! saves the last list for offline use.
 
 use crate::ApiClient;
 use crate::origin::HOME_PROJECT;
@@ -16,8 +16,8 @@ use std::time::Duration;
 
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum number of pages read for one list. The list can be long, because admins also receive other
-/// users' projects.
+/// The maximum number of pages read for one list. The list can be long, because admins also receive
+/// other users' projects.
 const MAX_PAGES: usize = 100;
 /// The file that stores the last list, in the folder that contains the projects' data directories.
 const PROJECTS_FILE: &str = "projects.json";
@@ -52,8 +52,9 @@ impl KnownProjects {
     }
 }
 
-/// Keeps the projects that the user is a member of, and ranks them: `home` first, then owned projects, then
-/// the rest. IDs and names must be valid file names, because they are used as folder names.
+/// Keeps the projects that the user is a member of, and ranks them: `home` first, then owned
+/// projects, then the rest. IDs and names must be valid file names, because they are used as folder
+/// names.
 fn rank_own_projects(projects: Vec<Project>) -> impl Iterator<Item = (usize, OwnProject)> {
     let is_name = |text: &str| Name::new(text).is_ok();
     projects

@@ -1,5 +1,6 @@
-//! Fetches the chunks of one call from peers and the server. `larder_policy::peers` decides which source is
-//! asked for which chunks. A misbehaving peer must never fail a call that the server could serve.
+//! Fetches the chunks of one call from peers and the server. `larder_policy::peers` decides which
+//! source is asked for which chunks. A misbehaving peer must never fail a call that the server
+//! could serve.
 
 use super::list::Peers;
 use super::peer::Peer;
@@ -14,8 +15,8 @@ use std::time::{Duration, Instant};
 
 /// How long to wait for a peer's Bloom filter before falling back to the server.
 const FILTER_WAIT: Duration = Duration::from_millis(250);
-/// How long to wait for a peer's Bloom filter while the server is disconnected. This must fit within the 2 s
-/// that a read waits during an outage.
+/// How long to wait for a peer's Bloom filter while the server is disconnected. This must fit
+/// within the 2 s that a read waits during an outage.
 const FILTER_WAIT_OFFLINE: Duration = Duration::from_millis(1500);
 
 /// A single call that fetches chunks.
@@ -50,8 +51,8 @@ impl PeerFetch<'_> {
     /// Fetches the chunks, as [`Origin::chunks`](larder_device_proto::Origin::chunks) does.
     ///
     /// # Errors
-    /// `Unavailable` if neither the server nor a peer sends a chunk; other errors of the server and of
-    /// `on_chunk`.
+    /// `Unavailable` if neither the server nor a peer sends a chunk; other errors of the server and
+    /// of `on_chunk`.
     pub(crate) fn run(&self, on_chunk: ChunkCallback<'_>) -> Result<()> {
         let offers = self.offers()?;
         if offers.is_empty() {
@@ -103,8 +104,8 @@ impl PeerFetch<'_> {
             .filter(|at| chunks.is_missing(*at))
             .try_for_each(|at| on_chunk(at, None))?;
         match server_error.filter(|_| (0..self.wanted.ids.len()).any(|at| chunks.is_missing(at))) {
-            // Report the error as affecting only this content. Otherwise all requests would back off because
-            // of the server, including those for chunks that peers have.
+            // Report the error as affecting only this content. Otherwise all requests would back
+            // off because of the server, including those for chunks that peers have.
             Some(error) if !self.peers.is_connected() && error.retry_after().is_none() => {
                 Err(error.hosted_elsewhere())
             }
@@ -113,8 +114,9 @@ impl PeerFetch<'_> {
         }
     }
 
-    /// Fetches chunks of several files, as [`Origin::file_chunks`](larder_device_proto::Origin::file_chunks)
-    /// does. Peers serve one file per request, so the chunks that they may have are left to the caller.
+    /// Fetches chunks of several files, as
+    /// [`Origin::file_chunks`](larder_device_proto::Origin::file_chunks) does. Peers serve one file
+    /// per request, so the chunks that they may have are left to the caller.
     pub(crate) fn run_for_files(
         &self,
         chunks: &[FileChunk],
@@ -141,9 +143,9 @@ impl PeerFetch<'_> {
         self.fetch_from_server(&wanted, &mut |at, body| on_chunk(positions[at], body))
     }
 
-    /// Returns the reachable peers that are not in backoff, and which of the chunks each may have. Waits
-    /// briefly for the first peer list, and for fresh Bloom filters if the current ones do not cover every
-    /// chunk.
+    /// Returns the reachable peers that are not in backoff, and which of the chunks each may have.
+    /// Waits briefly for the first peer list, and for fresh Bloom filters if the current ones do
+    /// not cover every chunk.
     pub(super) fn offers(&self) -> Result<Vec<(Arc<Peer>, Vec<bool>)>> {
         let ChunkFetch { file, ids, .. } = self.wanted;
         let mut notifications = self.peers.updates.subscribe();
@@ -159,8 +161,8 @@ impl PeerFetch<'_> {
                     .lock()
                     .is_backing_off(self.peers.now(), peer.id)
             });
-            // Compute the deadline before reading the offers, so that a Bloom filter that arrives in between
-            // is not missed.
+            // Compute the deadline before reading the offers, so that a Bloom filter that arrives
+            // in between is not missed.
             let deadline = self
                 .wait_deadline(&peers)
                 .filter(|deadline| *deadline > Instant::now());
@@ -224,8 +226,8 @@ impl PeerFetch<'_> {
         self.wanted.cancel.is_cancelled() || !self.server.may_call()
     }
 
-    /// Requests a part from the server. Unlike chunks from peers, these chunks are not verified here, but by
-    /// the caller.
+    /// Requests a part from the server. Unlike chunks from peers, these chunks are not verified
+    /// here, but by the caller.
     fn fetch_part_from_server(
         &self,
         call: &mut CallProgress<'_>,
@@ -303,7 +305,8 @@ impl PeerFetch<'_> {
         }
     }
 
-    /// Classifies a failed request to a peer, or returns its error if the whole call has been aborted.
+    /// Classifies a failed request to a peer, or returns its error if the whole call has been
+    /// aborted.
     pub(super) fn classify_failure(
         &self,
         peer: &Peer,

@@ -1,5 +1,5 @@
-//! The requesting side of a focused sync. In each round it sends a Bloom filter of the slices that it has,
-//! and a peer responds with the missing ones. The server is never involved. See
+//! The requesting side of a focused sync. In each round it sends a Bloom filter of the slices that
+//! it has, and a peer responds with the missing ones. The server is never involved. See
 //! `crates/larder-device-proto/PROTOCOL.md` § Focused sync.
 
 use super::fetch::{FailedPart, PeerFetch};
@@ -20,8 +20,8 @@ pub(crate) struct FocusedSync<'a> {
 }
 
 impl<'a> FocusedSync<'a> {
-    /// Prepares a focused sync of `wanted`. The chunks that `call` asks for must be the missing slices of
-    /// `wanted`.
+    /// Prepares a focused sync of `wanted`. The chunks that `call` asks for must be the missing
+    /// slices of `wanted`.
     pub(crate) fn new(call: PeerFetch<'a>, wanted: &'a WantedSlices<'a>) -> Self {
         let chunks = WantedChunks::focused(wanted.missing.len());
         Self {
@@ -133,8 +133,8 @@ impl<'a> FocusedSync<'a> {
         );
         match result {
             Ok(()) if knows_file => Ok(focus_round.outcome(part, wanted.missing)),
-            // The peer does not know this file. It has these chunks from another file, so they have to be
-            // requested by ID instead.
+            // The peer does not know this file. It has these chunks from another file, so they have
+            // to be requested by ID instead.
             Ok(()) => Ok(PartOutcome::Complete),
             Err(error) if callback_failed => Err(error),
             Err(error) => call.classify_failure(

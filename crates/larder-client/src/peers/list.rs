@@ -1,5 +1,5 @@
-//! The peer list. The server always sends the whole list, which stays valid for a week after the server's
-//! last message.
+//! The peer list. The server always sends the whole list, which stays valid for a week after the
+//! server's last message.
 
 use super::peer::Peer;
 use crate::connection::ApiClient;
@@ -23,20 +23,21 @@ use tokio::sync::{Notify, watch};
 
 /// The file with the list, in the data directory.
 const PEERS_FILE: &str = "peers.json";
-/// How long a list stays valid without the server, in seconds. A device that loses access in the meantime can
-/// keep fetching for this long.
+/// How long a list stays valid without the server, in seconds. A device that loses access in the
+/// meantime can keep fetching for this long.
 const LIST_TTL_S: i64 = 7 * 24 * 3600;
-/// How often the timestamp of an unchanged list is saved, in seconds. Each save wakes an idle disk. After a
-/// restart without the server, the list expires up to this much earlier.
+/// How often the timestamp of an unchanged list is saved, in seconds. Each save wakes an idle disk.
+/// After a restart without the server, the list expires up to this much earlier.
 const SAVE_INTERVAL_S: i64 = 24 * 3600;
-/// How long to wait for a peer list that may still be on its way. The server notifies two peers at the same
-/// time, so one can contact the other before the other's list has arrived.
+/// How long to wait for a peer list that may still be on its way. The server notifies two peers at
+/// the same time, so one can contact the other before the other's list has arrived.
 const LIST_WAIT: Duration = Duration::from_secs(1);
 
 /// The peers of this device in one project.
 pub struct Peers {
     list: Mutex<PeerList>,
-    /// The data directory and the wall clock, if the list is persisted. The lock is held while saving.
+    /// The data directory and the wall clock, if the list is persisted. The lock is held while
+    /// saving.
     storage: OnceLock<(Mutex<Disk>, Clock)>,
     /// Notified after each new list, and each response to a Bloom filter request.
     pub(super) updates: watch::Sender<()>,
@@ -241,7 +242,8 @@ impl Peers {
         self.list.lock().is_connected
     }
 
-    /// Makes calls wait briefly for the first list from the server, unless a stored list was loaded.
+    /// Makes calls wait briefly for the first list from the server, unless a stored list was
+    /// loaded.
     pub(crate) fn expect_list(&self) {
         let mut list = self.list.lock();
         list.first_list_deadline = list.entries.is_empty().then(|| Instant::now() + LIST_WAIT);
@@ -252,7 +254,8 @@ impl Peers {
         self.list.lock().first_list_deadline
     }
 
-    /// Returns this device's listener and known peers, unless they have already been sent to the server.
+    /// Returns this device's listener and known peers, unless they have already been sent to the
+    /// server.
     pub(crate) fn take_unreported(&self) -> Option<WirePeerAnnouncement> {
         let mut list = self.list.lock();
         let is_unreported = std::mem::take(&mut list.is_unreported);
@@ -303,8 +306,8 @@ impl Peers {
         self.updates.send_replace(());
     }
 
-    /// Replaces the peers and the limits, and aborts requests to removed peers. Returns true if the list is
-    /// unchanged.
+    /// Replaces the peers and the limits, and aborts requests to removed peers. Returns true if the
+    /// list is unchanged.
     fn replace(&self, server: &ApiClient, WirePeers { mut peers, limits }: WirePeers) -> bool {
         peers.truncate(MAX_PEERS);
         if !server.rate_limiter.apply_server_limits(limits) {
@@ -348,8 +351,8 @@ impl Peers {
         drop(list);
         if let Err(error) = save_json(&folder, PEERS_FILE, &saved) {
             tracing::warn!(%error, "failed to save the peer list");
-            // Remove the old file, because it may list a device that has lost access. It is fine if it does
-            // not exist.
+            // Remove the old file, because it may list a device that has lost access. It is fine if
+            // it does not exist.
             let _ = std::fs::remove_file(folder.root().join(PEERS_FILE));
         }
     }

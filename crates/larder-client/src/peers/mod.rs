@@ -1,8 +1,8 @@
-//! This device's peers in one project: the other devices on its network that may read the project. See
-//! `crates/larder-device-proto/PROTOCOL.md` § Peers.
+//! This device's peers in one project: the other devices on its network that may read the project.
+//! See `crates/larder-device-proto/PROTOCOL.md` § Peers.
 //!
-//! - [`Peers`] holds the latest list from the server, and saves it for offline use. It must never admit a
-//!   device that is not on that list.
+//! - [`Peers`] holds the latest list from the server, and saves it for offline use. It must never
+//!   admit a device that is not on that list.
 //! - `peer` talks to one peer, and `fetch` spreads a call across several.
 //! - [`PeerSocket`](crate::PeerSocket) keeps the list up to date.
 //!

@@ -1,5 +1,5 @@
-//! A single peer: the connections to it, and the Bloom filter of its chunks. A peer may send wrong bytes, be
-//! slow or be unreachable, so everything it sends is verified before use.
+//! A single peer: the connections to it, and the Bloom filter of its chunks. A peer may send wrong
+//! bytes, be slow or be unreachable, so everything it sends is verified before use.
 
 use crate::chunk_connection::{ChunkConnections, ChunkFetch};
 use crate::connection::{ApiClient, ApiRequest};
@@ -134,7 +134,8 @@ impl Peer {
         (self.state.lock().retry.failures() > 0).then_some("not reached, or paused")
     }
 
-    /// Returns which of the chunks `ids` of `file` the peer may have, or `None` if the peer is unreachable.
+    /// Returns which of the chunks `ids` of `file` the peer may have, or `None` if the peer is
+    /// unreachable.
     pub(super) fn offer(&self, file: NodeId, ids: &[ChunkId]) -> Option<Vec<bool>> {
         let (filter, _) = self.state.lock().filter.clone()?;
         let has_file =
@@ -146,7 +147,8 @@ impl Peer {
         )
     }
 
-    /// Returns when the pending Bloom filter request started, and whether the previous request failed.
+    /// Returns when the pending Bloom filter request started, and whether the previous request
+    /// failed.
     pub(super) fn refresh_started_at(&self) -> Option<(Instant, bool)> {
         let state = self.state.lock();
         Some((state.refresh_started_at?, state.retry.failures() > 0))
@@ -210,8 +212,8 @@ impl Peer {
     /// Requests chunks from the peer, giving up after `timeout`. The chunks are not verified.
     ///
     /// # Errors
-    /// The same errors as for a request to the server; `Unavailable` on timeout, or once the peer is removed
-    /// from the list.
+    /// The same errors as for a request to the server; `Unavailable` on timeout, or once the peer
+    /// is removed from the list.
     pub(super) fn fetch(
         &self,
         wanted: &ChunkFetch<'_>,

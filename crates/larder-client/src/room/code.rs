@@ -1,6 +1,6 @@
-//! Room codes, and the keys and signatures derived from them. One of the derived secrets is the *proof*,
-//! which shows that a participant knows the code. It is the only one that may be sent to the server. See
-//! `docs/design/room-keys.md`.
+//! Room codes, and the keys and signatures derived from them. One of the derived secrets is the
+//! *proof*, which shows that a participant knows the code. It is the only one that may be sent to
+//! the server. See `docs/design/room-keys.md`.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use larder_core::{Error, PartCipher, Result, hex};

@@ -1,8 +1,8 @@
 //! Stores received content on disk.
 //!
-//! Content is staged in a hidden folder that only the user can access, and is moved to its final name once it
-//! is complete and durable. It never replaces an existing file, and the sender's paths cannot escape the
-//! folder.
+//! Content is staged in a hidden folder that only the user can access, and is moved to its final
+//! name once it is complete and durable. It never replaces an existing file, and the sender's paths
+//! cannot escape the folder.
 
 use super::layout::Layout;
 use super::outgoing::path_error;
@@ -44,8 +44,8 @@ impl Contents {
     /// `Invalid` for an escaping or duplicate path, too many folders, or sizes that do not add up;
     /// `NameTooLong`.
     pub(super) fn new(name: &str, size_bytes: u64, mut files: Vec<RoomFile>) -> Result<Self> {
-        // Strip leading dots, as browsers do. Otherwise a sender could add a `.profile` or `.ssh` to the
-        // receiver's home directory.
+        // Strip leading dots, as browsers do. Otherwise a sender could add a `.profile` or `.ssh`
+        // to the receiver's home directory.
         let name = Name::new(name).and_then(|_| Name::new(name.trim_start_matches('.')))?;
         if room_folder_count(&files) > MAX_ROOM_FOLDERS {
             return Err(Error::invalid(format!(
@@ -108,7 +108,8 @@ pub(super) struct Incoming {
     staging: PartFile,
     /// The file or folder inside the staging folder. Its name identifies the content.
     content_path: PathBuf,
-    /// Hashes all stored bytes. Its byte count is the position up to which the content counts as stored.
+    /// Hashes all stored bytes. Its byte count is the position up to which the content counts as
+    /// stored.
     hasher: blake3::Hasher,
 }
 
@@ -158,9 +159,9 @@ impl Incoming {
         }
     }
 
-    /// Returns how many complete parts remain from an earlier attempt, and removes the files that come after
-    /// them. The parts only count as stored once [`Incoming::hash_existing`] has read them. The last part is
-    /// never reused.
+    /// Returns how many complete parts remain from an earlier attempt, and removes the files that
+    /// come after them. The parts only count as stored once [`Incoming::hash_existing`] has read
+    /// them. The last part is never reused.
     pub(super) fn reusable_parts(&self, parts: RoomPieces) -> Result<u64> {
         let mut found_bytes = 0;
         for file in self.contents.files.iter().filter(|file| file.size > 0) {
@@ -187,8 +188,8 @@ impl Incoming {
         Ok(kept)
     }
 
-    /// Reads the next `length` bytes that an earlier attempt left on disk and hashes them, so that they count
-    /// as stored.
+    /// Reads the next `length` bytes that an earlier attempt left on disk and hashes them, so that
+    /// they count as stored.
     pub(super) fn hash_existing(&mut self, length: usize) -> Result<()> {
         let mut bytes = vec![0; length];
         for span in self.contents.layout.spans(self.position(), length) {
@@ -264,8 +265,8 @@ impl Incoming {
         Ok(())
     }
 
-    /// Makes the complete content durable and moves it to its final name, adding a number if the name is
-    /// taken. Returns the final path.
+    /// Makes the complete content durable and moves it to its final name, adding a number if the
+    /// name is taken. Returns the final path.
     pub(super) fn publish(&self) -> Result<PathBuf> {
         for entry in self.contents.files.iter().filter(|entry| entry.size == 0) {
             let path = self.path(entry);
@@ -324,8 +325,8 @@ impl Incoming {
     }
 }
 
-/// Creates a file and its parent folders. If the file system treats two names as equal, such as `A` and `a`,
-/// creating the second fails.
+/// Creates a file and its parent folders. If the file system treats two names as equal, such as `A`
+/// and `a`, creating the second fails.
 fn create(path: &Path, entry: &RoomFile) -> io::Result<File> {
     let mut options = File::options();
     options

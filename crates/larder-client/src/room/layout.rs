@@ -1,4 +1,5 @@
-//! Maps offsets in a transfer's content, which is the concatenation of its files, to the individual files.
+//! Maps offsets in a transfer's content, which is the concatenation of its files, to the individual
+//! files.
 
 use std::ops::Range;
 

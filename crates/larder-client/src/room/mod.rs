@@ -1,6 +1,7 @@
 //! Sends files from one person to another through a room on a server. See `docs/design/rooms.md`.
 //!
-//! The server only relays and is not trusted, so any claim about the content must carry a valid signature.
+//! The server only relays and is not trusted, so any claim about the content must carry a valid
+//! signature.
 //!
 //! - `code` implements room codes, and the keys and signatures derived from them.
 //! - `participant` keeps a client in a room across connection failures.

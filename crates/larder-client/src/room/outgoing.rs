@@ -1,5 +1,5 @@
-//! The files that a sender offers. They are read on demand and hashed along the way. Reading a file that has
-//! changed since it was listed always fails.
+//! The files that a sender offers. They are read on demand and hashed along the way. Reading a file
+//! that has changed since it was listed always fails.
 
 use super::layout::Layout;
 use larder_core::{Error, ErrorKind, Name, Result};
@@ -22,8 +22,8 @@ pub struct OutgoingFiles {
     pub(super) files: Vec<RoomFile>,
     /// The file of a single-file offer. Its path is empty.
     pub(super) single_file: Option<RoomFile>,
-    /// Folder entries that were skipped because they are neither files nor folders, or their names are not
-    /// UTF-8.
+    /// Folder entries that were skipped because they are neither files nor folders, or their names
+    /// are not UTF-8.
     pub skipped: Vec<PathBuf>,
     sources: Vec<Source>,
     layout: Layout,
@@ -58,11 +58,12 @@ struct Listing {
 }
 
 impl OutgoingFiles {
-    /// Lists `paths`. Symbolic links are followed if they are given directly, but not inside folders.
+    /// Lists `paths`. Symbolic links are followed if they are given directly, but not inside
+    /// folders.
     ///
     /// # Errors
-    /// `Invalid` if there is nothing to send, a path is neither a file nor a folder, or two paths have the
-    /// same name; `TooLarge` for more than 100,000 files; disk errors.
+    /// `Invalid` if there is nothing to send, a path is neither a file nor a folder, or two paths
+    /// have the same name; `TooLarge` for more than 100,000 files; disk errors.
     pub fn list(paths: &[PathBuf]) -> Result<Self> {
         let mut listing = Listing::default();
         let mut names: Vec<String> = Vec::new();
@@ -172,8 +173,8 @@ impl OutgoingFiles {
         self.hasher.lock().count()
     }
 
-    /// Hashes the next stretch of content without sending it, because a receiver already has it from an
-    /// earlier attempt.
+    /// Hashes the next stretch of content without sending it, because a receiver already has it
+    /// from an earlier attempt.
     ///
     /// # Errors
     /// Same as [`OutgoingFiles::read`].
@@ -268,8 +269,8 @@ impl Listing {
     }
 }
 
-/// Returns the name of a file or folder. For `.` and `..`, which have no name of their own, uses the name in
-/// the canonical path.
+/// Returns the name of a file or folder. For `.` and `..`, which have no name of their own, uses
+/// the name in the canonical path.
 fn file_name(path: &Path) -> Result<String> {
     let canonical = path.canonicalize().map_err(|e| path_error(path, e))?;
     let name = path

@@ -1,7 +1,8 @@
-//! A participant in a room: its API calls, and its view of the room, which a WebSocket keeps up to date.
+//! A participant in a room: its API calls, and its view of the room, which a WebSocket keeps up to
+//! date.
 //!
-//! After any transient failure, the participant rejoins and restarts its work from the room's current state.
-//! A lost connection and a restarted server therefore share a single recovery path.
+//! After any transient failure, the participant rejoins and restarts its work from the room's
+//! current state. A lost connection and a restarted server therefore share a single recovery path.
 
 use super::code::{RoomCode, RoomKeys};
 use crate::connection::{ApiClient, ApiRequest, CallOptions, JSON, ResponseHead};
@@ -42,9 +43,11 @@ pub(super) const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct RoomSettings<'a> {
     /// The display name shown to other participants. May be empty.
     pub name: &'a str,
-    /// A per-user secret. A command that is restarted with the same secret rejoins as the same participant.
+    /// A per-user secret. A command that is restarted with the same secret rejoins as the same
+    /// participant.
     pub secret: [u8; 32],
-    /// Interoperate with applications that do not sign their messages. A sender then does not encrypt.
+    /// Interoperate with applications that do not sign their messages. A sender then does not
+    /// encrypt.
     pub is_plain: bool,
     /// Wait indefinitely for the server.
     pub wait_forever: bool,
@@ -64,8 +67,8 @@ pub enum RoomEvent<'a> {
         code: &'a RoomCode,
         offer: &'a RoomTransfer,
     },
-    /// The receiver is about to be asked whether to accept an offer. `user` is the sender's account, or
-    /// `None` for a guest.
+    /// The receiver is about to be asked whether to accept an offer. `user` is the sender's
+    /// account, or `None` for a guest.
     Proposed {
         other: &'a str,
         user: Option<&'a str>,
@@ -80,8 +83,8 @@ pub enum RoomEvent<'a> {
     Delivered { other: &'a str, is_verified: bool },
     /// A transfer to a receiver has failed. The offer remains open.
     Failed { other: &'a str, reason: &'a str },
-    /// The content has been stored at `path`. This command received `received_bytes` of it, not counting data
-    /// kept from an earlier run.
+    /// The content has been stored at `path`. This command received `received_bytes` of it, not
+    /// counting data kept from an earlier run.
     Stored {
         path: &'a Path,
         transfer: &'a RoomTransfer,
@@ -198,8 +201,8 @@ impl<'a> RoomClient<'a> {
     /// Runs `work` in the room, restarting it after each transient error.
     ///
     /// # Errors
-    /// `Denied` for a wrong code; `Unavailable` if the server is unreachable at the start, if it later stays
-    /// unreachable for ten minutes, or if the client is shut down; errors from `work`.
+    /// `Denied` for a wrong code; `Unavailable` if the server is unreachable at the start, if it
+    /// later stays unreachable for ten minutes, or if the client is shut down; errors from `work`.
     pub(super) async fn run_with_retries(&self, work: Work<'_>) -> Result<()> {
         self.client
             .unless_shut_down(async {
@@ -278,7 +281,8 @@ impl<'a> RoomClient<'a> {
 
     async fn join(&self) -> Result<()> {
         if self.creates_room {
-            // If another user has created the room, joining still succeeds as long as the code matches.
+            // If another user has created the room, joining still succeeds as long as the code
+            // matches.
             self.create_room().await.or_else(|error| {
                 if is_room_number_taken(&error) {
                     Ok(())
@@ -401,9 +405,9 @@ impl<'a> RoomClient<'a> {
         }
     }
 
-    /// Waits until the socket reports the transfer in a state other than failed, and returns it. HTTP
-    /// responses are never merged into the view, because they may be older or newer than the socket's
-    /// messages.
+    /// Waits until the socket reports the transfer in a state other than failed, and returns it.
+    /// HTTP responses are never merged into the view, because they may be older or newer than the
+    /// socket's messages.
     pub(super) async fn wait_for_transfer(&self, id: &str) -> Result<RoomTransfer> {
         let alive = self.wait_for(|view| {
             view.transfer(id)
@@ -546,8 +550,8 @@ pub(super) fn json(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("plain values serialize to JSON")
 }
 
-/// Runs a command on the calling thread, which also drives the command's connections. A separate thread would
-/// have to wake the calling thread for every 32 KiB.
+/// Runs a command on the calling thread, which also drives the command's connections. A separate
+/// thread would have to wake the calling thread for every 32 KiB.
 pub(super) fn run(command: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -557,8 +561,8 @@ pub(super) fn run(command: LocalBoxFuture<'_, Result<()>>) -> Result<()> {
         .block_on(command)
 }
 
-/// Runs disk I/O on a blocking thread, so that the socket is still served. The work continues even if the
-/// future is dropped.
+/// Runs disk I/O on a blocking thread, so that the socket is still served. The work continues even
+/// if the future is dropped.
 pub(super) async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {

@@ -1,6 +1,6 @@
-//! Accepts the offers in a room and stores their content. Content is only moved to its final name once it
-//! matches the hash that the sender signed, and content that was offered encrypted is never accepted
-//! unencrypted.
+//! Accepts the offers in a room and stores their content. Content is only moved to its final name
+//! once it matches the hash that the sender signed, and content that was offered encrypted is never
+//! accepted unencrypted.
 
 use super::code::{RoomCode, Statement, digest, part_context};
 use super::incoming::{Contents, Incoming};
@@ -33,8 +33,8 @@ use tokio::time::{Instant, timeout};
 
 /// The maximum number of attempts to receive a part, or the whole content, intact.
 const MAX_ATTEMPTS: u32 = 3;
-/// How long to keep trying to deliver the receipt if the connection is lost at the very end. The receipt is
-/// the signed confirmation that the content has been verified and stored.
+/// How long to keep trying to deliver the receipt if the connection is lost at the very end. The
+/// receipt is the signed confirmation that the content has been verified and stored.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Which offers a receiver accepts. Anyone who has the code can add an offer to the room.
@@ -63,12 +63,12 @@ pub struct ReceiveOptions<'a> {
 /// Receives the room's offers. Waits for an offer if there is none yet.
 ///
 /// # Errors
-/// - `Denied` for a wrong code or an unsigned offer, or if the sender cancels the transfer. Also if the user
-///   declines all offers, or if [`Consent::First`] leaves an offer behind.
+/// - `Denied` for a wrong code or an unsigned offer, or if the sender cancels the transfer. Also if
+///   the user declines all offers, or if [`Consent::First`] leaves an offer behind.
 /// - `Corrupt` if the content repeatedly fails verification.
 /// - `Invalid` for a malicious file list.
-/// - `Unavailable` if the server is unreachable at the start, if it later stays unreachable for ten minutes,
-///   or if `client` is shut down.
+/// - `Unavailable` if the server is unreachable at the start, if it later stays unreachable for ten
+///   minutes, or if `client` is shut down.
 /// - Disk errors.
 pub fn receive(
     client: &ApiClient,
@@ -131,8 +131,8 @@ fn with_space_hint(error: Error) -> Error {
 struct Receiver<'a> {
     room: RoomClient<'a>,
     options: ReceiveOptions<'a>,
-    /// The content ID of the last offer that the user was asked about, and the answer. It persists across
-    /// connections, so that the user is asked only once.
+    /// The content ID of the last offer that the user was asked about, and the answer. It persists
+    /// across connections, so that the user is asked only once.
     question: RefCell<Option<(String, Shared<oneshot::Receiver<bool>>)>>,
     /// The content being received. It persists across connections, transfers and offers.
     staged: RefCell<Option<StagedContent>>,
@@ -157,8 +157,8 @@ struct StagedContent {
 struct Offer {
     entry: RoomTransfer,
     files: Vec<RoomFile>,
-    /// True if the sender signs, in which case a signed hash will follow. Applications that do not sign may
-    /// send no hash at all.
+    /// True if the sender signs, in which case a signed hash will follow. Applications that do not
+    /// sign may send no hash at all.
     is_signed: bool,
     /// Identifies the metadata and content.
     content_id: String,
@@ -205,7 +205,8 @@ impl Receiver<'_> {
             .await
             .is_err()
         {
-            // The files are already safe. A lost receipt only leaves the sender waiting unnecessarily.
+            // The files are already safe. A lost receipt only leaves the sender waiting
+            // unnecessarily.
             let _ = timeout(
                 RECEIPT_TIMEOUT,
                 self.room
@@ -228,7 +229,8 @@ impl Receiver<'_> {
         };
         let earlier = self.question.borrow().clone();
         if let Some((content_id, answer)) = earlier {
-            // Wait even if the question was about another offer, so that answers cannot be mixed up.
+            // Wait even if the question was about another offer, so that answers cannot be mixed
+            // up.
             let is_wanted = answer.await == Ok(true);
             if content_id == offer.content_id {
                 return Ok(is_wanted);
@@ -274,7 +276,8 @@ impl Receiver<'_> {
             .map_err(|error| self.room.stale_as_transient(error))
     }
 
-    /// Accepts offers until one has been stored or declined. If `is_stored` is set, only sends the receipt.
+    /// Accepts offers until one has been stored or declined. If `is_stored` is set, only sends the
+    /// receipt.
     async fn work(&self, is_stored: bool) -> Result<()> {
         loop {
             // The sender may have canceled the transfer while we were disconnected.
@@ -309,8 +312,8 @@ impl Receiver<'_> {
                 self.accepted.take();
                 return Ok(());
             }
-            // Checking existing data may take minutes, so do it before accepting. If the disk is full, accept
-            // anyway so that the sender is told.
+            // Checking existing data may take minutes, so do it before accepting. If the disk is
+            // full, accept anyway so that the sender is told.
             let staged = match self.prepare(&offer).await {
                 Err(error) if !error.kind().is_full() => return Err(error),
                 prepared => prepared,
@@ -325,8 +328,8 @@ impl Receiver<'_> {
         }
     }
 
-    /// Returns the offer to accept, preferring one that is already in progress, then the oldest. Its sender
-    /// must be online.
+    /// Returns the offer to accept, preferring one that is already in progress, then the oldest.
+    /// Its sender must be online.
     fn choose_offer(&self, view: &RoomView) -> Option<RoomTransfer> {
         let in_progress = self.accepted.borrow();
         let candidates = view.transfers.iter().filter(|offer| {
@@ -346,8 +349,9 @@ impl Receiver<'_> {
         candidates.min_by_key(|offer| !offer.accepted).cloned()
     }
 
-    /// Shows the transfer's progress. Returns `Some` once the transfer can no longer continue. The value is
-    /// an error if it has failed permanently, and `Ok` if the receiver should wait for another offer.
+    /// Shows the transfer's progress. Returns `Some` once the transfer can no longer continue. The
+    /// value is an error if it has failed permanently, and `Ok` if the receiver should wait for
+    /// another offer.
     fn watch(&self, view: &RoomView, accepted: &RoomTransfer) -> Option<Result<()>> {
         let Some(transfer) = view.transfer(&accepted.transfer_id) else {
             return Some(Ok(()));
@@ -410,8 +414,8 @@ impl Receiver<'_> {
                 "the offer has an invalid chunk size".to_owned(),
             ));
         }
-        // Unsigned offers use the full ID, so that data from an earlier offer is never reused. Without a
-        // signed hash, we could not detect that parts from two offers do not match.
+        // Unsigned offers use the full ID, so that data from an earlier offer is never reused.
+        // Without a signed hash, we could not detect that parts from two offers do not match.
         let id = if is_signed {
             id_prefix(&entry)
         } else {
@@ -455,7 +459,8 @@ impl Receiver<'_> {
         }
         let mut incoming = Incoming::open(self.options.dir, contents, &offer.content_id)?;
         if !offer.is_signed {
-            // Leftover data may be corrupt after a power failure, and there is no signed hash to detect that.
+            // Leftover data may be corrupt after a power failure, and there is no signed hash to
+            // detect that.
             incoming.clear()?;
         }
         let parts = offer.entry.part_layout();
@@ -574,8 +579,8 @@ impl Receiver<'_> {
         }
     }
 
-    /// Returns true if `hash` is the hash of the offered content. Waits for the sender's signature, which may
-    /// only arrive after the last part.
+    /// Returns true if `hash` is the hash of the offered content. Waits for the sender's signature,
+    /// which may only arrive after the last part.
     async fn is_expected_hash(&self, offer: &Offer, id: &str, hash: &str) -> bool {
         if !offer.is_signed {
             let view = self.room.view.borrow();
@@ -638,8 +643,8 @@ impl Receiver<'_> {
         }
     }
 
-    /// Receives parts starting at `first`, downloading each while the previous one is being stored. Returns
-    /// the number of the first part that fails to decrypt, if any.
+    /// Receives parts starting at `first`, downloading each while the previous one is being stored.
+    /// Returns the number of the first part that fails to decrypt, if any.
     async fn fetch_from(
         &self,
         transfer: &RoomTransfer,
@@ -734,8 +739,8 @@ impl Receiver<'_> {
         })
     }
 
-    /// Reports why this receiver is giving up, unless rerunning the command could resume. The message never
-    /// includes local paths.
+    /// Reports why this receiver is giving up, unless rerunning the command could resume. The
+    /// message never includes local paths.
     async fn report_failure(&self, error: &Error) {
         let why = match error.kind() {
             ErrorKind::Unavailable => return,

@@ -1,7 +1,8 @@
 //! Offers content in a room, and uploads the parts that the server requests.
 //!
-//! Outside plain mode, nothing is sent unencrypted unless a receiver who knows the code has agreed to that,
-//! and an encrypted transfer only counts as delivered once its receiver has signed a receipt.
+//! Outside plain mode, nothing is sent unencrypted unless a receiver who knows the code has agreed
+//! to that, and an encrypted transfer only counts as delivered once its receiver has signed a
+//! receipt.
 //!
 //! See `docs/decisions/0540-sender-waits-for-a-complete-download.md`.
 
@@ -55,9 +56,9 @@ pub struct SendOptions {
 /// Offers `content`, and returns once a receiver has all of it.
 ///
 /// # Errors
-/// `Conflict` if a file changes; `Denied` for a wrong code; `Unavailable` if the server is unreachable at the
-/// start, if it later stays unreachable for ten minutes, or if `client` is shut down; disk errors, and any
-/// error with which the server rejects the offer.
+/// `Conflict` if a file changes; `Denied` for a wrong code; `Unavailable` if the server is
+/// unreachable at the start, if it later stays unreachable for ten minutes, or if `client` is shut
+/// down; disk errors, and any error with which the server rejects the offer.
 pub fn send(
     client: &ApiClient,
     settings: RoomSettings<'_>,
@@ -129,7 +130,8 @@ struct Sender<'a> {
     offers: RefCell<Vec<String>>,
     /// Transfers already reported to the user as started.
     reported_started: RefCell<HashSet<String>>,
-    /// Transfers already reported as finished, and whether each one failed. A failed transfer may restart.
+    /// Transfers already reported as finished, and whether each one failed. A failed transfer may
+    /// restart.
     reported_finished: RefCell<HashMap<String, bool>>,
     /// The participants who have received everything.
     completed_receivers: RefCell<HashSet<String>>,
@@ -143,8 +145,8 @@ struct Sender<'a> {
 struct OutgoingPart {
     path: String,
     body: Vec<u8>,
-    /// The hash of the body, if it is unencrypted. A browser cannot verify its download, so the server
-    /// verifies the part instead.
+    /// The hash of the body, if it is unencrypted. A browser cannot verify its download, so the
+    /// server verifies the part instead.
     digest: Option<String>,
 }
 
@@ -185,8 +187,8 @@ impl Sender<'_> {
         })
     }
 
-    /// Adopts the offers made by an earlier run of the same command that was killed. Deliveries that the
-    /// earlier run completed do not count as deliveries of this run.
+    /// Adopts the offers made by an earlier run of the same command that was killed. Deliveries
+    /// that the earlier run completed do not count as deliveries of this run.
     fn adopt_earlier_offers(&self) {
         let view = self.room.view.borrow();
         let earlier = view.transfers.iter().filter(|transfer| {
@@ -219,10 +221,12 @@ impl Sender<'_> {
             .collect()
     }
 
-    /// Keeps an offer open in the room, and monitors its transfers. Returns when the sender may leave.
+    /// Keeps an offer open in the room, and monitors its transfers. Returns when the sender may
+    /// leave.
     async fn manage(&self) -> Result<()> {
         let mut changes = self.room.view.subscribe();
-        // Repeating the offer resumes any transfers that timed out while this sender was disconnected.
+        // Repeating the offer resumes any transfers that timed out while this sender was
+        // disconnected.
         self.offer().await?;
         loop {
             let own_transfers = self.own_transfers(&changes.borrow_and_update());
@@ -264,7 +268,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Makes the offer, reusing the last ID if possible so that a browser's download can resume too.
+    /// Makes the offer, reusing the last ID if possible so that a browser's download can resume
+    /// too.
     async fn offer(&self) -> Result<()> {
         let last = self.offers.borrow().last().cloned();
         if let Some(id) = last
@@ -309,7 +314,8 @@ impl Sender<'_> {
         }
     }
 
-    /// Notifies the user when a transfer starts or finishes. Cancels a transfer whose acceptance is forged.
+    /// Notifies the user when a transfer starts or finishes. Cancels a transfer whose acceptance is
+    /// forged.
     async fn handle_update(&self, transfer: &RoomTransfer) -> Result<()> {
         let id = &transfer.transfer_id;
         let Some(receiver) = &transfer.receiver_id else {
@@ -379,8 +385,8 @@ impl Sender<'_> {
         )
     }
 
-    /// Returns true if the receiver has proven that it knows the code, and the parts are encrypted if both
-    /// sides asked for that. In plain mode, only checks that they are unencrypted.
+    /// Returns true if the receiver has proven that it knows the code, and the parts are encrypted
+    /// if both sides asked for that. In plain mode, only checks that they are unencrypted.
     fn may_send(&self, transfer: &RoomTransfer) -> bool {
         if self.room.settings.is_plain {
             return !transfer.sealed;
@@ -388,8 +394,8 @@ impl Sender<'_> {
         self.is_accept_signed(transfer) && transfer.sealed == transfer.accept_sealed
     }
 
-    /// Returns true if the receiver has everything. Only browsers accept without encryption, and they send no
-    /// receipt (a signed confirmation that the content was verified and stored).
+    /// Returns true if the receiver has everything. Only browsers accept without encryption, and
+    /// they send no receipt (a signed confirmation that the content was verified and stored).
     fn is_delivered(&self, transfer: &RoomTransfer) -> bool {
         if !transfer.accept_sealed && !transfer.verifies {
             return transfer.status == RoomStatus::Completed;
@@ -412,8 +418,8 @@ impl Sender<'_> {
                 .contains_key(&transfer.transfer_id)
     }
 
-    /// Returns true for an open transfer that is worth waiting for. A browser keeps downloading after its
-    /// page is closed.
+    /// Returns true for an open transfer that is worth waiting for. A browser keeps downloading
+    /// after its page is closed.
     fn is_running(&self, transfer: &RoomTransfer) -> bool {
         let is_online = transfer
             .receiver_id
@@ -443,7 +449,8 @@ impl Sender<'_> {
                     .await
                 {
                     Ok(_) => self.room.record_progress(),
-                    // The part arrived corrupted. The server requests it again or fails the transfer.
+                    // The part arrived corrupted. The server requests it again or fails the
+                    // transfer.
                     Err(error) if error.code() == ErrorCode::PartDamaged => {}
                     // The part is no longer needed.
                     Err(error)
@@ -508,7 +515,8 @@ impl Sender<'_> {
         Ok(Some(OutgoingPart { path, body, digest }))
     }
 
-    /// Hashes any content that receivers have skipped, and signs the hash for each offer once it is known.
+    /// Hashes any content that receivers have skipped, and signs the hash for each offer once it is
+    /// known.
     async fn publish_hash(&self) -> Result<()> {
         let content = &self.content;
         let mut changes = self.room.view.subscribe();
@@ -561,8 +569,8 @@ impl Sender<'_> {
             .map_err(|error| self.room.stale_as_transient(error))
     }
 
-    /// Cancels the remaining transfers and the offer. Also deletes the room if this sender created it and
-    /// nobody else is using it.
+    /// Cancels the remaining transfers and the offer. Also deletes the room if this sender created
+    /// it and nobody else is using it.
     async fn leave(&self, error: Option<&Error>) {
         let own_transfers = self.own_transfers(&self.room.view.borrow());
         let reason = match error.map(Error::kind) {
@@ -576,8 +584,8 @@ impl Sender<'_> {
             .filter(|transfer| !has_failed(transfer) && !self.is_delivered(transfer))
         {
             let id = &transfer.transfer_id;
-            // Canceling does not affect a completed transfer, so its receiver would keep waiting for the
-            // hash.
+            // Canceling does not affect a completed transfer, so its receiver would keep waiting
+            // for the hash.
             let lacks_hash =
                 transfer.status == RoomStatus::Completed && transfer.hash_signature.is_none();
             let reason = reason.or(lacks_hash.then_some("the sender canceled it"));
@@ -590,8 +598,9 @@ impl Sender<'_> {
                 _ => self.room.delete(&transfer_path(id, "")).await,
             };
         }
-        // Delete the room, because a user may only have ten rooms, and an empty room lingers for ten minutes.
-        // Keep it if another participant has not finished, because a browser may still be downloading.
+        // Delete the room, because a user may only have ten rooms, and an empty room lingers for
+        // ten minutes. Keep it if another participant has not finished, because a browser may still
+        // be downloading.
         let is_used = {
             let view = self.room.view.borrow();
             let mut others = view

@@ -1,8 +1,8 @@
 //! The folders that a schedule syncs, and the schedules that the user has allowed on this device.
 //!
-//! Schedules are stored on the server, where others may change them. A device therefore only runs schedules
-//! that its own user has allowed locally. Otherwise anyone with a stolen password could read and replace any
-//! file on the device.
+//! Schedules are stored on the server, where others may change them. A device therefore only runs
+//! schedules that its own user has allowed locally. Otherwise anyone with a stolen password could
+//! read and replace any file on the device.
 //!
 //! | file | content |
 //! |---|---|
@@ -54,7 +54,8 @@ impl DeviceFolders {
     /// Returns the folder that a schedule syncs on this device.
     ///
     /// # Errors
-    /// `Invalid` if the schedule is a task that runs on the server, or if this user has no home directory.
+    /// `Invalid` if the schedule is a task that runs on the server, or if this user has no home
+    /// directory.
     pub fn local_path(&self, schedule: &ScheduleEntry) -> Result<PathBuf> {
         let path = schedule.local_path.as_deref();
         let path =

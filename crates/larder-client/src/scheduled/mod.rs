@@ -1,6 +1,8 @@
-//! Runs a server's schedules on this device: polls for due runs, syncs the folders, and reports progress.
+//! Runs a server's schedules on this device: polls for due runs, syncs the folders, and reports
+//! progress.
 //!
-//! - `folder` resolves a schedule's folders, and tracks which schedules the user has allowed on this device.
+//! - `folder` resolves a schedule's folders, and tracks which schedules the user has allowed on
+//!   this device.
 //! - `process` spawns `larder sync`, which does the actual work.
 
 mod folder;
@@ -86,8 +88,8 @@ impl DeviceSchedules {
         self.running.is_empty() && self.next_poll_at > Instant::now()
     }
 
-    /// Checks the runs in progress, and starts any that are due. Returns how long to wait before calling
-    /// again.
+    /// Checks the runs in progress, and starts any that are due. Returns how long to wait before
+    /// calling again.
     pub fn poll(&mut self) -> Duration {
         let running = std::mem::take(&mut self.running);
         self.running = running
@@ -148,8 +150,8 @@ impl DeviceSchedules {
             .iter_mut()
             .find(|other| other.run.schedule.schedule_id == *id)
         {
-            // This schedule is already running. Its lease, which entitles this device to the run, expired
-            // because the device was asleep or offline, so continue under the new lease.
+            // This schedule is already running. Its lease, which entitles this device to the run,
+            // expired because the device was asleep or offline, so continue under the new lease.
             running.run = run;
             return;
         }

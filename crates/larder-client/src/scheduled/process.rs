@@ -1,5 +1,5 @@
-//! Syncs a folder in a child process, by running this binary as `larder sync`. A run therefore behaves
-//! exactly like the command, and can be stopped at any time.
+//! Syncs a folder in a child process, by running this binary as `larder sync`. A run therefore
+//! behaves exactly like the command, and can be stopped at any time.
 
 use larder_core::{Error, Result};
 use larder_drive::{Stoppable, Worker};
@@ -25,8 +25,8 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A running `larder sync`.
 pub struct SyncProcess {
     process: Arc<SyncChild>,
-    /// The process's output lines. This field must be dropped before the reader thread, which may be blocked
-    /// sending to this channel.
+    /// The process's output lines. This field must be dropped before the reader thread, which may
+    /// be blocked sending to this channel.
     lines: Receiver<Vec<u8>>,
     _reader_thread: Worker<SyncChild>,
     /// The work done since the last report.
@@ -35,7 +35,8 @@ pub struct SyncProcess {
     waiting_reason: Option<String>,
 }
 
-/// The child process. It is killed, at the latest, when the thread that reads its output is stopped.
+/// The child process. It is killed, at the latest, when the thread that reads its output is
+/// stopped.
 struct SyncChild(Mutex<Child>);
 
 impl Stoppable for SyncChild {
@@ -56,8 +57,8 @@ pub struct SyncExit {
 }
 
 impl SyncProcess {
-    /// Spawns this binary with `arguments`, which must include `--json`. The process is terminated when the
-    /// calling thread exits.
+    /// Spawns this binary with `arguments`, which must include `--json`. The process is terminated
+    /// when the calling thread exits.
     pub fn start(arguments: &[OsString]) -> Result<Self> {
         let io_error = |e| Error::io("starting `larder sync`", e);
         let (reader, stdout_writer) = std::io::pipe().map_err(io_error)?;
@@ -78,7 +79,8 @@ impl SyncProcess {
         // SAFETY: the closure only makes a single system call, which only affects the new process.
         unsafe { command.pre_exec(exit_with_parent) };
         let process = command.spawn().map_err(io_error)?;
-        // The command holds copies of the pipe's write end, which would prevent the reader from seeing EOF.
+        // The command holds copies of the pipe's write end, which would prevent the reader from
+        // seeing EOF.
         drop(command);
         let (sender, lines) = sync_channel(MAX_BUFFERED_LINES);
         let forward_output = move |_: &SyncChild| {
@@ -104,8 +106,9 @@ impl SyncProcess {
         std::mem::take(&mut self.outcome)
     }
 
-    /// Reads pending output. Returns the result if the process has exited, or `None` while it is running.
-    /// Call this often, because a process that prints a lot blocks until its output is read.
+    /// Reads pending output. Returns the result if the process has exited, or `None` while it is
+    /// running. Call this often, because a process that prints a lot blocks until its output is
+    /// read.
     pub fn try_wait(&mut self) -> Option<SyncExit> {
         while let Ok(line) = self.lines.try_recv() {
             self.handle_line(&line);
@@ -179,8 +182,8 @@ fn merge_output(outcome: &mut RunOutcome, response: &Value) {
     let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
     let mut counts = RunOutcome::from_response(response).counts;
     if response["failed"].is_object() {
-        // A file that is waiting to be synced is not an error while the process is running. It becomes one
-        // only if it is still waiting when the process exits.
+        // A file that is waiting to be synced is not an error while the process is running. It
+        // becomes one only if it is still waiting when the process exits.
         outcome.error = response["warnings"][0]
             .as_str()
             .map(str::to_owned)

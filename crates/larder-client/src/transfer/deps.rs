@@ -1,5 +1,5 @@
-//! The dependencies that the application provides to a transfer, and the backoff between attempts to reach a
-//! server.
+//! The dependencies that the application provides to a transfer, and the backoff between attempts
+//! to reach a server.
 
 use larder_core::{Error, Result};
 use larder_drive::maintenance::TaskProgress;
@@ -52,8 +52,8 @@ impl TransferDeps<'_> {
         show: impl FnOnce(String),
     ) -> Result<()> {
         let now = (self.tick)();
-        // If the content's host device is paused, ignore the retry delay that it requests, because its user
-        // may resume it sooner.
+        // If the content's host device is paused, ignore the retry delay that it requests, because
+        // its user may resume it sooner.
         let retry_after = error.retry_after().filter(|_| !error.is_hosted_elsewhere());
         let Some(retry_at) = deadline.record_failure(now, retry_after, (self.jitter)()) else {
             return Err(error);

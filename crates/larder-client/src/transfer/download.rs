@@ -1,7 +1,9 @@
-//! Downloads a file from a server to the local disk, over several connections and without a mount. Partial
-//! data is stored next to the target until the file is complete, and survives a restart of the application.
+//! Downloads a file from a server to the local disk, over several connections and without a mount.
+//! Partial data is stored next to the target until the file is complete, and survives a restart of
+//! the application.
 //!
-//! The server tracks the transfer, so that the user can monitor, pause and cancel it from elsewhere.
+//! The server tracks the transfer, so that the user can monitor, pause and cancel it from
+//! elsewhere.
 
 use super::deps::{RESUME_HINT, TransferDeps, pause};
 use super::target::Target;
@@ -20,8 +22,8 @@ use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::Duration;
 
-/// The maximum number of rounds of fetching missing chunks. More than one is needed if chunks arrive
-/// corrupted.
+/// The maximum number of rounds of fetching missing chunks. More than one is needed if chunks
+/// arrive corrupted.
 const MAX_ROUNDS: u32 = 3;
 /// How often the progress display is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -96,7 +98,8 @@ impl Downloader<'_> {
         }
     }
 
-    /// Downloads the file `node`, which is at `path` in the project, as a transfer that the server tracks.
+    /// Downloads the file `node`, which is at `path` in the project, as a transfer that the server
+    /// tracks.
     pub(super) fn download(
         &self,
         node: &Node,
@@ -161,11 +164,11 @@ impl Downloader<'_> {
     }
 }
 
-/// Returns the report that fails the transfer after a download error. Returns `None` after a lost connection,
-/// because rerunning the command can still resume.
+/// Returns the report that fails the transfer after a download error. Returns `None` after a lost
+/// connection, because rerunning the command can still resume.
 ///
-/// The report does not blame a source. If a device sends a bad chunk, the chunk is fetched from another
-/// source without causing an error here.
+/// The report does not blame a source. If a device sends a bad chunk, the chunk is fetched from
+/// another source without causing an error here.
 fn failure_report(error: &Error) -> Option<TransferChange> {
     if error.kind() == ErrorKind::Unavailable {
         return None;
@@ -203,7 +206,8 @@ enum Command {
     Stop(String),
 }
 
-/// The user's latest command, and the token that aborts requests when that command is to pause or stop.
+/// The user's latest command, and the token that aborts requests when that command is to pause or
+/// stop.
 struct CommandState {
     command: Command,
     /// Cancels the requests started since the last pause or cancellation.
@@ -299,8 +303,8 @@ impl Transfer<'_> {
         }
     }
 
-    /// Fails if the download stalls because a chunk is damaged or gone. The server aborts its response at such
-    /// a chunk, which looks like a lost connection.
+    /// Fails if the download stalls because a chunk is damaged or gone. The server aborts its
+    /// response at such a chunk, which looks like a lost connection.
     fn check_readable(&self) -> Result<()> {
         let (file, ids) = self.download.interrupted_chunks();
         match ids
@@ -315,8 +319,8 @@ impl Transfer<'_> {
         }
     }
 
-    /// Blocks while the transfer is paused. Returns a token that cancels a request if the user pauses or
-    /// cancels the transfer.
+    /// Blocks while the transfer is paused. Returns a token that cancels a request if the user
+    /// pauses or cancels the transfer.
     fn wait_until_allowed(&self) -> Result<Cancel> {
         let mut commands = self.commands.lock();
         while commands.command == Command::Pause {
@@ -328,16 +332,16 @@ impl Transfer<'_> {
         }
     }
 
-    /// Fetches the user's latest command before the file is moved to its final name, because a canceled
-    /// download must not leave a file there.
+    /// Fetches the user's latest command before the file is moved to its final name, because a
+    /// canceled download must not leave a file there.
     fn confirm_not_canceled(&self) -> Result<()> {
         // If the server is unreachable, publish the file anyway.
         let _ = self.report_progress(self.verified_bytes());
         self.wait_until_allowed().map(drop)
     }
 
-    /// Returns the byte count for intermediate reports. It stays below the file size, because reporting all
-    /// bytes would complete the transfer before they are verified.
+    /// Returns the byte count for intermediate reports. It stays below the file size, because
+    /// reporting all bytes would complete the transfer before they are verified.
     fn verified_bytes(&self) -> u64 {
         self.download
             .done_bytes()
@@ -372,8 +376,8 @@ impl Transfer<'_> {
         }
     }
 
-    /// Reports that the download is complete. Retries for a few seconds, because without this report the
-    /// transfer would expire and be marked as failed.
+    /// Reports that the download is complete. Retries for a few seconds, because without this
+    /// report the transfer would expire and be marked as failed.
     fn report_completion(&self) {
         let mut retry = Retry::new(MAX_URGENT_DELAY);
         while let Err(error) = self.report_progress(self.download.size_bytes()) {

@@ -1,7 +1,7 @@
 //! Downloads a file, or a folder with everything in it.
 //!
-//! The small files of a folder are fetched in batches and flushed together. Every other file is a transfer
-//! that the server tracks, which costs a few round trips.
+//! The small files of a folder are fetched in batches and flushed together. Every other file is a
+//! transfer that the server tracks, which costs a few round trips.
 
 use super::deps::TransferDeps;
 use super::download::{DownloadOptions, DownloadedFile, Downloader, RemoteFile, wait};
@@ -27,11 +27,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The minimum file size for which a tracked transfer and peer discovery are worth their round trips.
+/// The minimum file size for which a tracked transfer and peer discovery are worth their round
+/// trips.
 const LARGE_FILE_BYTES: u64 = 4 << 20;
 
-/// Receives the path of an item in the project, and either the downloaded file or the reason why the item was
-/// skipped. Skipping a folder skips everything in it.
+/// Receives the path of an item in the project, and either the downloaded file or the reason why
+/// the item was skipped. Skipping a folder skips everything in it.
 pub type OnDownloaded<'a> = &'a (dyn Fn(&str, Result<DownloadedFile>) + Sync);
 
 /// Downloads a file, or a folder recursively. `connect` opens a connection.
@@ -39,7 +40,8 @@ pub type OnDownloaded<'a> = &'a (dyn Fn(&str, Result<DownloadedFile>) + Sync);
 /// # Errors
 /// - `NotFound` if the path does not exist.
 /// - `Denied` if a transfer is canceled.
-/// - `Unavailable` if the server is unreachable at the start, or later stays unreachable for ten minutes.
+/// - `Unavailable` if the server is unreachable at the start, or later stays unreachable for ten
+///   minutes.
 /// - `NoSpace` if the disk is full.
 ///
 /// The following errors only skip the file if it is part of a folder:
@@ -191,7 +193,8 @@ impl FolderDownload<'_> {
         Ok(files)
     }
 
-    /// Downloads the small files in batches, and returns the files that need a transfer of their own.
+    /// Downloads the small files in batches, and returns the files that need a transfer of their
+    /// own.
     fn download_small(&self, files: Vec<WantedFile>) -> Result<Vec<WantedFile>> {
         let is_small =
             |file: &WantedFile| file.root.depth == 0 && file.root.size_bytes < LARGE_FILE_BYTES;
@@ -210,7 +213,8 @@ impl FolderDownload<'_> {
             });
         };
         advance(0);
-        // Twice as many threads keep the connections busy, because a thread spends part of its time writing.
+        // Twice as many threads keep the connections busy, because a thread spends part of its time
+        // writing.
         let threads = 2 * self.downloader.options.connections;
         let groups = group_by_size(small, size, MAX_FETCH_CHUNKS);
         parallel_for_each("larder-download", threads, groups.into_iter(), |group| {
@@ -223,7 +227,8 @@ impl FolderDownload<'_> {
         Ok(remaining.into_inner())
     }
 
-    /// Downloads one batch. Returns the files whose chunks did not arrive, for example from a host device.
+    /// Downloads one batch. Returns the files whose chunks did not arrive, for example from a host
+    /// device.
     fn download_group(&self, files: Vec<WantedFile>) -> Result<Vec<WantedFile>> {
         let mut chunks = HashMap::new();
         for file in &files {
@@ -328,8 +333,8 @@ impl FolderDownload<'_> {
     }
 }
 
-/// Adds the chunks that the destination already has at the right offsets, so that resuming an interrupted
-/// download of a folder does not fetch its finished files again.
+/// Adds the chunks that the destination already has at the right offsets, so that resuming an
+/// interrupted download of a folder does not fetch its finished files again.
 fn read_unchanged_chunks(file: &WantedFile, chunks: &mut HashMap<ChunkId, Bytes>) {
     // Opening a FIFO would block.
     if !file.local.is_file() {

@@ -1,8 +1,8 @@
-//! Uploads and downloads files and folders without a mirror. Both directions resume after a lost connection
-//! or a restart of the application.
+//! Uploads and downloads files and folders without a mirror. Both directions resume after a lost
+//! connection or a restart of the application.
 //!
-//! `folder` finds what to download and fetches small files in batches, `download` transfers a single file,
-//! and `target` manages the local destination. `upload` retries the uploads of
+//! `folder` finds what to download and fetches small files in batches, `download` transfers a
+//! single file, and `target` manages the local destination. `upload` retries the uploads of
 //! [`larder_sync::folder::Upload`].
 
 mod deps;

@@ -1,5 +1,5 @@
-//! The local destination of a download. Partial data is kept in a hidden file next to it until the download
-//! is complete.
+//! The local destination of a download. Partial data is kept in a hidden file next to it until the
+//! download is complete.
 
 use larder_core::{Error, Result, Timestamp};
 use larder_sync::{PartFile, supports_syncfs};
@@ -16,7 +16,8 @@ const MAX_INDIVIDUAL_SYNCS: usize = 16;
 pub(super) struct Target {
     pub(super) path: PathBuf,
     pub(super) part: PartFile,
-    /// True if the file existed when the download began. A file that appears later is not overwritten.
+    /// True if the file existed when the download began. A file that appears later is not
+    /// overwritten.
     existed: bool,
 }
 
@@ -46,7 +47,8 @@ impl Target {
     }
 
     /// Moves the complete file to its final name, and gives it the remote file's modification time.
-    /// A new file also gets the remote permission bits `mode`, except that only its owner may write to it.
+    /// A new file also gets the remote permission bits `mode`, except that only its owner may write
+    /// to it.
     pub(super) fn publish(&self, mtime: Timestamp, mode: u16) -> Result<()> {
         self.set_attributes(mtime, mode)?;
         let name = self.path.file_name().unwrap_or_default();
@@ -78,15 +80,16 @@ impl Target {
     }
 }
 
-/// Flushes the partial files of many targets together. Stage them, flush, publish them, and flush again.
+/// Flushes the partial files of many targets together. Stage them, flush, publish them, and flush
+/// again.
 pub(super) struct TargetBatch {
     is_large: bool,
     /// An open file on each file system that has to be flushed, by device number.
     file_systems: HashMap<u64, File>,
 }
 
-/// A target whose partial file is complete. The file is closed, because processes are usually limited to 1024
-/// open files.
+/// A target whose partial file is complete. The file is closed, because processes are usually
+/// limited to 1024 open files.
 pub(super) struct StagedTarget {
     path: PathBuf,
     existed: bool,
@@ -135,8 +138,8 @@ impl TargetBatch {
 }
 
 impl StagedTarget {
-    /// Like [`Target::publish`]. The partial file was not locked while it was closed, so `is_complete` has to
-    /// verify it again.
+    /// Like [`Target::publish`]. The partial file was not locked while it was closed, so
+    /// `is_complete` has to verify it again.
     pub(super) fn publish(
         self,
         is_complete: impl FnOnce(&File) -> Result<bool>,

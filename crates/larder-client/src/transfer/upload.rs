@@ -9,8 +9,8 @@ use larder_sync::folder::Upload;
 /// Runs an upload to its end, and shows its progress. The server must have responded before.
 ///
 /// # Errors
-/// `Unavailable` if the server stays unreachable for ten minutes, unless `wait_forever` is set. Other errors
-/// from [`Upload::run`].
+/// `Unavailable` if the server stays unreachable for ten minutes, unless `wait_forever` is set.
+/// Other errors from [`Upload::run`].
 pub fn upload(upload: &Upload<'_>, wait_forever: bool, deps: TransferDeps<'_>) -> Result<()> {
     let total = upload.total_bytes();
     let step = if upload.is_move() {

@@ -67,8 +67,9 @@ fn serve_recording_queries(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec
     queries
 }
 
-/// Runs `test` up to five times, retrying only if a failed attempt took 1 s or more. The client's timeout for
-/// a peer is not much longer than that, and a busy machine may stall the thread that sends the responses.
+/// Runs `test` up to five times, retrying only if a failed attempt took 1 s or more. The client's
+/// timeout for a peer is not much longer than that, and a busy machine may stall the thread that
+/// sends the responses.
 pub(crate) fn with_retries(test: impl Fn()) {
     for _ in 1..5 {
         let start = Instant::now();
@@ -81,8 +82,8 @@ pub(crate) fn with_retries(test: impl Fn()) {
     test();
 }
 
-/// Calls `test` with a client for the fake server that `run_server` implements. If `test` fails, the server
-/// thread is not joined, because it may still be waiting for requests.
+/// Calls `test` with a client for the fake server that `run_server` implements. If `test` fails,
+/// the server thread is not joined, because it may still be waiting for requests.
 pub(crate) fn with_server(
     run_server: impl FnOnce(TcpListener) + Send + 'static,
     test: impl FnOnce(&HttpOrigin),

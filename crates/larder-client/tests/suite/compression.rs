@@ -1,4 +1,5 @@
-//! Tests compressed responses, including a decompression bomb that would exhaust the device's memory.
+//! Tests compressed responses, including a decompression bomb that would exhaust the device's
+//! memory.
 
 use crate::origin::{JSON, lookup, request};
 use larder_client::{ApiClient, Credentials, HttpOrigin};

@@ -6,8 +6,8 @@ use larder_device_proto::{Cancel, FileChunk, Origin};
 use std::io::{Read, Write};
 use std::net::TcpListener;
 
-/// Requests three chunks from a server that sends each element of `frames` as a separate HTTP chunk. Returns
-/// the chunks that the client received.
+/// Requests three chunks from a server that sends each element of `frames` as a separate HTTP
+/// chunk. Returns the chunks that the client received.
 fn fetch_with_frames(frames: &[&[u8]]) -> Result<Vec<Option<Vec<u8>>>> {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let server = format!(

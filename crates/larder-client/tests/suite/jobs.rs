@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use std::io::Write;
 use std::net::TcpListener;
 
-/// Runs a job against a server that expects each lowercased request line of `script` in turn, and responds with
-/// its JSON. Returns the result and the reported progress.
+/// Runs a job against a server that expects each lowercased request line of `script` in turn, and
+/// responds with its JSON. Returns the result and the reported progress.
 fn run(script: Vec<(&'static str, Value)>, may_continue: bool) -> (Result<Value>, Vec<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let url = format!(

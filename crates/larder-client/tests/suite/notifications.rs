@@ -9,8 +9,8 @@ use std::net::TcpListener;
 use std::time::Duration;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
 
-/// A close frame with code 1001, meaning that the server is shutting down. Source: RFC 6455 § 5.5.1 and
-/// § 7.4.1.
+/// A close frame with code 1001, meaning that the server is shutting down. Source: RFC 6455 § 5.5.1
+/// and § 7.4.1.
 const GOING_AWAY: &[u8] = b"\x88\x02\x03\xe9";
 /// A text frame that carries a change notification.
 const CHANGES: &[u8] = b"\x81\x02{}";

@@ -1,5 +1,5 @@
-//! Feeds canned responses to the HTTP client, which must accept only responses that a Larder server would
-//! send.
+//! Feeds canned responses to the HTTP client, which must accept only responses that a Larder server
+//! would send.
 
 use larder_client::{
     ApiClient, Credentials, Flow, HttpOrigin, RateLimiter, StreamLimiter, Unlimited,
@@ -16,8 +16,8 @@ use std::time::Duration;
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const PROBLEM: &str = "application/problem+json";
 
-/// Runs `call` against a server that responds once with `status` and the media type `media_type`. Each of
-/// `fragments` is sent as a separate HTTP chunk.
+/// Runs `call` against a server that responds once with `status` and the media type `media_type`.
+/// Each of `fragments` is sent as a separate HTTP chunk.
 pub(crate) fn with_response<T>(
     status: &str,
     media_type: &str,
@@ -59,7 +59,8 @@ fn with_rate_limited_response<T>(
     })
 }
 
-/// Connects using `scheme` to a server that always responds with `bytes`, and returns the error message.
+/// Connects using `scheme` to a server that always responds with `bytes`, and returns the error
+/// message.
 fn protocol_mismatch_error(scheme: &str, bytes: &'static [u8]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let server = format!(
@@ -476,8 +477,8 @@ fn slow_responses_are_abandoned() {
             let mut request = [0; 4096];
             while !peer.read(&mut request).is_ok_and(|len| len > 0) {}
             peer.write_all(head.as_bytes()).expect("the head is sent");
-            // Trickle the body: send one byte each time the 100 ms read timeout expires, until the client
-            // disconnects.
+            // Trickle the body: send one byte each time the 100 ms read timeout expires, until the
+            // client disconnects.
             loop {
                 match peer.read(&mut request) {
                     Ok(0) => break,

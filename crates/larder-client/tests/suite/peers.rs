@@ -1,4 +1,5 @@
-//! Tests that the client falls back to the server if a peer sends anything other than the requested chunks.
+//! Tests that the client falls back to the server if a peer sends anything other than the requested
+//! chunks.
 
 use crate::chunks::{IDS, fetch, read_chunk_request, response, with_retries, with_server};
 use bytes::Bytes;
@@ -95,7 +96,8 @@ fn serve_filter(
     accept()
 }
 
-/// Serves a Bloom filter that contains both chunks, then responds to the chunk request using `send`.
+/// Serves a Bloom filter that contains both chunks, then responds to the chunk request using
+/// `send`.
 fn serve_chunks(device: &TcpListener, config: &Arc<ServerConfig>, send: fn(&mut dyn Write)) {
     let mut second = serve_filter(device, config, &IDS);
     assert!(read_chunk_request(&mut second).starts_with("POST /chunks/7 "));
@@ -109,7 +111,8 @@ fn send_wrong(peer: &mut dyn Write) {
     peer.flush().expect("the reader takes it");
 }
 
-/// Sends bytes until the client disconnects. The first bytes encode an impossibly large chunk length.
+/// Sends bytes until the client disconnects. The first bytes encode an impossibly large chunk
+/// length.
 fn send_endlessly(peer: &mut dyn Write) {
     let head = b"HTTP/1.1 200 OK\r\nContent-Type: application/octet-stream\r\n\r\n";
     let mut sent = peer.write_all(head);
@@ -150,8 +153,8 @@ fn respond(client: &mut impl Write, body: &[u8]) {
     client.flush().expect("the reader takes it");
 }
 
-/// Acts as a server that has the first chunk but not the second. Until the client has measured a server, it
-/// requests one chunk at a time.
+/// Acts as a server that has the first chunk but not the second. Until the client has measured a
+/// server, it requests one chunk at a time.
 fn serve_both_chunk_requests(listener: TcpListener) {
     let mut answered = 0;
     while answered < IDS.len() {
@@ -170,8 +173,8 @@ fn serve_both_chunk_requests(listener: TcpListener) {
     }
 }
 
-/// Fetches chunks while the only peer delivers none. Returns the status that the client reports for that
-/// peer.
+/// Fetches chunks while the only peer delivers none. Returns the status that the client reports for
+/// that peer.
 fn fetch_despite_peer(address: SocketAddr, fingerprint: &str) -> PeerStatus {
     let mut peer = PeerStatus::default();
     with_server(serve_both_chunk_requests, |origin| {
@@ -211,8 +214,8 @@ fn falls_back_to_the_server_when_a_peer_misbehaves() {
     }
 }
 
-/// Starts a peer with a new certificate and registers it with `origin`. The thread that runs `serve` is not
-/// joined, because the client may never connect.
+/// Starts a peer with a new certificate and registers it with `origin`. The thread that runs
+/// `serve` is not joined, because the client may never connect.
 fn start_peer(
     origin: &HttpOrigin,
     serve: impl FnOnce(&TcpListener, &Arc<ServerConfig>) + Send + 'static,
@@ -268,8 +271,8 @@ fn manifest_root(slices: &[&[u8]]) -> ManifestRoot {
     }
 }
 
-/// Runs a focused sync of `root` against a peer that responds to one round with `frames`. Returns the
-/// received slices and the status that the client reports for that peer.
+/// Runs a focused sync of `root` against a peer that responds to one round with `frames`. Returns
+/// the received slices and the status that the client reports for that peer.
 fn sync_with(root: &ManifestRoot, frames: [&[u8]; 3]) -> (Vec<Bytes>, PeerStatus) {
     let all: Vec<ChunkId> = root.extents.iter().map(|extent| extent.id).collect();
     let body = frames
@@ -324,8 +327,8 @@ fn focused_sync_rejects_forged_slices() {
             (vec![Bytes::from("first"), Bytes::from("second")], None)
         );
     });
-    // In order, the slice is unencrypted, encrypted for another file, and not part of this file. In the last
-    // case, the final frame has the wrong root hash.
+    // In order, the slice is unencrypted, encrypted for another file, and not part of this file. In
+    // the last case, the final frame has the wrong root hash.
     let lies = [
         [b"second".to_vec(), end.clone()],
         [other.encrypt(b"second"), end.clone()],

@@ -6,7 +6,8 @@ use larder_device_proto::Origin;
 use std::io::Write;
 use std::net::TcpListener;
 
-/// Returns the lowercased request path that the client uses to read the rules of `device` in `project`.
+/// Returns the lowercased request path that the client uses to read the rules of `device` in
+/// `project`.
 fn rules_path(project: &str, device: Option<&str>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let server = format!(

@@ -1,5 +1,5 @@
-//! Authenticated encryption of values that are handed to untrusted parties, such as cursors that clients echo
-//! back. A value can only be decrypted in the context it was encrypted for.
+//! Authenticated encryption of values that are handed to untrusted parties, such as cursors that
+//! clients echo back. A value can only be decrypted in the context it was encrypted for.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -9,11 +9,11 @@ const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 
-/// Encrypts and decrypts values with XChaCha20-Poly1305. The text form is the nonce, ciphertext and tag,
-/// encoded as base64url.
+/// Encrypts and decrypts values with XChaCha20-Poly1305. The text form is the nonce, ciphertext and
+/// tag, encoded as base64url.
 ///
-/// The nonce is a keyed hash of the context and the plaintext. It therefore needs no randomness, and repeats
-/// only for identical inputs.
+/// The nonce is a keyed hash of the context and the plaintext. It therefore needs no randomness,
+/// and repeats only for identical inputs.
 pub struct DeterministicCipher {
     cipher: XChaCha20Poly1305,
     nonce_key: [u8; KEY_BYTES],
@@ -32,7 +32,8 @@ impl DeterministicCipher {
         }
     }
 
-    /// Encrypts `plaintext` and binds it to `context`, which might identify the user and the request.
+    /// Encrypts `plaintext` and binds it to `context`, which might identify the user and the
+    /// request.
     pub fn encrypt(&self, context: &str, plaintext: &[u8]) -> String {
         URL_SAFE_NO_PAD.encode(self.encrypt_bytes(context, plaintext))
     }
@@ -65,7 +66,8 @@ impl DeterministicCipher {
         self.decrypt_bytes(context, URL_SAFE_NO_PAD.decode(text).ok()?)
     }
 
-    /// Like [`DeterministicCipher::decrypt`], but takes the output of [`DeterministicCipher::encrypt_bytes`].
+    /// Like [`DeterministicCipher::decrypt`], but takes the output of
+    /// [`DeterministicCipher::encrypt_bytes`].
     pub fn decrypt_bytes(&self, context: &str, mut ciphertext: Vec<u8>) -> Option<Vec<u8>> {
         let (nonce, rest) = ciphertext.split_first_chunk_mut::<NONCE_BYTES>()?;
         let (body, tag) = rest.split_last_chunk_mut::<TAG_BYTES>()?;

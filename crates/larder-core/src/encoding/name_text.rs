@@ -1,8 +1,9 @@
-//! Lossless text encoding of names and paths, for JSON and web pages. File names can contain arbitrary bytes,
-//! which must survive a round trip.
+//! Lossless text encoding of names and paths, for JSON and web pages. File names can contain
+//! arbitrary bytes, which must survive a round trip.
 //!
-//! A byte that is not valid UTF-8 is escaped as the replacement character followed by two hex digits, as in
-//! `caf\u{fffd}E9`. Valid UTF-8 is left unchanged unless it could be mistaken for such an escape.
+//! A byte that is not valid UTF-8 is escaped as the replacement character followed by two hex
+//! digits, as in `caf\u{fffd}E9`. Valid UTF-8 is left unchanged unless it could be mistaken for
+//! such an escape.
 //!
 //! See `docs/decisions/0507-lossless-names-in-json.md`.
 
@@ -56,9 +57,9 @@ pub fn decode(text: &str) -> Cow<'_, [u8]> {
     Cow::Owned(bytes)
 }
 
-/// Makes a name safe to display by replacing control characters, line separators and bidirectional formatting
-/// characters. These can hide or reorder parts of a name, so that an `exe` extension appears to be in the
-/// middle. Source: Unicode, UAX #9 § 2.1 to 2.5.
+/// Makes a name safe to display by replacing control characters, line separators and bidirectional
+/// formatting characters. These can hide or reorder parts of a name, so that an `exe` extension
+/// appears to be in the middle. Source: Unicode, UAX #9 § 2.1 to 2.5.
 pub fn sanitize_for_display(name: &str) -> String {
     let sanitize = |character: char| match character {
         // Map each C0 control character to its symbol in the Control Pictures block.
@@ -75,8 +76,8 @@ fn push_escaped(bytes: &[u8], text: &mut String) {
     }
 }
 
-/// Parses the two hex digits at the start of `text`. ASCII bytes cannot be escaped, so that a slash or a dot
-/// has only one encoding.
+/// Parses the two hex digits at the start of `text`. ASCII bytes cannot be escaped, so that a slash
+/// or a dot has only one encoding.
 fn parse_escaped_byte(text: &str) -> Option<u8> {
     let digits = text.get(..2)?;
     let is_upper = digits

@@ -1,9 +1,10 @@
-//! Encrypts bulk data part by part. An encrypted part consists of a random 24-byte salt, the AES-256-GCM
-//! ciphertext and the tag. Each part is encrypted with its own key, derived from the salt, so a nonce is
-//! never reused with the same key.
+//! Encrypts bulk data part by part. An encrypted part consists of a random 24-byte salt, the
+//! AES-256-GCM ciphertext and the tag. Each part is encrypted with its own key, derived from the
+//! salt, so a nonce is never reused with the same key.
 //!
-//! [`crate::DeterministicCipher`] is too slow for this purpose: encrypting a part with it would take longer
-//! than everything else that a room or a backup does with that part. See `docs/design/room-keys.md`.
+//! [`crate::DeterministicCipher`] is too slow for this purpose: encrypting a part with it would
+//! take longer than everything else that a room or a backup does with that part. See
+//! `docs/design/room-keys.md`.
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 
@@ -34,8 +35,8 @@ impl PartCipher {
         tag_space.copy_from_slice(tag.expect("a part is far smaller than 64 GiB").as_ref());
     }
 
-    /// Decrypts `ciphertext` in place and returns the plaintext, or `None` if it fails authentication for
-    /// `context`.
+    /// Decrypts `ciphertext` in place and returns the plaintext, or `None` if it fails
+    /// authentication for `context`.
     pub fn decrypt<'a>(&self, context: &str, ciphertext: &'a mut [u8]) -> Option<&'a [u8]> {
         let (salt, rest) = ciphertext.split_at_mut_checked(SALT_BYTES)?;
         self.key(salt)

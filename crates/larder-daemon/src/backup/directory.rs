@@ -1,5 +1,5 @@
-//! Checks and prepares a directory as the location of a backup. This happens only when a data directory uses
-//! the location for the first time, so later starts work without the disk.
+//! Checks and prepares a directory as the location of a backup. This happens only when a data
+//! directory uses the location for the first time, so later starts work without the disk.
 
 use crate::drive::mount_table;
 use larder_backends::directory::Directory;
@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 /// A folder that every backup has.
 const MANIFEST_FOLDER: &str = "state";
 
-/// Returns the marker of the backup in `path`. If there is no backup and `may_create` is true, prepares the
-/// directory for one. `mount_point` is where the server is about to mount its drive.
+/// Returns the marker of the backup in `path`. If there is no backup and `may_create` is true,
+/// prepares the directory for one. `mount_point` is where the server is about to mount its drive.
 ///
 /// # Errors
 /// - `Invalid` if the directory is inside the data directory or a Larder mount.
@@ -65,8 +65,8 @@ fn check_placement(path: &Path, data: &Path, mount_point: Option<&Path>) -> Resu
     .with_hint("choose a directory on another disk"))
 }
 
-/// Refuses to create `path` if its parent is missing or looks like a mount point without its disk: empty, and
-/// on the same file system as the folder above it.
+/// Refuses to create `path` if its parent is missing or looks like a mount point without its disk:
+/// empty, and on the same file system as the folder above it.
 fn check_mounted(path: &Path) -> Result<()> {
     let Some(parent) = path.parent().filter(|_| !path.exists()) else {
         return Ok(());

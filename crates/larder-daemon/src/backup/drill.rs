@@ -1,8 +1,8 @@
 //! Restore drills, which test that a backup is usable.
 //!
-//! A drill restores the drive into a scratch folder, counts all files and folders, reads a sample of files
-//! from each project, and removes the folder. It only reads from the bucket, so the server keeps running, and
-//! it never uses data on the server's disk.
+//! A drill restores the drive into a scratch folder, counts all files and folders, reads a sample
+//! of files from each project, and removes the folder. It only reads from the bucket, so the server
+//! keeps running, and it never uses data on the server's disk.
 
 use crate::config::StoreSettings;
 use crate::config::backup_record::DriveBackup;
@@ -19,7 +19,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Name of the scratch folder inside the data directory. `/tmp` is often small, and is less private.
+/// Name of the scratch folder inside the data directory. `/tmp` is often small, and is less
+/// private.
 const SCRATCH_FOLDER: &str = "drill";
 /// Number of attempts to pick a random file in each project.
 const SAMPLES_PER_PROJECT: usize = 16;
@@ -47,7 +48,8 @@ pub struct DrillResponse {
     pub took_ms: u64,
     /// Number of projects checked.
     pub projects: u64,
-    /// Number of files, folders and other nodes, including deleted ones that are still in the history.
+    /// Number of files, folders and other nodes, including deleted ones that are still in the
+    /// history.
     pub nodes: u64,
     /// Number of files sampled.
     pub read_files: u64,
@@ -161,8 +163,8 @@ fn check(opened: &OpenDrive, response: &mut DrillResponse) -> Result<()> {
     })
 }
 
-/// Takes a random walk down from the root folder, and returns the file where it ends. Returns `None` if the
-/// walk does not end at a file, or if the file's content is only on a device.
+/// Takes a random walk down from the root folder, and returns the file where it ends. Returns
+/// `None` if the walk does not end at a file, or if the file's content is only on a device.
 fn pick_random_file(drive: &Drive) -> Result<Option<Node>> {
     let mut folder = NodeId::ROOT;
     for _ in 0..name::MAX_PATH_DEPTH {
@@ -180,7 +182,8 @@ fn pick_random_file(drive: &Drive) -> Result<Option<Node>> {
     Ok(None)
 }
 
-/// Reads the start and end of a file, which verifies those chunks. Returns the number of bytes read.
+/// Reads the start and end of a file, which verifies those chunks. Returns the number of bytes
+/// read.
 fn read_both_ends(drive: &Arc<Drive>, file: &Node) -> Result<u64> {
     let reader = drive.reader(file)?;
     let size_bytes = reader.size_bytes();

@@ -1,7 +1,7 @@
 //! Determines which backup a server starts with, and restores a drive from a backup.
 //!
-//! New settings are first tested against the bucket, and the data directory is left untouched if they are
-//! wrong. Starting with unchanged settings must work even if the bucket is unreachable.
+//! New settings are first tested against the bucket, and the data directory is left untouched if
+//! they are wrong. Starting with unchanged settings must work even if the bucket is unreachable.
 
 use super::directory;
 use crate::config::StoreSettings;
@@ -20,8 +20,8 @@ use larder_store::log::backup::{
 };
 use std::path::Path;
 
-/// Returns the drive's backup, if it already has one or `config` adds one, and saves its settings in the data
-/// directory.
+/// Returns the drive's backup, if it already has one or `config` adds one, and saves its settings
+/// in the data directory.
 ///
 /// # Errors
 /// - `Invalid` if the settings are incomplete or do not match the drive.
@@ -64,10 +64,10 @@ pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<Dr
     Ok(Some(backup))
 }
 
-/// Restores the backup into an empty data directory, or creates a point-in-time view if `at` is given. Does
-/// nothing and returns `None` if the directory has already been restored in the same way. Calls
-/// `prompt_for_key` if the settings do not include the key, and `confirm` with a question before it takes the
-/// backup away from another server.
+/// Restores the backup into an empty data directory, or creates a point-in-time view if `at` is
+/// given. Does nothing and returns `None` if the directory has already been restored in the same
+/// way. Calls `prompt_for_key` if the settings do not include the key, and `confirm` with a
+/// question before it takes the backup away from another server.
 ///
 /// # Errors
 /// - `Invalid` if that is not confirmed, or if the backup belongs to a cluster.
@@ -153,8 +153,8 @@ pub fn restore(
     record.save(data).map(|()| Some(restored))
 }
 
-/// Checks that a restore may take the backup away from the server that made it. The user always has to
-/// decide, because the backup does not show whether that server is gone or only idle.
+/// Checks that a restore may take the backup away from the server that made it. The user always has
+/// to decide, because the backup does not show whether that server is gone or only idle.
 fn check_takeover(
     data: &Path,
     deps: &LogDeps,
@@ -192,9 +192,9 @@ fn check_takeover(
     ))
 }
 
-/// Returns the configured URL, or the saved URL if none is configured. The saved URL is also used if it only
-/// adds query parameters to the configured one. Otherwise, forgetting to set `AWS_ENDPOINT_URL` would
-/// silently send the backup to the same bucket and prefix on Amazon S3.
+/// Returns the configured URL, or the saved URL if none is configured. The saved URL is also used
+/// if it only adds query parameters to the configured one. Otherwise, forgetting to set
+/// `AWS_ENDPOINT_URL` would silently send the backup to the same bucket and prefix on Amazon S3.
 fn url(config: &BackupConfig, saved: Option<&BackupRecord>) -> Option<String> {
     let configured = config.url.clone();
     let saved = saved.map(|saved| saved.url.clone());
@@ -229,8 +229,8 @@ fn existing_key(
     }
 }
 
-/// Builds the backup record, except for its key. Settings that are not given keep their saved values.
-/// `is_new` is true if the location does not have to contain a backup yet.
+/// Builds the backup record, except for its key. Settings that are not given keep their saved
+/// values. `is_new` is true if the location does not have to contain a backup yet.
 fn record(
     url: String,
     data: &Path,
@@ -275,8 +275,8 @@ fn record(
     })
 }
 
-/// Tests new credentials. Returns false if the bucket is unreachable, in which case the credentials are used
-/// but not saved.
+/// Tests new credentials. Returns false if the bucket is unreachable, in which case the credentials
+/// are used but not saved.
 fn test_credentials(backup: &DriveBackup) -> Result<bool> {
     match backup.deps.objects.get("probe", None) {
         Ok(_) => Ok(true),
@@ -287,8 +287,8 @@ fn test_credentials(backup: &DriveBackup) -> Result<bool> {
     }
 }
 
-/// Checks a backup location that this data directory has not used before. It must be empty, unless the backup
-/// was moved there or is shared by a cluster.
+/// Checks a backup location that this data directory has not used before. It must be empty, unless
+/// the backup was moved there or is shared by a cluster.
 fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) -> Result<()> {
     let url = &backup.record.url;
     probe(&*backup.deps.objects).map_err(|error| error.context(url))?;

@@ -1,5 +1,5 @@
-//! The status of a backup, for `larder backup status`, `doctor` and the server's health check. It contains no
-//! secrets.
+//! The status of a backup, for `larder backup status`, `doctor` and the server's health check. It
+//! contains no secrets.
 
 use crate::config::backup_record::{DriveBackup, KEY_FILE, as_directory};
 use crate::drive::open_drive::OpenDrive;
@@ -9,19 +9,20 @@ use larder_store::log::backup::BackupRole;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 
-/// A backup counts as late once its oldest unsent byte has waited this many seconds beyond the backup
-/// interval. A large upload or a brief outage takes less than that.
+/// A backup counts as late once its oldest unsent byte has waited this many seconds beyond the
+/// backup interval. A large upload or a brief outage takes less than that.
 const LATE_THRESHOLD_S: u64 = 300;
 /// List price per GiB-month, in US dollars. Source: Amazon S3 Standard in us-east-1.
 pub const USD_PER_GIB_MONTH: f64 = 0.023;
-/// List price per thousand PUT requests, in US dollars, from the same source as [`USD_PER_GIB_MONTH`].
+/// List price per thousand PUT requests, in US dollars, from the same source as
+/// [`USD_PER_GIB_MONTH`].
 pub const USD_PER_THOUSAND_PUTS: f64 = 0.005;
-/// The request cost of one backup interval, expressed as a number of PUTs. Backing up a small change takes
-/// one PUT and two reads, and a read costs a twelfth as much as a PUT. Some changes also upload a full backup
-/// manifest.
+/// The request cost of one backup interval, expressed as a number of PUTs. Backing up a small
+/// change takes one PUT and two reads, and a read costs a twelfth as much as a PUT. Some changes
+/// also upload a full backup manifest.
 const PUTS_PER_INTERVAL: f64 = 1.2;
-/// Offloading keeps more than this many bytes free. On a small disk, it keeps more than a tenth of the disk
-/// free instead.
+/// Offloading keeps more than this many bytes free. On a small disk, it keeps more than a tenth of
+/// the disk free instead.
 const MIN_FREE_BYTES: u64 = 512 << 20;
 /// Seconds in a month.
 const MONTH_S: f64 = 30.0 * 86_400.0;
@@ -44,8 +45,8 @@ pub struct BackupResponse {
     pub epoch: u32,
     /// True if the drive can be restored from the backup.
     pub is_complete: bool,
-    /// True while data is being copied back to the local disk, after a restore from a directory or after
-    /// offloading was turned off.
+    /// True while data is being copied back to the local disk, after a restore from a directory or
+    /// after offloading was turned off.
     pub is_fetching: bool,
     /// The backup interval, in seconds.
     pub interval_s: u64,
@@ -150,15 +151,16 @@ impl BackupResponse {
     }
 }
 
-/// Returns the free space on the disk that holds `data`. This is not the free space that users see, which for
-/// a drive with a backup is based on the configured drive size.
+/// Returns the free space on the disk that holds `data`. This is not the free space that users see,
+/// which for a drive with a backup is based on the configured drive size.
 pub fn disk_free_bytes(data: &Path) -> Option<u64> {
     rustix::fs::statvfs(data)
         .ok()
         .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// Returns true if the disk that holds `data` has less free space than offloading normally maintains.
+/// Returns true if the disk that holds `data` has less free space than offloading normally
+/// maintains.
 pub fn is_disk_full(data: &Path) -> bool {
     rustix::fs::statvfs(data).is_ok_and(|disk| {
         let min_free_bytes = MIN_FREE_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / 10);

@@ -1,5 +1,5 @@
-//! The server settings that control access and resource limits. The audit log records which of them changed
-//! since the previous start.
+//! The server settings that control access and resource limits. The audit log records which of them
+//! changed since the previous start.
 
 use super::StoreSettings;
 use super::server::ServerSettings;
@@ -7,8 +7,8 @@ use larder_core::DAY_NS;
 use larder_server::tls::CertificateSource;
 use std::collections::BTreeMap;
 
-/// Returns the audited settings, keyed by their names in the configuration file. None of the values is
-/// secret.
+/// Returns the audited settings, keyed by their names in the configuration file. None of the values
+/// is secret.
 pub fn audited_settings(
     store: &StoreSettings,
     server: &ServerSettings,

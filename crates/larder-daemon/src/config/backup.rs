@@ -15,8 +15,8 @@ use std::path::PathBuf;
 
 /// Allowed range of `--backup-interval`, in seconds.
 const INTERVAL_RANGE_S: RangeInclusive<i64> = 1..=86_400;
-/// Allowed range of `--backup-retention`, in seconds. The minimum protects objects that a running restore
-/// still needs.
+/// Allowed range of `--backup-retention`, in seconds. The minimum protects objects that a running
+/// restore still needs.
 const RETENTION_RANGE_S: RangeInclusive<i64> = 86_400..=36_500 * 86_400;
 /// Minimum for `--backup-local-size` and `--drive-size`, which leaves room for a few segments.
 const MIN_SIZE_BYTES: u64 = 16 << 20;
@@ -32,7 +32,8 @@ pub struct BackupConfig {
     pub credentials: Option<Credentials>,
     /// The backup interval, retention and size limits.
     pub tuning: BackupTuning,
-    /// True if the backup is shared by the servers of a cluster, and may therefore already contain a drive.
+    /// True if the backup is shared by the servers of a cluster, and may therefore already contain
+    /// a drive.
     pub is_shared: bool,
     /// True if a restore may take the backup away from another server without asking.
     pub may_take_over: bool,
@@ -136,8 +137,8 @@ impl Config {
     }
 }
 
-/// Parses and normalizes a backup location. A bucket's endpoint and region default to the standard AWS
-/// environment variables.
+/// Parses and normalizes a backup location. A bucket's endpoint and region default to the standard
+/// AWS environment variables.
 fn url(text: &str) -> Result<String> {
     let path = expand_tilde(text.into());
     if path.is_absolute() {

@@ -1,7 +1,8 @@
-//! The backup configuration saved in a data directory, which lets the drive be opened without any flags.
+//! The backup configuration saved in a data directory, which lets the drive be opened without any
+//! flags.
 //!
-//! These files contain secrets. Only their owner can read them, and their contents never appear in the backup
-//! or in a message.
+//! These files contain secrets. Only their owner can read them, and their contents never appear in
+//! the backup or in a message.
 
 use super::key_file::read_key;
 use crate::actor::host_name;
@@ -19,12 +20,13 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Name of the key file, in the format that `--backup-key` accepts. Existing drives rely on this name.
+/// Name of the key file, in the format that `--backup-key` accepts. Existing drives rely on this
+/// name.
 pub const KEY_FILE: &str = "copy-key";
 /// Name of the file that stores the [`BackupRecord`].
 const RECORD_FILE: &str = "copy.json";
-/// Files that are backed up along with the log, so that a restored server presents the same TLS identity to
-/// its clients.
+/// Files that are backed up along with the log, so that a restored server presents the same TLS
+/// identity to its clients.
 const TLS_FILES: [&str; 4] = [
     self_signed::CERT_FILE,
     self_signed::KEY_FILE,
@@ -78,7 +80,8 @@ pub struct BackupTuning {
     pub keep_ns: Option<i64>,
     /// The drive's capacity in bytes, as reported to `df` and to devices.
     pub drive_bytes: Option<u64>,
-    /// Local disk usage in bytes above which data is offloaded. `u64::MAX` removes a previously saved limit.
+    /// Local disk usage in bytes above which data is offloaded. `u64::MAX` removes a previously
+    /// saved limit.
     pub local_bytes: Option<u64>,
 }
 
@@ -98,14 +101,14 @@ pub struct DriveBackup {
     pub record: BackupRecord,
     /// The object store, key and settings in the form that the store needs.
     pub deps: BackupDeps,
-    /// The primary's lease, which also stores the WAL tail. Set only if this server has just become the
-    /// primary of a cluster.
+    /// The primary's lease, which also stores the WAL tail. Set only if this server has just become
+    /// the primary of a cluster.
     pub primary_lease: Option<Arc<PrimaryLease>>,
 }
 
 impl BackupRecord {
-    /// Reads the saved backup configuration. Returns `None` if `data` does not contain a drive with a backup,
-    /// or if the record or key file is missing.
+    /// Reads the saved backup configuration. Returns `None` if `data` does not contain a drive with
+    /// a backup, or if the record or key file is missing.
     ///
     /// # Errors
     /// `Invalid` if the record or the key cannot be read.
@@ -155,14 +158,14 @@ impl BackupRecord {
         }
     }
 
-    /// Removes the record, including the credentials. The key is kept, because the encrypted objects remain
-    /// in the bucket.
+    /// Removes the record, including the credentials. The key is kept, because the encrypted
+    /// objects remain in the bucket.
     pub fn remove(data: &Path) -> Result<()> {
         std::fs::remove_file(data.join(RECORD_FILE)).map_err(|e| Error::io(RECORD_FILE, e))
     }
 
-    /// Returns true if data may be offloaded. A directory is often on a single removable disk, so it is used
-    /// for offloading only if the operator has set a local size limit.
+    /// Returns true if data may be offloaded. A directory is often on a single removable disk, so
+    /// it is used for offloading only if the operator has set a local size limit.
     pub fn offloads(&self) -> bool {
         as_directory(&self.url).is_none() || self.local_bytes().is_some()
     }
@@ -241,7 +244,8 @@ impl BackupTuning {
 }
 
 impl DriveBackup {
-    /// Loads the backup configuration saved in a data directory. Returns `None` if the drive has no backup.
+    /// Loads the backup configuration saved in a data directory. Returns `None` if the drive has no
+    /// backup.
     ///
     /// # Errors
     /// `Invalid` if the drive has a backup but its saved configuration is missing.

@@ -1,5 +1,6 @@
-//! TLS certificate settings. A certificate is loaded from files, self-signed, or issued by an ACME CA, and
-//! only one of these sources may be configured. `larder-server` loads or obtains the certificate later.
+//! TLS certificate settings. A certificate is loaded from files, self-signed, or issued by an ACME
+//! CA, and only one of these sources may be configured. `larder-server` loads or obtains the
+//! certificate later.
 
 use super::Config;
 use super::options::ServerOptions;
@@ -172,7 +173,8 @@ fn is_dns_name(text: &str) -> bool {
 mod tests {
     use super::*;
 
-    /// Returns the certificate source for these flags and this configuration file, or the error message.
+    /// Returns the certificate source for these flags and this configuration file, or the error
+    /// message.
     fn source(options: &ServerOptions, file: &str) -> Result<Option<CertificateSource>, String> {
         let config =
             Config::parse(file, "/etc/larder/larder.toml".into()).expect("the syntax is valid");

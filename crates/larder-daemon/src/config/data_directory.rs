@@ -1,7 +1,7 @@
 //! Creates and checks a data directory before its drive is opened.
 //!
-//! `drive::open_drive` runs the checks. `check_owner` must be called before `ensure_private`, so that root
-//! never modifies another user's drive.
+//! `drive::open_drive` runs the checks. `check_owner` must be called before `ensure_private`, so
+//! that root never modifies another user's drive.
 
 pub use super::paths::contains_drive;
 use super::paths::{DRIVE_ENTRIES, SERVICE_DATA};
@@ -14,23 +14,25 @@ use std::path::Path;
 
 /// Name of the file in a data directory that identifies the mirrored project.
 pub const ORIGIN_FILE: &str = "origin.json";
-/// Entries that may exist in a data directory before its drive is created: `lost+found` at the root of a new
-/// file system, the origin file, and the lock file of the process that is creating the drive.
+/// Entries that may exist in a data directory before its drive is created: `lost+found` at the root
+/// of a new file system, the origin file, and the lock file of the process that is creating the
+/// drive.
 const IGNORED_ENTRIES: [&str; 3] = ["lost+found", ORIGIN_FILE, "lock"];
 
-/// Creates a data directory that only the current user can read, because it will hold every user's files.
+/// Creates a data directory that only the current user can read, because it will hold every user's
+/// files.
 pub fn create_private(data: &Path) -> Result<()> {
     Disk::new(data.to_owned(), None)
         .create_root()
         .map_err(|error| error.context(data.display()))
 }
 
-/// Removes group and other permissions from an existing data directory, provided that it is empty or contains
-/// a drive.
+/// Removes group and other permissions from an existing data directory, provided that it is empty
+/// or contains a drive.
 ///
 /// # Errors
-/// `Denied` if the directory is accessible to other users and contains unrelated files, or if its permissions
-/// cannot be changed.
+/// `Denied` if the directory is accessible to other users and contains unrelated files, or if its
+/// permissions cannot be changed.
 pub fn ensure_private(data: &Path) -> Result<()> {
     let shown = data.display();
     let failed = |e| Error::io(format!("data directory {shown}"), e);
@@ -59,8 +61,8 @@ pub fn ensure_private(data: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Stops root from creating files in another user's drive, because that user's server could not open them
-/// afterwards.
+/// Stops root from creating files in another user's drive, because that user's server could not
+/// open them afterwards.
 ///
 /// # Errors
 /// `Denied`, with advice on how to run the command as the owner.

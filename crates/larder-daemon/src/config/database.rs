@@ -1,4 +1,5 @@
-//! The `--cluster` setting: the PostgreSQL database that coordinates failover between a drive's servers.
+//! The `--cluster` setting: the PostgreSQL database that coordinates failover between a drive's
+//! servers.
 
 use super::Config;
 use super::backup::BackupConfig;
@@ -22,7 +23,8 @@ impl Config {
         options: &ServerOptions,
         backup: &BackupConfig,
     ) -> Result<Option<PostgresUrl>> {
-        // A point-in-time view never joins the cluster, even if this machine's configuration file names one.
+        // A point-in-time view never joins the cluster, even if this machine's configuration file
+        // names one.
         let in_file = self
             .file
             .cluster

@@ -4,7 +4,8 @@ use larder_core::{Error, Result, hex};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// A file name with at least this many hex digits may be a mistyped key, so it is not echoed in errors.
+/// A file name with at least this many hex digits may be a mistyped key, so it is not echoed in
+/// errors.
 const MIN_KEY_LIKE_DIGITS: usize = 32;
 
 /// Reads a key from a file containing 64 hex digits. `origin` names the setting in error messages.

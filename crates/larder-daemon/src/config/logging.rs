@@ -1,7 +1,8 @@
-//! Logging to stderr. On a terminal, events are formatted as plain sentences unless a filter is given.
+//! Logging to stderr. On a terminal, events are formatted as plain sentences unless a filter is
+//! given.
 //!
-//! Every event is written as a single line. File names can contain newlines, and tools that block attackers
-//! based on the log must not mistake the rest of a name for a separate event.
+//! Every event is written as a single line. File names can contain newlines, and tools that block
+//! attackers based on the log must not mistake the rest of a name for a separate event.
 
 use larder_core::{Error, Result};
 use std::fmt;

@@ -1,15 +1,15 @@
-//! Configuration. In order of precedence, a setting comes from a flag, a `LARDER_*` environment variable, the
-//! configuration file, or its default.
+//! Configuration. In order of precedence, a setting comes from a flag, a `LARDER_*` environment
+//! variable, the configuration file, or its default.
 //!
 //! Each configuration error is reported in one line that names the flag, or the file and key.
 //!
 //! - `options` defines the flags and environment variables.
-//! - `server` resolves the server settings, `certificate` the TLS settings, `provider` the OpenID login
-//!   settings, `backup` the backup settings and `database` the cluster setting.
+//! - `server` resolves the server settings, `certificate` the TLS settings, `provider` the OpenID
+//!   login settings, `backup` the backup settings and `database` the cluster setting.
 //! - `key_file` reads encryption keys.
 //! - `backup_record` is the backup configuration saved in a data directory.
-//! - `paths` locates the current user's directories, and `data_directory` creates and checks a drive's
-//!   directory.
+//! - `paths` locates the current user's directories, and `data_directory` creates and checks a
+//!   drive's directory.
 //! - `logging` sets up logging, and `audited` lists the settings tracked by the audit log.
 
 pub mod audited;
@@ -109,7 +109,8 @@ struct ConfigFile {
     direct_port: Option<u16>,
 }
 
-/// Deserializes a list of strings. Also accepts a single comma-separated string, as on the command line.
+/// Deserializes a list of strings. Also accepts a single comma-separated string, as on the command
+/// line.
 fn list<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> std::result::Result<Option<Vec<String>>, D::Error> {
@@ -125,8 +126,8 @@ fn list<'de, D: Deserializer<'de>>(
     }))
 }
 
-/// The loaded configuration file, if any. Its methods merge the file with flags to produce validated
-/// settings.
+/// The loaded configuration file, if any. Its methods merge the file with flags to produce
+/// validated settings.
 #[derive(Debug, Default)]
 pub struct Config {
     file: ConfigFile,
@@ -150,30 +151,32 @@ pub struct StoreSettings {
     pub fetching: fetch::FetchSettings,
     /// How to resolve files that changed both locally and on the server.
     pub conflicts: ConflictPolicy,
-    /// Maximum size of the on-disk cache of a server's files. With `None`, the limit is derived from the disk
-    /// size.
+    /// Maximum size of the on-disk cache of a server's files. With `None`, the limit is derived
+    /// from the disk size.
     pub cache_size_bytes: Option<u64>,
     /// Names of programs whose reads never trigger a fetch. `None` selects the default list.
     pub indexers: Option<Vec<String>>,
-    /// Whether to fetch files that are pinned by rules. A published folder does not need to, because its
-    /// files are already on this device.
+    /// Whether to fetch files that are pinned by rules. A published folder does not need to,
+    /// because its files are already on this device.
     pub fetch_pinned: bool,
-    /// True if the drive is part of a mount of all projects, and inherits that mount's limits and pauses.
+    /// True if the drive is part of a mount of all projects, and inherits that mount's limits and
+    /// pauses.
     pub inherits_settings: bool,
-    /// The first port to try when listening for peers, or 0 for any port. `None` disables peer-to-peer
-    /// transfers.
+    /// The first port to try when listening for peers, or 0 for any port. `None` disables
+    /// peer-to-peer transfers.
     pub peer_port: Option<u16>,
-    /// The backup to start a server with. With `None`, the drive uses the backup saved in its data directory,
-    /// if any.
+    /// The backup to start a server with. With `None`, the drive uses the backup saved in its data
+    /// directory, if any.
     pub backup: Option<DriveBackup>,
 }
 
 impl Config {
-    /// Loads the configuration file named in `options`. By default, tries the user's file and then the
-    /// system-wide file.
+    /// Loads the configuration file named in `options`. By default, tries the user's file and then
+    /// the system-wide file.
     ///
     /// # Errors
-    /// `Invalid` if the file cannot be read or parsed. A missing file is only an error if `options` names it.
+    /// `Invalid` if the file cannot be read or parsed. A missing file is only an error if `options`
+    /// names it.
     pub fn load(options: &GlobalOptions) -> Result<Config> {
         let candidates = match &options.config {
             Some(path) => vec![path.clone()],
@@ -213,7 +216,8 @@ impl Config {
         })
     }
 
-    /// Describes where a setting came from, for error messages: either its flag, or its file and key.
+    /// Describes where a setting came from, for error messages: either its flag, or its file and
+    /// key.
     fn origin(&self, is_flag: bool, key: &str) -> String {
         match &self.path {
             Some(path) if !is_flag => format!("{}: key `{key}`", path.display()),
@@ -234,8 +238,8 @@ impl Config {
     /// Returns the store settings.
     ///
     /// # Errors
-    /// `Invalid` if a number is out of range, or if no data directory is given and the user has no home
-    /// directory.
+    /// `Invalid` if a number is out of range, or if no data directory is given and the user has no
+    /// home directory.
     pub fn store(&self, options: &GlobalOptions) -> Result<StoreSettings> {
         let data = options
             .data

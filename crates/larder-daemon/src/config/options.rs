@@ -1,10 +1,10 @@
 //! Command-line options shared by several commands: drive, server and mount options.
 //!
-//! Most options can also be set through an environment variable or the configuration file. The doc comments
-//! double as the text of `larder --help`.
+//! Most options can also be set through an environment variable or the configuration file. The doc
+//! comments double as the text of `larder --help`.
 //!
-//! Boolean settings are `Option<bool>`, so that a flag or variable can turn off something that the file
-//! enables.
+//! Boolean settings are `Option<bool>`, so that a flag or variable can turn off something that the
+//! file enables.
 
 use clap::builder::BoolishValueParser;
 use clap::{Args, ValueEnum};
@@ -24,7 +24,8 @@ pub struct GlobalOptions {
     /// Data directory of the drive [default: $XDG_DATA_HOME/larder]
     #[arg(long, global = true, env = "LARDER_DATA", value_name = "DIR")]
     pub data: Option<PathBuf>,
-    /// Configuration file (TOML) [default: ~/.config/larder/larder.toml, or else /etc/larder/larder.toml]
+    /// Configuration file (TOML) [default: ~/.config/larder/larder.toml, or else
+    /// /etc/larder/larder.toml]
     #[arg(long, global = true, env = "LARDER_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
     /// Log level (error, warn, info, debug or trace), or a filter such as larder=debug
@@ -55,11 +56,12 @@ pub struct GlobalOptions {
         value_name = "SECONDS"
     )]
     pub reader_deadline: Option<u32>,
-    /// Maximum size of a mount's disk cache, such as 10GiB [default: a tenth of the disk, at least 1GiB]
+    /// Maximum size of a mount's disk cache, such as 10GiB [default: a tenth of the disk, at least
+    /// 1GiB]
     #[arg(long, global = true, env = "LARDER_CACHE_SIZE", value_name = "SIZE")]
     pub cache_size: Option<String>,
-    /// Programs that scan many files, and may therefore only read what is already cached [default: updatedb,
-    /// the GNOME and KDE indexers, and thumbnailers]
+    /// Programs that scan many files, and may therefore only read what is already cached [default:
+    /// updatedb, the GNOME and KDE indexers, and thumbnailers]
     #[arg(
         long,
         global = true,
@@ -86,7 +88,8 @@ pub struct GlobalOptions {
 /// Options of a server.
 #[derive(Args, Debug, Clone, Default)]
 pub struct ServerOptions {
-    /// Address to listen on. Use 0.0.0.0 to accept connections from other machines [default: 127.0.0.1:4918]
+    /// Address to listen on. Use 0.0.0.0 to accept connections from other machines [default:
+    /// 127.0.0.1:4918]
     #[arg(long, env = "LARDER_LISTEN", value_name = "ADDR", value_parser = parse_listen_address)]
     #[arg(help_heading = "Network")]
     pub listen: Option<SocketAddr>,
@@ -106,8 +109,8 @@ pub struct ServerOptions {
         help_heading = "TLS"
     )]
     pub tls_key: Option<PathBuf>,
-    /// Generate a self-signed certificate, which clients verify by its fingerprint. This is the default when
-    /// the server accepts connections from other machines
+    /// Generate a self-signed certificate, which clients verify by its fingerprint. This is the
+    /// default when the server accepts connections from other machines
     #[arg(
         long,
         env = "LARDER_TLS_SELF_SIGNED",
@@ -120,8 +123,8 @@ pub struct ServerOptions {
     )]
     #[arg(help_heading = "TLS")]
     pub tls_self_signed: Option<bool>,
-    /// Obtain and renew a certificate for these domains from Let's Encrypt or another ACME CA, and accept the
-    /// CA's terms of service. Port 443 of each domain must reach this server
+    /// Obtain and renew a certificate for these domains from Let's Encrypt or another ACME CA, and
+    /// accept the CA's terms of service. Port 443 of each domain must reach this server
     #[arg(
         long,
         env = "LARDER_TLS_ACME",
@@ -146,7 +149,8 @@ pub struct ServerOptions {
         help_heading = "TLS"
     )]
     pub tls_acme_ca: Option<PathBuf>,
-    /// Allow plain HTTP from other machines. Anyone on the network can then read passwords and files
+    /// Allow plain HTTP from other machines. Anyone on the network can then read passwords and
+    /// files
     #[arg(
         long,
         env = "LARDER_INSECURE_HTTP",
@@ -159,7 +163,8 @@ pub struct ServerOptions {
     )]
     #[arg(help_heading = "TLS")]
     pub insecure_http: Option<bool>,
-    /// Reverse proxies whose forwarded client addresses are trusted, such as 127.0.0.1 or 10.0.0.0/8
+    /// Reverse proxies whose forwarded client addresses are trusted, such as 127.0.0.1 or
+    /// 10.0.0.0/8
     #[arg(
         long,
         env = "LARDER_TRUSTED_PROXY",
@@ -168,8 +173,8 @@ pub struct ServerOptions {
     )]
     #[arg(help_heading = "Network")]
     pub trusted_proxy: Option<Vec<Network>>,
-    /// URL at which users reach the server, such as https://host, or https://host/drive behind a reverse
-    /// proxy
+    /// URL at which users reach the server, such as https://host, or https://host/drive behind a
+    /// reverse proxy
     #[arg(
         long,
         env = "LARDER_PUBLIC_URL",
@@ -193,8 +198,8 @@ pub struct ServerOptions {
         help_heading = "Limits"
     )]
     pub limit_up: Option<String>,
-    /// Maximum file requests per second for each user, counting WebDAV, devices and upload chunks. Further
-    /// requests are delayed [default: 10000]
+    /// Maximum file requests per second for each user, counting WebDAV, devices and upload chunks.
+    /// Further requests are delayed [default: 10000]
     #[arg(long, env = "LARDER_REQUESTS_PER_USER", value_name = "NUMBER")]
     #[arg(help_heading = "Limits")]
     pub requests_per_user: Option<u32>,
@@ -261,8 +266,8 @@ pub struct ServerOptions {
     /// Backup options.
     #[command(flatten)]
     pub backup: BackupOptions,
-    /// Join a failover cluster that is coordinated through postgres://USER@HOST/DATABASE. Requires --backup
-    /// and --backup-key. The database password can be set in PGPASSWORD
+    /// Join a failover cluster that is coordinated through postgres://USER@HOST/DATABASE. Requires
+    /// --backup and --backup-key. The database password can be set in PGPASSWORD
     #[arg(
         long,
         env = "LARDER_CLUSTER",
@@ -271,8 +276,8 @@ pub struct ServerOptions {
     )]
     #[arg(help_heading = "High availability")]
     pub cluster: Option<String>,
-    /// URL or shell command that receives a message when a health warning begins or ends, and when someone
-    /// replaces or deletes many old files
+    /// URL or shell command that receives a message when a health warning begins or ends, and when
+    /// someone replaces or deletes many old files
     #[arg(
         long,
         env = "LARDER_NOTIFY",
@@ -281,8 +286,8 @@ pub struct ServerOptions {
     )]
     #[arg(help_heading = "Monitoring")]
     pub notify: Option<String>,
-    /// Show an existing folder as a read-only project, without copying it. Can be repeated. The files are
-    /// not part of the backup or the history
+    /// Show an existing folder as a read-only project, without copying it. Can be repeated. The
+    /// files are not part of the backup or the history
     #[arg(
         long,
         env = "LARDER_SHOW",
@@ -299,13 +304,13 @@ pub struct ServerOptions {
 #[derive(Args, Debug, Clone, Default)]
 #[command(next_help_heading = "Backup")]
 pub struct BackupOptions {
-    /// Keep an encrypted backup in a directory on another disk, or at s3://BUCKET/PREFIX. A bucket also lets
-    /// the drive grow beyond its disk. It requires AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and
-    /// AWS_ENDPOINT_URL for providers other than Amazon
+    /// Keep an encrypted backup in a directory on another disk, or at s3://BUCKET/PREFIX. A bucket
+    /// also lets the drive grow beyond its disk. It requires AWS_ACCESS_KEY_ID and
+    /// AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL for providers other than Amazon
     #[arg(long, env = "LARDER_BACKUP", value_name = "DIR|URL")]
     pub backup: Option<String>,
-    /// Key file (64 hex digits) of the backup. The environment variable may contain the key itself [default:
-    /// generate a key]
+    /// Key file (64 hex digits) of the backup. The environment variable may contain the key itself
+    /// [default: generate a key]
     #[arg(long, env = "LARDER_BACKUP_KEY", value_name = "FILE")]
     pub backup_key: Option<PathBuf>,
     /// How soon changes are uploaded to the backup [default: 60s]
@@ -314,19 +319,21 @@ pub struct BackupOptions {
     /// How long the backup keeps restore points [default: 30d]
     #[arg(long, env = "LARDER_BACKUP_RETENTION", value_name = "TIME")]
     pub backup_retention: Option<String>,
-    /// Offload data to the backup when the drive uses more disk space than this, or off to use the whole
-    /// disk. A backup in a directory is used for offloading only if this is set [default: off]
+    /// Offload data to the backup when the drive uses more disk space than this, or off to use the
+    /// whole disk. A backup in a directory is used for offloading only if this is set [default:
+    /// off]
     #[arg(long, env = "LARDER_BACKUP_LOCAL_SIZE", value_name = "SIZE")]
     pub backup_local_size: Option<String>,
-    /// Maximum size of a drive that offloads to its backup [default: four times the size of the disk]
+    /// Maximum size of a drive that offloads to its backup [default: four times the size of the
+    /// disk]
     #[arg(long, env = "LARDER_DRIVE_SIZE", value_name = "SIZE")]
     pub drive_size: Option<String>,
-    /// Restore the drive from the backup in a directory or at s3://BUCKET/PREFIX if the data directory is
-    /// empty, and continue backing up there. Stop the old server first
+    /// Restore the drive from the backup in a directory or at s3://BUCKET/PREFIX if the data
+    /// directory is empty, and continue backing up there. Stop the old server first
     #[arg(long, env = "LARDER_RESTORE_FROM", value_name = "DIR|URL")]
     pub restore_from: Option<String>,
-    /// With --restore-from, do not ask before taking the backup away from the server that made it. Required
-    /// without a terminal
+    /// With --restore-from, do not ask before taking the backup away from the server that made it.
+    /// Required without a terminal
     #[arg(
         long,
         env = "LARDER_TAKE_OVER",
@@ -338,12 +345,12 @@ pub struct BackupOptions {
         value_parser = BoolishValueParser::new()
     )]
     pub take_over: Option<bool>,
-    /// With --restore-from, serve a temporary view of the drive at this time, such as "2026-11-20 18:00", or
-    /// 2h for two hours ago. This does not affect the backup or the running server
+    /// With --restore-from, serve a temporary view of the drive at this time, such as "2026-11-20
+    /// 18:00", or 2h for two hours ago. This does not affect the backup or the running server
     #[arg(long, value_name = "TIME")]
     pub at: Option<String>,
-    /// With --restore-from, restore what is left even if the backup has lost objects, and list what is
-    /// missing
+    /// With --restore-from, restore what is left even if the backup has lost objects, and list what
+    /// is missing
     #[arg(long)]
     pub salvage: bool,
 }
@@ -393,8 +400,8 @@ pub struct ProviderOptions {
 /// Options of a mount.
 #[derive(Args, Debug, Clone, Default)]
 pub struct MountOptions {
-    /// Options as in mount(8): ro, allow_other, noexec, suid, dev, sync, nonempty, default_permissions and
-    /// allow_idmap. Add remount to change the options of an existing mount
+    /// Options as in mount(8): ro, allow_other, noexec, suid, dev, sync, nonempty,
+    /// default_permissions and allow_idmap. Add remount to change the options of an existing mount
     #[arg(
         short = 'o',
         long = "options",
@@ -405,12 +412,13 @@ pub struct MountOptions {
     pub options: Vec<String>,
 }
 
-/// Policies for a mount of a server's project. Policies that are not given keep their current values.
+/// Policies for a mount of a server's project. Policies that are not given keep their current
+/// values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args, Serialize, Deserialize)]
 pub struct MountPolicy {
-    /// What happens when an application reads a file whose fetch is paused: "fetch" downloads the data
-    /// anyway, and "wait" blocks until the fetch is resumed, for up to --reader-deadline seconds [default:
-    /// fetch]
+    /// What happens when an application reads a file whose fetch is paused: "fetch" downloads the
+    /// data anyway, and "wait" blocks until the fetch is resumed, for up to --reader-deadline
+    /// seconds [default: fetch]
     #[arg(
         long,
         value_enum,
@@ -420,9 +428,9 @@ pub struct MountPolicy {
     )]
     #[arg(help_heading = "Mount options")]
     pub paused_reads: Option<PausedReads>,
-    /// How to resolve files that changed both here and on the server: keep-both (save the local version as a
-    /// conflict copy), keep-newest, keep-local or keep-server. The losing version stays in the file's history
-    /// [default: keep-both]
+    /// How to resolve files that changed both here and on the server: keep-both (save the local
+    /// version as a conflict copy), keep-newest, keep-local or keep-server. The losing version
+    /// stays in the file's history [default: keep-both]
     #[arg(
         long,
         value_enum,

@@ -1,5 +1,5 @@
-//! Locates the current user's configuration and data directories. Source: XDG Base Directory Specification
-//! 0.8.
+//! Locates the current user's configuration and data directories. Source: XDG Base Directory
+//! Specification 0.8.
 
 use larder_core::{Error, Result};
 use std::path::{Path, PathBuf};
@@ -41,7 +41,8 @@ pub fn desktop_thumbnails() -> Option<PathBuf> {
 
 /// Data directory of the system service. Source: systemd/larder.service.
 pub const SERVICE_DATA: &str = "/var/lib/larder";
-/// The drop-in that ties the system service to its data disk. It exists only if the drive is on such a disk.
+/// The drop-in that ties the system service to its data disk. It exists only if the drive is on
+/// such a disk.
 pub const SERVICE_DISK_DROP_IN: &str = "/etc/systemd/system/larder.service.d/data-disk.conf";
 
 /// Checks that the data disk is present, if `data` is the system service's directory.
@@ -62,14 +63,15 @@ pub fn check_service_disk(data: &Path) -> Result<()> {
     )
 }
 
-/// Returns true if `data` contains a drive, or would if the service's data disk were mounted. Commands must
-/// then use `data`, rather than fall back to another drive.
+/// Returns true if `data` contains a drive, or would if the service's data disk were mounted.
+/// Commands must then use `data`, rather than fall back to another drive.
 pub fn is_set_up(data: &Path) -> bool {
     contains_drive(data) || check_service_disk(data).is_err()
 }
 
-/// Returns the default data directory. This is the system service's directory if it contains a drive that the
-/// user can see and the user has no drive of their own. Otherwise it is the user's own directory.
+/// Returns the default data directory. This is the system service's directory if it contains a
+/// drive that the user can see and the user has no drive of their own. Otherwise it is the user's
+/// own directory.
 pub fn default_data() -> Option<PathBuf> {
     choose_default_data(personal_data(), Path::new(SERVICE_DATA))
 }
@@ -79,8 +81,8 @@ pub fn personal_data() -> Option<PathBuf> {
     Some(user_data()?.join("larder"))
 }
 
-/// Returns the drives found at the default location in each directory under `/home`, skipping any that the
-/// current user cannot see.
+/// Returns the drives found at the default location in each directory under `/home`, skipping any
+/// that the current user cannot see.
 pub fn drives_in_home_directories() -> Vec<PathBuf> {
     let homes = std::fs::read_dir("/home").into_iter().flatten().flatten();
     let drives = homes.map(|home| home.path().join(".local/share/larder"));
@@ -105,7 +107,8 @@ pub fn contains_drive(data: &Path) -> bool {
     DRIVE_ENTRIES.iter().any(|name| data.join(name).exists())
 }
 
-/// Returns the parent of all mounts' data directories, which are grouped into one subdirectory per server.
+/// Returns the parent of all mounts' data directories, which are grouped into one subdirectory per
+/// server.
 pub fn devices_data() -> Option<PathBuf> {
     Some(user_data()?.join("larder-devices"))
 }
@@ -120,11 +123,12 @@ pub fn logins_directory() -> Option<PathBuf> {
     Some(config_directory()?.join("servers"))
 }
 
-/// Returns the folders inside `dir` that must never be sent to another machine, as paths relative to `dir`.
+/// Returns the folders inside `dir` that must never be sent to another machine, as paths relative
+/// to `dir`.
 ///
-/// These are the folder with the user's saved logins, and the data directories of drives, mounts and
-/// published folders. If a data directory is in a custom location, pass it as `data`. The path `dir` must not
-/// contain symlinks.
+/// These are the folder with the user's saved logins, and the data directories of drives, mounts
+/// and published folders. If a data directory is in a custom location, pass it as `data`. The path
+/// `dir` must not contain symlinks.
 pub fn private_folders(dir: &Path, data: Option<PathBuf>) -> Vec<PathBuf> {
     let standard = [
         logins_directory(),
@@ -147,8 +151,8 @@ pub fn no_home_error() -> Error {
     Error::invalid("--data is required: this user has no home directory")
 }
 
-/// Returns the directory named by the XDG variable `variable`, falling back to `in_home` under the home
-/// directory.
+/// Returns the directory named by the XDG variable `variable`, falling back to `in_home` under the
+/// home directory.
 #[expect(
     clippy::disallowed_methods,
     reason = "only the program itself reads the environment"

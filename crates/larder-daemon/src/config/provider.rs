@@ -79,8 +79,8 @@ impl Config {
     }
 }
 
-/// Returns the provider's host, or `None` if `issuer` is not a valid issuer URL. Plain HTTP is only allowed
-/// for a provider on this machine.
+/// Returns the provider's host, or `None` if `issuer` is not a valid issuer URL. Plain HTTP is only
+/// allowed for a provider on this machine.
 fn issuer_host(issuer: &str) -> Option<String> {
     let url: Uri = issuer.parse().ok()?;
     let host = url

@@ -18,19 +18,19 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Allowed range of `--requests-per-user`. A request over the limit is delayed by at most a second, and fails
-/// if it would have to wait longer. A lower limit would therefore cause errors for applications that send
-/// requests in bursts.
+/// Allowed range of `--requests-per-user`. A request over the limit is delayed by at most a second,
+/// and fails if it would have to wait longer. A lower limit would therefore cause errors for
+/// applications that send requests in bursts.
 const REQUESTS_PER_USER_RANGE: RangeInclusive<u32> = 100..=1_000_000;
 /// Default of `--client-timeout`, in seconds.
 const DEFAULT_CLIENT_TIMEOUT_S: u32 = 30;
 /// Bounds of `--client-timeout`, in seconds.
 const CLIENT_TIMEOUT_RANGE_S: RangeInclusive<u32> = 1..=3600;
-/// Allowed range of `--upload-chunk-size`. With smaller parts, the per-request overhead outweighs the
-/// payload.
+/// Allowed range of `--upload-chunk-size`. With smaller parts, the per-request overhead outweighs
+/// the payload.
 const UPLOAD_CHUNK_RANGE_BYTES: RangeInclusive<u64> = 64 << 10..=1 << 30;
-/// Allowed range of `--room-transfers` and `--room-user-transfers`. A room tracks up to 100 offers and
-/// transfers.
+/// Allowed range of `--room-transfers` and `--room-user-transfers`. A room tracks up to 100 offers
+/// and transfers.
 const ROOM_TRANSFERS_RANGE: RangeInclusive<u32> = 1..=50;
 /// Bounds of `--uploads-per-user`.
 const UPLOADS_PER_USER_RANGE: RangeInclusive<u32> = 1..=10_000;
@@ -68,7 +68,8 @@ pub struct ServerSettings {
     pub notify: Option<NotifyTarget>,
     /// The folders to show in place, as absolute paths. They need not exist.
     pub show: Vec<PathBuf>,
-    /// The configuration file and the secret files that it or the server's flags name, as canonical paths.
+    /// The configuration file and the secret files that it or the server's flags name, as canonical
+    /// paths.
     pub secret_files: Vec<PathBuf>,
 }
 
@@ -91,7 +92,8 @@ impl Config {
             .or(self.file.insecure_http)
             .unwrap_or(false);
         let certificate = match self.certificate(options)? {
-            // Default to TLS, so that passwords and files never leave this machine unencrypted by accident.
+            // Default to TLS, so that passwords and files never leave this machine unencrypted by
+            // accident.
             None if !listen.ip().is_loopback() && !insecure => Some(CertificateSource::SelfSigned),
             given => given,
         };
@@ -142,8 +144,8 @@ impl Config {
             .collect()
     }
 
-    /// Returns the folders to show in place, as absolute paths without duplicates. Ignores empty values, so
-    /// that a setting can be cleared.
+    /// Returns the folders to show in place, as absolute paths without duplicates. Ignores empty
+    /// values, so that a setting can be cleared.
     ///
     /// # Errors
     /// `Invalid` for too many folders, or a path that is not UTF-8 or does not end with a name.
@@ -297,8 +299,8 @@ impl Config {
         networks.collect::<Result<_>>().map(TrustedProxies::new)
     }
 
-    /// Returns the public URL. It defaults to the first ACME domain, because a CA only issues certificates
-    /// for names under which the server is reachable.
+    /// Returns the public URL. It defaults to the first ACME domain, because a CA only issues
+    /// certificates for names under which the server is reachable.
     fn public_url(
         &self,
         options: &ServerOptions,
@@ -328,7 +330,8 @@ impl Config {
         })
     }
 
-    /// Parses the bandwidth limit for one direction from `flag`, falling back to the configuration file.
+    /// Parses the bandwidth limit for one direction from `flag`, falling back to the configuration
+    /// file.
     fn limit(&self, direction: Direction, flag: Option<&str>) -> Result<Option<Timetable>> {
         let (key, in_file) = match direction {
             Direction::Down => ("limit-down", &self.file.limit_down),

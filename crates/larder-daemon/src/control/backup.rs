@@ -1,4 +1,5 @@
-//! Implements `larder backup status` and the other backup commands. Their responses never contain secrets.
+//! Implements `larder backup status` and the other backup commands. Their responses never contain
+//! secrets.
 
 use super::protocol::{BackupRequest, encode};
 use super::store::{ScrubResponse, damaged_paths};
@@ -83,8 +84,9 @@ pub fn execute(
         }
         BackupRequest::Verify { quick } => encode(verify(opened, backup, quick, progress)),
         BackupRequest::Drill => encode(match drill(opened.settings(), drive_backup, progress) {
-            // The drill ran out of disk space, so offload as much as possible and retry. Automatic offloading
-            // keeps only a sixteenth of a small disk free, which is less than the drill needs.
+            // The drill ran out of disk space, so offload as much as possible and retry. Automatic
+            // offloading keeps only a sixteenth of a small disk free, which is less than the drill
+            // needs.
             Err(error)
                 if error.kind().is_full() && backup.offload_all().is_ok_and(|bytes| bytes > 0) =>
             {
@@ -162,7 +164,8 @@ fn verify(
     })
 }
 
-/// Returns a callback that adds a byte count to `done` and reports progress. `total` is 0 if unknown.
+/// Returns a callback that adds a byte count to `done` and reports progress. `total` is 0 if
+/// unknown.
 fn progress_counter(
     step: &'static str,
     done: &mut u64,
@@ -181,8 +184,8 @@ fn progress_counter(
     }
 }
 
-/// Checks a drive that has just been salvaged. Returns the lost objects that the restore itself did not need,
-/// and the result of a scrub, which lists the damaged files.
+/// Checks a drive that has just been salvaged. Returns the lost objects that the restore itself did
+/// not need, and the result of a scrub, which lists the damaged files.
 pub fn find_damage(store: &StoreSettings) -> Result<(Vec<String>, ScrubResponse)> {
     let opened = OpenDrive::open(store)?;
     let check = || {

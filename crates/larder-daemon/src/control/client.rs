@@ -1,5 +1,5 @@
-//! The client side of the control socket. A request goes to the process that has the drive open. If there is
-//! no such process, the drive is opened in this process instead.
+//! The client side of the control socket. A request goes to the process that has the drive open. If
+//! there is no such process, the drive is opened in this process instead.
 
 use super::handlers::RequestHandler;
 use super::handover::{self, Handover};
@@ -28,15 +28,17 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-/// How long to wait for a process that has the drive open but is not accepting commands, because it is
-/// starting or shutting down.
+/// How long to wait for a process that has the drive open but is not accepting commands, because it
+/// is starting or shutting down.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Like `BUSY_TIMEOUT`, but for mount operations. It is longer because a process that is shutting down first
-/// gives the applications that use each mount a few seconds to finish, and then commits their writes.
+/// Like `BUSY_TIMEOUT`, but for mount operations. It is longer because a process that is shutting
+/// down first gives the applications that use each mount a few seconds to finish, and then commits
+/// their writes.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Polling interval while waiting for another process.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often a command that is waiting for a response checks whether the other process has been suspended.
+/// How often a command that is waiting for a response checks whether the other process has been
+/// suspended.
 const SUSPEND_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum size of an extended attribute value. Source: xattr(7).
@@ -71,8 +73,8 @@ pub fn execute(
     }
 }
 
-/// Opens the drive for a long-running process. If a short-lived command currently has the drive open, waits
-/// for the command to finish.
+/// Opens the drive for a long-running process. If a short-lived command currently has the drive
+/// open, waits for the command to finish.
 ///
 /// # Errors
 /// `Conflict` if a server or mount has the drive open, and errors from [`OpenDrive::open`].
@@ -90,8 +92,8 @@ pub fn open(settings: &StoreSettings) -> Result<OpenDrive> {
     }
 }
 
-/// Decodes a response. Fields that have a default may be missing, because a server of another version may not
-/// send them.
+/// Decodes a response. Fields that have a default may be missing, because a server of another
+/// version may not send them.
 ///
 /// # Errors
 /// `Unavailable` if the response does not match `T`.
@@ -105,8 +107,8 @@ fn unknown_response(error: serde_json::Error) -> Error {
         .with_hint(RESTART_HINT)
 }
 
-/// Makes a REST call about the history of `path`, like [`execute`]. If the user lacks permission to open the
-/// data directory, the call is sent through a mount of the drive instead.
+/// Makes a REST call about the history of `path`, like [`execute`]. If the user lacks permission to
+/// open the data directory, the call is sent through a mount of the drive instead.
 pub fn request_history(settings: &StoreSettings, path: &[u8], call: RestCall) -> Result<Value> {
     let request = ControlRequest::RestOnDrive { call };
     match connect(settings) {
@@ -118,8 +120,8 @@ pub fn request_history(settings: &StoreSettings, path: &[u8], call: RestCall) ->
     }
 }
 
-/// Executes `request`, which concerns `path`, through a mount of the drive. Returns `None` if the drive is
-/// not mounted.
+/// Executes `request`, which concerns `path`, through a mount of the drive. Returns `None` if the
+/// drive is not mounted.
 fn send_through_mount(
     settings: &StoreSettings,
     path: &[u8],
@@ -156,11 +158,12 @@ fn send_through_mount(
     })
 }
 
-/// Executes `request` in the process that has the drive open. Returns `None` if there is no such process.
+/// Executes `request` in the process that has the drive open. Returns `None` if there is no such
+/// process.
 ///
 /// # Errors
-/// `Unavailable` if the request is read-only and the process is suspended, and any error from the request
-/// itself.
+/// `Unavailable` if the request is read-only and the process is suspended, and any error from the
+/// request itself.
 pub fn send_to_running(
     settings: &StoreSettings,
     request: &ControlRequest,
@@ -202,8 +205,8 @@ pub fn is_running(settings: &StoreSettings) -> Result<bool> {
     connect(settings).map(|stream| stream.is_some())
 }
 
-/// Subscribes to events from the process that has the drive open, and calls `on_event` for each until it
-/// returns false. Returns `None` if there is no such process.
+/// Subscribes to events from the process that has the drive open, and calls `on_event` for each
+/// until it returns false. Returns `None` if there is no such process.
 pub fn subscribe(
     settings: &StoreSettings,
     request: &ControlRequest,
@@ -218,8 +221,8 @@ pub fn subscribe(
     response(stream, &|_| {}, on_event).map(|_| Some(()))
 }
 
-/// Like [`send_to_running`], but waits for a process that is starting or shutting down, and retries if the
-/// process dies before responding. The request must be idempotent.
+/// Like [`send_to_running`], but waits for a process that is starting or shutting down, and retries
+/// if the process dies before responding. The request must be idempotent.
 pub fn request_with_retry(
     settings: &StoreSettings,
     request: &ControlRequest,
@@ -240,22 +243,23 @@ pub fn request_with_retry(
     }
 }
 
-/// Waits until the process that unmounted the drive has released the data directory. At that point all data
-/// is durable, and the directory is safe to copy or delete.
+/// Waits until the process that unmounted the drive has released the data directory. At that point
+/// all data is durable, and the directory is safe to copy or delete.
 ///
-/// `exiting_pid` is the process's PID if it has announced that it is exiting. With `None`, this also returns
-/// as soon as the process that holds the directory accepts commands, because that process is not shutting
-/// down.
+/// `exiting_pid` is the process's PID if it has announced that it is exiting. With `None`, this
+/// also returns as soon as the process that holds the directory accepts commands, because that
+/// process is not shutting down.
 ///
 /// # Errors
-/// `Unavailable` if the process still holds the directory after a minute, and errors from opening the lock
-/// file.
+/// `Unavailable` if the process still holds the directory after a minute, and errors from opening
+/// the lock file.
 pub fn wait_for_exit(settings: &StoreSettings, exiting_pid: Option<u32>) -> Result<()> {
     let started = tick();
     while let Some(holder) = lock_holder(settings)? {
         let has_exited = match exiting_pid {
-            // A different PID means that the process has exited and another one has opened the drive. A
-            // missing PID proves nothing, because the PID cannot be written if the disk is full.
+            // A different PID means that the process has exited and another one has opened the
+            // drive. A missing PID proves nothing, because the PID cannot be written if the disk is
+            // full.
             Some(pid) => holder.parse::<u32>().is_ok_and(|holder| holder != pid),
             None => connect(settings)?.is_some(),
         };
@@ -274,8 +278,8 @@ pub fn wait_for_exit(settings: &StoreSettings, exiting_pid: Option<u32>) -> Resu
     Ok(())
 }
 
-/// Returns true if a process has the drive open. A process holds the data directory's lock until all its data
-/// is durable.
+/// Returns true if a process has the drive open. A process holds the data directory's lock until
+/// all its data is durable.
 fn is_open(settings: &StoreSettings) -> Result<bool> {
     lock_holder(settings).map(|holder| holder.is_some())
 }
@@ -351,8 +355,8 @@ fn round_trip(
     response(CheckedStream { stream, settings }, progress, &mut |_| true)
 }
 
-/// Returns true for read-only requests, which are safe to abandon. A suspended process would still execute
-/// any other request when it resumes, even though the command had reported failure.
+/// Returns true for read-only requests, which are safe to abandon. A suspended process would still
+/// execute any other request when it resumes, even though the command had reported failure.
 fn is_read_only(request: &ControlRequest) -> bool {
     use ControlRequest::{Metrics, Push, Status, Why, WhyFetched};
     matches!(
@@ -361,8 +365,8 @@ fn is_read_only(request: &ControlRequest) -> bool {
     )
 }
 
-/// A connection whose reads fail instead of hanging if the other process is suspended by SIGSTOP. The stream
-/// must have a read timeout.
+/// A connection whose reads fail instead of hanging if the other process is suspended by SIGSTOP.
+/// The stream must have a read timeout.
 struct CheckedStream<'a> {
     stream: UnixStream,
     settings: &'a StoreSettings,
@@ -372,8 +376,8 @@ impl CheckedStream<'_> {
     /// Checks that the other process is able to respond.
     ///
     /// # Errors
-    /// `Unavailable` if the process that has the drive open is suspended, and errors from opening the lock
-    /// file.
+    /// `Unavailable` if the process that has the drive open is suspended, and errors from opening
+    /// the lock file.
     fn check(&self) -> Result<()> {
         let holder = lock_holder(self.settings)?.and_then(|holder| holder.parse::<u32>().ok());
         let Some(pid) = holder.filter(|pid| larder_fuse::is_stopped(*pid)) else {
@@ -398,16 +402,16 @@ impl Read for CheckedStream<'_> {
     }
 }
 
-/// Converts an I/O error on the connection. An error from [`CheckedStream::check`] is passed through, and
-/// anything else is reported as a closed connection.
+/// Converts an I/O error on the connection. An error from [`CheckedStream::check`] is passed
+/// through, and anything else is reported as a closed connection.
 fn connection_error(error: io::Error) -> Error {
     error.downcast().unwrap_or_else(|error| {
         Error::unavailable("the server closed the connection").with_source(error)
     })
 }
 
-/// Returns true for a disconnect reported by [`connection_error`], as opposed to an error response from the
-/// server.
+/// Returns true for a disconnect reported by [`connection_error`], as opposed to an error response
+/// from the server.
 fn is_disconnect(error: &Error) -> bool {
     error.kind() == ErrorKind::Unavailable
         && error

@@ -1,5 +1,5 @@
-//! Implements `larder conflicts`, which handles files that changed both on this device and on the server, and
-//! for which both versions were kept.
+//! Implements `larder conflicts`, which handles files that changed both on this device and on the
+//! server, and for which both versions were kept.
 
 use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
@@ -13,16 +13,17 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConflictResponse {
-    /// The mount point that the paths are relative to, filled in by the command. `None` for a synced folder,
-    /// which reports full paths.
+    /// The mount point that the paths are relative to, filled in by the command. `None` for a
+    /// synced folder, which reports full paths.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mount: Option<String>,
-    /// Path of the file with the server's content. For a file in the recovery folder, this is its original
-    /// path.
+    /// Path of the file with the server's content. For a file in the recovery folder, this is its
+    /// original path.
     pub path: String,
     /// Path of the conflict copy.
     pub copy: String,
-    /// What the conflict is about: `content` or `name`, or `recovered` for an item in the recovery folder.
+    /// What the conflict is about: `content` or `name`, or `recovered` for an item in the recovery
+    /// folder.
     pub over: String,
     /// When the conflict was detected.
     pub at: String,
@@ -67,7 +68,8 @@ pub fn list(opened: &OpenDrive, path: &DrivePath) -> Result<Vec<ConflictResponse
 /// Resolves the conflict that `path` is one side of.
 ///
 /// # Errors
-/// `Invalid` if the drive is not a mirror, and errors from [`larder_sync::conflict::resolve_conflict`].
+/// `Invalid` if the drive is not a mirror, and errors from
+/// [`larder_sync::conflict::resolve_conflict`].
 pub fn resolve(opened: &OpenDrive, path: &DrivePath, keep: Keep) -> Result<ConflictResponse> {
     require_session(opened)?;
     let resolved =

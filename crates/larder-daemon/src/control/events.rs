@@ -1,7 +1,9 @@
-//! Streams events for `larder admin events`: changes to the drive, and the progress of fetches and pushes.
+//! Streams events for `larder admin events`: changes to the drive, and the progress of fetches and
+//! pushes.
 //!
-//! Each commit appends its changes to a bounded queue. The subscriber's own thread resolves their paths and
-//! sends them as fast as the client reads. A client that falls behind is told how many changes it missed.
+//! Each commit appends its changes to a bounded queue. The subscriber's own thread resolves their
+//! paths and sends them as fast as the client reads. A client that falls behind is told how many
+//! changes it missed.
 
 use super::fetches::{self, TransferResponse};
 use crate::drive::open_drive::OpenDrive;
@@ -109,8 +111,8 @@ impl EventSubscription {
         self.wakeup.notify_all();
     }
 
-    /// Waits until there are changes or the next progress poll is due. Returns the queued changes and the
-    /// number of changes that were dropped, or `None` once the subscription is closed.
+    /// Waits until there are changes or the next progress poll is due. Returns the queued changes
+    /// and the number of changes that were dropped, or `None` once the subscription is closed.
     fn next_batch(&self) -> Option<(VecDeque<(Frontend, CatalogChange)>, u64)> {
         let mut pending = self.pending.lock();
         let idle = |pending: &mut EventQueue| pending.changes.is_empty() && !pending.is_closed;
@@ -121,8 +123,8 @@ impl EventSubscription {
     }
 }
 
-/// Streams the events at or under `root` to `send`. Returns when `subscription` is closed, or when `send`
-/// returns false because the client has disconnected.
+/// Streams the events at or under `root` to `send`. Returns when `subscription` is closed, or when
+/// `send` returns false because the client has disconnected.
 ///
 /// # Errors
 /// `NotFound` if the path does not exist, and index errors.
@@ -163,8 +165,8 @@ pub fn send_events(
     Ok(())
 }
 
-/// Converts a catalog change to an event. Returns `None` if the change is outside `root`, or if its folder no
-/// longer exists.
+/// Converts a catalog change to an event. Returns `None` if the change is outside `root`, or if its
+/// folder no longer exists.
 fn change_to_event(
     drive: &Drive,
     root: &DrivePath,
@@ -262,8 +264,8 @@ impl ReportedState {
     }
 }
 
-/// Returns up to [`MAX_FETCHES_PER_POLL`] states from `current` that differ from `reported`, and records them
-/// in `reported`.
+/// Returns up to [`MAX_FETCHES_PER_POLL`] states from `current` that differ from `reported`, and
+/// records them in `reported`.
 fn take_unreported<T: Clone + PartialEq>(
     reported: &mut HashMap<NodeId, T>,
     current: Vec<(NodeId, T)>,

@@ -1,5 +1,5 @@
-//! Implements `fetch`, `pause`, `resume` and `cancel`, and the fetch section of `status`. The work is done by
-//! `larder_drive::Fetcher`, which only exists for mirrored drives.
+//! Implements `fetch`, `pause`, `resume` and `cancel`, and the fetch section of `status`. The work
+//! is done by `larder_drive::Fetcher`, which only exists for mirrored drives.
 
 use larder_core::{DrivePath, Error, NodeId, Result};
 use larder_drive::fetch::{FetchCommand, FetchReason, FetchSummary, FileFetch, PauseFlags};
@@ -145,8 +145,8 @@ pub struct TransferResponse {
     pub limit_bytes_per_s: Option<u64>,
     /// The reason for the failure, if the fetch failed.
     pub reason: Option<String>,
-    /// The same progress again, under the field names that older interfaces use, for compatibility with other
-    /// applications.
+    /// The same progress again, under the field names that older interfaces use, for compatibility
+    /// with other applications.
     #[serde(flatten, skip_deserializing)]
     pub older: FileProgress,
 }
@@ -239,8 +239,8 @@ pub fn list_under(drive: &Drive, root: &DrivePath) -> Result<Vec<FileFetch>> {
     Ok(fetcher.report(drive.resolve(root)?.id).files)
 }
 
-/// Returns the causes of the fetches at or under `root`, newest first. Files that are now hidden are
-/// identified by node ID instead of by path.
+/// Returns the causes of the fetches at or under `root`, newest first. Files that are now hidden
+/// are identified by node ID instead of by path.
 ///
 /// # Errors
 /// `Invalid` if the drive is not a mirror.

@@ -1,8 +1,8 @@
-//! Executes control requests on an open drive, either in a daemon or in a command that opened the drive
-//! itself.
+//! Executes control requests on an open drive, either in a daemon or in a command that opened the
+//! drive itself.
 //!
-//! `execute` dispatches each request to the module for its subject. A command has no `DaemonDeps`, so it
-//! cannot handle requests about mounts or metrics.
+//! `execute` dispatches each request to the module for its subject. A command has no `DaemonDeps`,
+//! so it cannot handle requests about mounts or metrics.
 
 use super::fetches::FetchOptions;
 use super::phases::report_phases;
@@ -217,8 +217,8 @@ impl RequestHandler {
             StoreRequest::Scrub { rate } => {
                 let rate = store::parse_scrub_rate(rate.as_deref())?;
                 let report = self.opened.scrub(rate, progress)?;
-                // If the result cannot be recorded, return it anyway: it matters most when the disk is too
-                // full or too damaged for a commit.
+                // If the result cannot be recorded, return it anyway: it matters most when the disk
+                // is too full or too damaged for a commit.
                 if self.opened.remote_session().is_none()
                     && let Err(error) = health::record_scrub(self.drive(), &report)
                 {
@@ -261,8 +261,8 @@ impl RequestHandler {
     fn pin(&self, path: Vec<u8>) -> Result<RulesResponse> {
         let rules = self.change_pin(path.clone(), RulesChange::Add)?;
         let node = self.drive().resolve(&DrivePath::parse(path)?)?.id;
-        // Ignore errors, for example if there are too many files to count. The rule has taken effect
-        // regardless.
+        // Ignore errors, for example if there are too many files to count. The rule has taken
+        // effect regardless.
         let missing = self
             .drive()
             .fetcher()
@@ -338,8 +338,9 @@ impl RequestHandler {
         })
     }
 
-    /// Pushes unsent changes to the server before this process exits, and returns the files that are still
-    /// unsent. Gives up after `FINAL_PUSH_TIMEOUT`, or earlier if the server is unreachable.
+    /// Pushes unsent changes to the server before this process exits, and returns the files that
+    /// are still unsent. Gives up after `FINAL_PUSH_TIMEOUT`, or earlier if the server is
+    /// unreachable.
     pub fn push_before_exit(&self) -> Result<UnsentFiles> {
         self.opened
             .remote_session()
@@ -348,8 +349,8 @@ impl RequestHandler {
             })
     }
 
-    /// Returns true if this process is exiting because its last mount is gone. After that, no mounts can be
-    /// added.
+    /// Returns true if this process is exiting because its last mount is gone. After that, no
+    /// mounts can be added.
     pub fn should_exit(&self) -> bool {
         self.daemon
             .as_ref()

@@ -1,8 +1,8 @@
-//! Mounts a drive on behalf of an unprivileged server. A command running as root creates the mount and hands
-//! it over to the server.
+//! Mounts a drive on behalf of an unprivileged server. A command running as root creates the mount
+//! and hands it over to the server.
 //!
-//! The server trusts whatever root sends, because root could do the same things without the server. No other
-//! user may hand over a mount.
+//! The server trusts whatever root sends, because root could do the same things without the server.
+//! No other user may hand over a mount.
 
 use super::handlers::RequestHandler;
 use super::protocol::{ControlRequest, MountPoint};
@@ -18,15 +18,15 @@ use std::os::unix::net::UnixStream;
 pub enum Handover {
     /// No handover is needed, because the server can execute the request itself.
     NotNeeded,
-    /// The drive was already mounted and now has an additional mount point. The server does not need to be
-    /// told.
+    /// The drive was already mounted and now has an additional mount point. The server does not
+    /// need to be told.
     BindMounted(MountPoint),
     /// A new mount, and the request to send with it.
     NewMount(PassedMount, ControlRequest),
 }
 
-/// Creates the mount for `request`, if the server at the other end of `stream` runs as a different user and
-/// this process has permission to mount.
+/// Creates the mount for `request`, if the server at the other end of `stream` runs as a different
+/// user and this process has permission to mount.
 ///
 /// # Errors
 /// `Invalid` for an unknown option, and errors from mounting.
@@ -45,7 +45,8 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
     if server_uid == rustix::process::getuid().as_raw() || !larder_fuse::may_mount() {
         return Ok(Handover::NotNeeded);
     }
-    // Let the kernel check permissions, so that one user's process cannot decide what other users may do.
+    // Let the kernel check permissions, so that one user's process cannot decide what other users
+    // may do.
     let options: Vec<String> = options
         .iter()
         .cloned()
@@ -53,8 +54,8 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
         .collect();
     let mut all_options = options.clone();
     if options.iter().any(|option| option == REPLACE_DEAD_OPTION) {
-        // A dead mount is being replaced. The given options belong to the drive's first mount point, so
-        // add any restrictions that this mount point had of its own.
+        // A dead mount is being replaced. The given options belong to the drive's first mount
+        // point, so add any restrictions that this mount point had of its own.
         all_options.extend(
             mount_table::find_at(dir)?
                 .iter()
@@ -96,8 +97,8 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
 /// Starts serving the mount that was handed over with `request`.
 ///
 /// # Errors
-/// `Invalid` if `request` is not a mount request, or if the mount is writable but the drive is read-only
-/// here. Also errors from serving the mount.
+/// `Invalid` if `request` is not a mount request, or if the mount is writable but the drive is
+/// read-only here. Also errors from serving the mount.
 pub fn accept(
     handler: &RequestHandler,
     passed: PassedMount,

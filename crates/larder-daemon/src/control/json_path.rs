@@ -1,8 +1,9 @@
-//! JSON serialization for file system paths. By default, serde rejects paths that are not valid UTF-8.
+//! JSON serialization for file system paths. By default, serde rejects paths that are not valid
+//! UTF-8.
 //!
-//! Use `#[serde(with = "json_path")]` on fields of requests and records. A path is then written as a string
-//! if it is UTF-8, and as an array of bytes otherwise. Responses are meant for people, so their paths are
-//! always strings.
+//! Use `#[serde(with = "json_path")]` on fields of requests and records. A path is then written as
+//! a string if it is UTF-8, and as an array of bytes otherwise. Responses are meant for people, so
+//! their paths are always strings.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::ffi::OsString;

@@ -1,5 +1,6 @@
-//! Implements `larder limit`, which shows and changes bandwidth limits. If a `Limiter` is running, a change
-//! is saved and applied immediately. Otherwise it is only saved, and takes effect at the next start.
+//! Implements `larder limit`, which shows and changes bandwidth limits. If a `Limiter` is running,
+//! a change is saved and applied immediately. Otherwise it is only saved, and takes effect at the
+//! next start.
 
 use super::handlers::RequestHandler;
 use crate::remote::session::RemoteSession;
@@ -17,8 +18,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Bandwidth limits. Each limit is reported both as it is configured and as the rate that is currently in
-/// effect.
+/// Bandwidth limits. Each limit is reported both as it is configured and as the rate that is
+/// currently in effect.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LimitsResponse {
@@ -136,11 +137,12 @@ impl RequestHandler {
         })
     }
 
-    /// Updates limits, and returns the resulting limits for `account`, or all limits if `account` is `None`.
+    /// Updates limits, and returns the resulting limits for `account`, or all limits if `account`
+    /// is `None`.
     ///
     /// # Errors
-    /// `Invalid` if a limit is malformed, or is 0 on a server. `NotFound` if the user or device does not
-    /// exist. Also catalog errors.
+    /// `Invalid` if a limit is malformed, or is 0 on a server. `NotFound` if the user or device
+    /// does not exist. Also catalog errors.
     pub fn update_limits(
         &self,
         account: Option<LimitTarget>,
@@ -177,8 +179,8 @@ impl RequestHandler {
         self.limits(account.as_ref())
     }
 
-    /// Returns the operations that record a change to the limits of `account` in the audit log. Returns none
-    /// on a device, which has no audit log.
+    /// Returns the operations that record a change to the limits of `account` in the audit log.
+    /// Returns none on a device, which has no audit log.
     fn audit_ops(&self, account: Option<&LimitTarget>) -> Result<Vec<Op>> {
         if self.opened().remote_session().is_some() {
             return Ok(Vec::new());
@@ -194,8 +196,8 @@ impl RequestHandler {
         ))
     }
 
-    /// Rejects unknown users and devices. Otherwise the limit would apply to a user or device that is later
-    /// created with the same name.
+    /// Rejects unknown users and devices. Otherwise the limit would apply to a user or device that
+    /// is later created with the same name.
     fn check_account_exists(&self, account: &LimitTarget) -> Result<()> {
         if self.opened().remote_session().is_some() {
             let message = "user and device limits are set on the server: run `larder limit` there, without a mount";
@@ -212,8 +214,9 @@ impl RequestHandler {
         }
     }
 
-    /// Removes the limits of users and devices that no longer exist. Such limits can be left behind when a
-    /// device is removed through the server's API, either by the device itself or by its user.
+    /// Removes the limits of users and devices that no longer exist. Such limits can be left behind
+    /// when a device is removed through the server's API, either by the device itself or by its
+    /// user.
     pub fn remove_orphaned_limits(&self) -> Result<()> {
         if self.opened().remote_session().is_some() {
             // A device has no per-user or per-device limits, only per-file ones.

@@ -1,4 +1,5 @@
-//! Implements `larder admin manifest`, which lists the files that are fully available on this device.
+//! Implements `larder admin manifest`, which lists the files that are fully available on this
+//! device.
 
 use super::handlers::RequestHandler;
 use crate::drive::open_drive::OpenDrive;
@@ -37,11 +38,11 @@ pub struct LocalFile {
     pub path: String,
     /// The file's path on this machine, if the drive is mounted.
     pub local_path: Option<String>,
-    /// BLAKE3 hash of the content. `None` for a file larger than a few hundred KiB that has not been read to
-    /// compute its hash.
+    /// BLAKE3 hash of the content. `None` for a file larger than a few hundred KiB that has not
+    /// been read to compute its hash.
     pub hash: Option<String>,
-    /// When the file was last known to match the server. `None` if that has not happened since the process
-    /// started, if the file has unsent changes, or if the drive is not a mirror.
+    /// When the file was last known to match the server. `None` if that has not happened since the
+    /// process started, if the file has unsent changes, or if the drive is not a mirror.
     pub synced_at: Option<String>,
     /// Size of the file in bytes.
     pub size: u64,
@@ -67,8 +68,8 @@ struct OpenFolder {
 }
 
 impl RequestHandler {
-    /// Returns one page of the locally available files at or under `root`, starting after the path `after`.
-    /// If `compute_hashes` is true, files whose hash is unknown are read to compute it.
+    /// Returns one page of the locally available files at or under `root`, starting after the path
+    /// `after`. If `compute_hashes` is true, files whose hash is unknown are read to compute it.
     ///
     /// # Errors
     /// `NotFound` if `root` does not exist, and errors from the index or the store.

@@ -1,12 +1,12 @@
-//! The control socket: a Unix socket in the data directory through which commands reach the process that has
-//! the drive open.
+//! The control socket: a Unix socket in the data directory through which commands reach the process
+//! that has the drive open.
 //!
 //! - `protocol` defines the requests and replies. `client` sends requests and `server` serves them.
 //! - `json_path` serializes local paths in requests and replies.
 //! - `rest` forwards calls about the drive, its projects and its users to the REST API's handlers.
-//! - `handlers` executes requests that concern the process itself. Each subject has its own module with its
-//!   response types: `status`, `conflicts`, `backup`, `fetches`, `limits`, `manifest`, `residency` (`larder
-//!   free` and `admin why`), `rules` and `store`.
+//! - `handlers` executes requests that concern the process itself. Each subject has its own module
+//!   with its response types: `status`, `conflicts`, `backup`, `fetches`, `limits`, `manifest`,
+//!   `residency` (`larder free` and `admin why`), `rules` and `store`.
 //! - `events` streams a drive's events.
 //! - `publication` finds the processes that publish local folders.
 //! - `handover` passes a mount created by root to an unprivileged server.

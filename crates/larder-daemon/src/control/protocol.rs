@@ -1,8 +1,8 @@
 //! The protocol between a command and the process that has the drive open: newline-delimited JSON.
 //!
 //! The client writes one [`ControlRequest`]. The server responds with any number of
-//! [`ControlReply::Progress`] lines, followed by one final reply. For [`ControlRequest::Events`], it sends
-//! [`ControlReply::Event`] lines before the final reply.
+//! [`ControlReply::Progress`] lines, followed by one final reply. For [`ControlRequest::Events`],
+//! it sends [`ControlReply::Event`] lines before the final reply.
 
 use super::json_path;
 use crate::config::options::MountPolicy;
@@ -21,8 +21,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::path::PathBuf;
 
-/// A request to the process that has the drive open. In every variant, `path` is a path in the drive and
-/// `dir` is a mount point.
+/// A request to the process that has the drive open. In every variant, `path` is a path in the
+/// drive and `dir` is a mount point.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "kebab-case")]
 pub enum ControlRequest {
@@ -79,8 +79,8 @@ pub enum ControlRequest {
         /// Which files to keep when resolving the conflict. `None` lists conflicts instead.
         keep: Option<Keep>,
     },
-    /// Stream changes and transfer progress at or under a path as [`ControlReply::Event`]s, until the client
-    /// disconnects.
+    /// Stream changes and transfer progress at or under a path as [`ControlReply::Event`]s, until
+    /// the client disconnects.
     Events {
         /// The file or folder to watch.
         path: Vec<u8>,
@@ -212,7 +212,8 @@ pub enum BackupRequest {
     Status,
     /// Back up all pending changes now.
     Run,
-    /// Check the objects in the bucket, and re-upload damaged ones from the local disk where possible.
+    /// Check the objects in the bucket, and re-upload damaged ones from the local disk where
+    /// possible.
     Verify {
         /// Whether to read only the end of each object.
         quick: bool,
@@ -221,7 +222,8 @@ pub enum BackupRequest {
     Drill,
     /// Offload backed-up data from the local disk.
     Offload,
-    /// Delete expired objects from the bucket. Without `force`, at most a tenth of the backup is deleted.
+    /// Delete expired objects from the bucket. Without `force`, at most a tenth of the backup is
+    /// deleted.
     Prune {
         /// Whether to delete more than a tenth of the backup if that much has expired.
         force: bool,

@@ -1,5 +1,5 @@
-//! The data directories of published folders. Each data directory holds a mirror of the project in which the
-//! folder is published.
+//! The data directories of published folders. Each data directory holds a mirror of the project in
+//! which the folder is published.
 //!
 //! | file in the data directory | content |
 //! |---|---|
@@ -70,7 +70,8 @@ pub fn recorded() -> Vec<(PathBuf, PathBuf)> {
         .collect()
 }
 
-/// Returns the local folder that is currently being published from the data directory `data`, if any.
+/// Returns the local folder that is currently being published from the data directory `data`, if
+/// any.
 pub fn published_folder(data: &Path) -> Option<PathBuf> {
     recorded_folder(data).filter(|_| server::connect(data).is_ok())
 }

@@ -1,5 +1,5 @@
-//! Implements `why` and `free`, which deal with the files that a device caches from a server's project.
-//! `larder-sync` does the work and decides what must stay on the device.
+//! Implements `why` and `free`, which deal with the files that a device caches from a server's
+//! project. `larder-sync` does the work and decides what must stay on the device.
 
 use super::fetches::not_remote_error;
 use crate::drive::open_drive::OpenDrive;
@@ -50,8 +50,8 @@ pub struct FreeResponse {
     pub freed: FreeReport,
 }
 
-/// Reports which rule applies to `path`, who set it, and what pinning or freeing the path would change. Also
-/// works for hidden paths.
+/// Reports which rule applies to `path`, who set it, and what pinning or freeing the path would
+/// change. Also works for hidden paths.
 ///
 /// # Errors
 /// `Invalid` if the drive is not a mirror, `NotFound` if the path does not exist, and store errors.
@@ -98,8 +98,8 @@ fn placement_label(decision: Decision) -> &'static str {
     }
 }
 
-/// Evicts a file, or all files in a folder, from the local cache. Files that are pinned, unsent or in use are
-/// kept.
+/// Evicts a file, or all files in a folder, from the local cache. Files that are pinned, unsent or
+/// in use are kept.
 ///
 /// # Errors
 /// `Invalid` if the drive is not a mirror, `Denied` if the path is pinned, and store errors.

@@ -14,8 +14,8 @@ use larder_services::Caller;
 use serde_json::Value;
 
 impl RequestHandler {
-    /// Executes a REST call on behalf of `user`, and returns its JSON response. A slow call that has phases
-    /// reports them to `progress`.
+    /// Executes a REST call on behalf of `user`, and returns its JSON response. A slow call that
+    /// has phases reports them to `progress`.
     pub fn call(
         &self,
         call: &RestCall,

@@ -1,5 +1,5 @@
-//! Implements `rules`, `pin` and `unpin`, which show and change a device's selective sync rules. The rules
-//! are stored on the server, so a device sends its changes there.
+//! Implements `rules`, `pin` and `unpin`, which show and change a device's selective sync rules.
+//! The rules are stored on the server, so a device sends its changes there.
 
 use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
@@ -47,17 +47,18 @@ pub struct RulesEditor<'a> {
 enum RulesLocation<'a> {
     /// In this drive.
     Local(Box<Token>),
-    /// On this mirror's server. The second field is the device ID, if the rules belong to another device.
+    /// On this mirror's server. The second field is the device ID, if the rules belong to another
+    /// device.
     Remote(&'a RemoteSession, Option<&'a str>),
 }
 
 impl<'a> RulesEditor<'a> {
-    /// Opens the rules of `device`, or of this device if it is `None`. A device is identified by its ID or,
-    /// on the server itself, also by its name.
+    /// Opens the rules of `device`, or of this device if it is `None`. A device is identified by
+    /// its ID or, on the server itself, also by its name.
     ///
     /// # Errors
-    /// `NotFound` if the device does not exist. `Invalid` if no device is given and the drive is not a
-    /// mirror.
+    /// `NotFound` if the device does not exist. `Invalid` if no device is given and the drive is
+    /// not a mirror.
     pub fn open(opened: &'a OpenDrive, device: Option<&'a str>) -> Result<Self> {
         let location = match (opened.remote_session(), device) {
             (Some(session), device) => RulesLocation::Remote(session, device),
@@ -126,8 +127,8 @@ impl<'a> RulesEditor<'a> {
     /// # Errors
     /// - `Invalid` if the text is not a valid rule. The message marks the mistake.
     /// - `NotFound` if the rule does not exist.
-    /// - `Unavailable` if the server is unreachable. Rules cannot be edited offline, because the server
-    ///   stores them and others may change them concurrently.
+    /// - `Unavailable` if the server is unreachable. Rules cannot be edited offline, because the
+    ///   server stores them and others may change them concurrently.
     pub fn change(&self, change: &RulesChange) -> Result<RulesResponse> {
         for _ in 1..MAX_ATTEMPTS {
             match self.try_change(change) {

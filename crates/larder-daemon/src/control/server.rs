@@ -1,8 +1,9 @@
-//! The server side of the control socket, through which commands reach the process that has the drive open.
+//! The server side of the control socket, through which commands reach the process that has the
+//! drive open.
 //!
-//! Only users who can open the data directory can use the socket, which has mode 0600 inside a directory with
-//! mode 0700. The server also checks each client's peer credentials: it accepts its own user and root, and
-//! only root may hand over a mount.
+//! Only users who can open the data directory can use the socket, which has mode 0600 inside a
+//! directory with mode 0700. The server also checks each client's peer credentials: it accepts its
+//! own user and root, and only root may hand over a mount.
 
 use super::events::{self, DriveEvent, EventSubscription};
 use super::handlers::RequestHandler;
@@ -54,8 +55,8 @@ pub fn socket_path(data: &Path) -> PathBuf {
     data.join("control.sock")
 }
 
-/// Binds the control socket. The caller must hold the data directory's lock, which guarantees that any
-/// existing socket is stale and can be replaced.
+/// Binds the control socket. The caller must hold the data directory's lock, which guarantees that
+/// any existing socket is stale and can be replaced.
 pub fn listen(data: &Path) -> Result<UnixListener> {
     let path = socket_path(data);
     let io_error = |e| Error::io(format!("socket {}", path.display()), e);
@@ -76,8 +77,8 @@ pub fn connect(data: &Path) -> std::io::Result<std::os::unix::net::UnixStream> {
     with_short_path(data, |short| std::os::unix::net::UnixStream::connect(short))
 }
 
-/// Calls `use_path` with a socket path that is short enough for the kernel. A mirror's data directory is
-/// named after its server and project, so the real path can be too long.
+/// Calls `use_path` with a socket path that is short enough for the kernel. A mirror's data
+/// directory is named after its server and project, so the real path can be too long.
 fn with_short_path<T>(
     data: &Path,
     use_path: impl FnOnce(&Path) -> std::io::Result<T>,
@@ -98,8 +99,8 @@ fn with_short_path<T>(
     ))))
 }
 
-/// Serves commands until `stop` is set, and then finishes the commands that clients have already sent. That
-/// can take a long time, so the caller should apply a timeout.
+/// Serves commands until `stop` is set, and then finishes the commands that clients have already
+/// sent. That can take a long time, so the caller should apply a timeout.
 pub async fn run(
     listener: UnixListener,
     handler: Arc<RequestHandler>,
@@ -122,9 +123,9 @@ pub async fn run(
             () = stopped.as_mut() => break,
         }
     }
-    // Remove the socket while we still hold the data directory's lock. Without the lock, or if the directory
-    // was deleted, the socket could belong to a successor process. From now on new clients wait for the lock,
-    // while clients that are already connected still get a response.
+    // Remove the socket while we still hold the data directory's lock. Without the lock, or if the
+    // directory was deleted, the socket could belong to a successor process. From now on new
+    // clients wait for the lock, while clients that are already connected still get a response.
     if !handler.opened().store.was_deleted() {
         let _ = std::fs::remove_file(socket_path(handler.opened().data()));
     }
@@ -148,8 +149,8 @@ struct CommandState {
 }
 
 impl CommandState {
-    /// In a cluster, waits until the lease gate allows a response to be sent. The gate holds back a response
-    /// until it is known to survive a failover.
+    /// In a cluster, waits until the lease gate allows a response to be sent. The gate holds back a
+    /// response until it is known to survive a failover.
     async fn wait_for_lease(&self) -> Result<()> {
         match &self.gate {
             Some(gate) if !gate.wait_for_release().await => {
@@ -174,8 +175,8 @@ impl CommandState {
     }
 }
 
-/// Returns true for the requests that an operator needs most while the database is unreachable. They bypass
-/// the lease gate.
+/// Returns true for the requests that an operator needs most while the database is unreachable.
+/// They bypass the lease gate.
 fn bypasses_lease_gate(request: &ControlRequest) -> bool {
     use ControlRequest::{Backup, Metrics, Status};
     matches!(
@@ -236,7 +237,8 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
     let (sender, mut progress) = mpsc::channel(PROGRESS_QUEUE_LEN);
     let job_span = span.clone();
     let job = tokio::task::spawn_blocking(move || {
-        // A full queue means that the client is not reading. Drop the update and let the job continue.
+        // A full queue means that the client is not reading. Drop the update and let the job
+        // continue.
         job_span.in_scope(|| match passed_mount {
             Some(passed_mount) => {
                 protocol::encode(handover::accept(&handler, passed_mount, request))

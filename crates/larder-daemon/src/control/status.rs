@@ -1,5 +1,5 @@
-//! Implements `status` and `push`. Any new response field needs a default, because the command and the
-//! responding process may be different releases.
+//! Implements `status` and `push`. Any new response field needs a default, because the command and
+//! the responding process may be different releases.
 
 use super::fetches::{self, Transfers};
 use super::handlers::RequestHandler;
@@ -51,25 +51,27 @@ pub struct StatusResponse {
     pub public_url: Option<String>,
     /// The fingerprint of the server's certificate, if it uses TLS.
     pub fingerprint: Option<String>,
-    /// When the certificate expires. `None` if that is later than 2262, the limit of a [`Timestamp`].
+    /// When the certificate expires. `None` if that is later than 2262, the limit of a
+    /// [`Timestamp`].
     pub certificate_expires: Option<String>,
     /// The mount points that the process serves.
     #[serde(serialize_with = "json_path::all_shown")]
     pub mounts: Vec<PathBuf>,
-    /// For each mount, the number of entries that it hides in the underlying folder. `None` if no mount hides
-    /// any.
+    /// For each mount, the number of entries that it hides in the underlying folder. `None` if no
+    /// mount hides any.
     pub hidden: Option<BTreeMap<String, usize>>,
     /// The data directory.
     #[serde(serialize_with = "json_path::shown")]
     pub data: PathBuf,
     /// Allocated bytes of all files.
     pub used_bytes: u64,
-    /// True if `used_bytes` includes deleted files that are still in the history. This is always the case
-    /// without a quota.
+    /// True if `used_bytes` includes deleted files that are still in the history. This is always
+    /// the case without a quota.
     pub with_deleted: bool,
     /// Bytes that can still be stored.
     pub available_bytes: u64,
-    /// Number of files, folders and other nodes, including deleted ones that are still in the history.
+    /// Number of files, folders and other nodes, including deleted ones that are still in the
+    /// history.
     pub nodes: u64,
     /// Where a server's disk space went, if that was requested and has been measured.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -119,19 +121,20 @@ pub struct NotifyStatus {
     pub error: Option<String>,
 }
 
-/// The server that a mirror syncs with. If it is unreachable, the reason is in the `limits` field of the
-/// status.
+/// The server that a mirror syncs with. If it is unreachable, the reason is in the `limits` field
+/// of the status.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ServerResponse {
     /// The server's URL.
     pub url: String,
-    /// When the mirror was last fully caught up with the server, or `None` if it has not been since the
-    /// process started.
+    /// When the mirror was last fully caught up with the server, or `None` if it has not been since
+    /// the process started.
     pub synced: Option<String>,
 }
 
-/// The changes that a mirror has not yet sent to its server, and statistics about those it has sent.
+/// The changes that a mirror has not yet sent to its server, and statistics about those it has
+/// sent.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UnsentChanges {
@@ -141,7 +144,8 @@ pub struct UnsentChanges {
     pub error: Option<String>,
     /// Bytes sent since the process started.
     pub sent_bytes: u64,
-    /// Number of changes that the server rejected and that were then resolved, since the process started.
+    /// Number of changes that the server rejected and that were then resolved, since the process
+    /// started.
     pub rejected: u64,
     /// How many of the rejected changes were recorded as conflicts.
     pub conflicts: u64,
@@ -376,20 +380,21 @@ impl RequestHandler {
 
     /// Pushes a mirror's changes now, and waits up to `wait` for all of them to be sent.
     ///
-    /// If `wait` is zero and no mount is running, nothing would send the changes after this command exits. In
-    /// that case the call keeps pushing for as long as changes can be sent, up to 10 minutes.
+    /// If `wait` is zero and no mount is running, nothing would send the changes after this command
+    /// exits. In that case the call keeps pushing for as long as changes can be sent, up to 10
+    /// minutes.
     ///
     /// # Errors
-    /// `Invalid` if the drive is not a mirror, `NoSpace` if files could not be stored on this device, and
-    /// `Unavailable` if changes remain when the time is up.
+    /// `Invalid` if the drive is not a mirror, `NoSpace` if files could not be stored on this
+    /// device, and `Unavailable` if changes remain when the time is up.
     pub fn push(&self, wait: Duration) -> Result<PushResponse> {
         let session = self
             .opened()
             .remote_session()
             .ok_or_else(|| Error::invalid("this is not a mount of a server's project"))?;
         if wait.is_zero() {
-            // Send changes now, even changes that would normally be delayed. This is what distinguishes
-            // `larder push` from `larder status`, which only reports them.
+            // Send changes now, even changes that would normally be delayed. This is what
+            // distinguishes `larder push` from `larder status`, which only reports them.
             let started = tick();
             while session.pusher.flush(FLUSH_TIMEOUT)? && self.daemon().is_none() {
                 if tick().since(started) >= STANDALONE_PUSH_TIMEOUT {
@@ -474,8 +479,8 @@ impl RequestHandler {
         })))
     }
 
-    /// Returns the status of a new file that could not be stored, or the error `not_found` if `path` is not
-    /// such a file.
+    /// Returns the status of a new file that could not be stored, or the error `not_found` if
+    /// `path` is not such a file.
     fn unsaved_path_status(&self, path: &DrivePath, not_found: Error) -> Result<PathStatus> {
         let unsaved = self.drive().unsaved().list().into_iter();
         let mut found = unsaved.filter(|(id, _)| {

@@ -1,5 +1,5 @@
-//! Response types for `gc`, `scrub`, `rebuild`, `stats` and `deleted --purge`. `handlers` starts these jobs,
-//! and `larder_drive::maintenance` runs them.
+//! Response types for `gc`, `scrub`, `rebuild`, `stats` and `deleted --purge`. `handlers` starts
+//! these jobs, and `larder_drive::maintenance` runs them.
 
 use crate::actor;
 use crate::drive::open_drive::OpenDrive;
@@ -17,11 +17,13 @@ use std::collections::BTreeMap;
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GcResponse {
-    /// Number of nodes, versions and former names purged from the history before garbage collection.
+    /// Number of nodes, versions and former names purged from the history before garbage
+    /// collection.
     pub purged_versions: usize,
     /// How many seconds the system clock is ahead of known time, if that exceeds the tolerance.
     pub clock_ahead_s: Option<u64>,
-    /// If the clock was found to be behind, the time until which purging of the history is suspended.
+    /// If the clock was found to be behind, the time until which purging of the history is
+    /// suspended.
     pub history_waits_until: Option<String>,
     /// Number of chunks deleted.
     pub chunks: u64,
@@ -33,7 +35,8 @@ pub struct GcResponse {
     pub moved_bytes: u64,
     /// Number of manifest pages that could not be read. If this is nonzero, no chunks are deleted.
     pub unread_pages: u64,
-    /// Additional free disk space needed before more can be reclaimed, in bytes. 0 if there is enough.
+    /// Additional free disk space needed before more can be reclaimed, in bytes. 0 if there is
+    /// enough.
     pub shortfall_bytes: u64,
     /// How much the log shrank, in bytes.
     pub freed_bytes: u64,
@@ -64,8 +67,8 @@ pub struct ScrubResponse {
     /// A message that lists the log segments that are missing, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub missing_segments: Option<String>,
-    /// Paths of the files with damaged chunks. Outside `home`, a path is prefixed with the project name and a
-    /// colon.
+    /// Paths of the files with damaged chunks. Outside `home`, a path is prefixed with the project
+    /// name and a colon.
     pub damaged: Vec<String>,
     /// Set if the usage counters had to be corrected.
     pub recounted: Option<UsageCorrection>,
@@ -96,8 +99,8 @@ pub struct RebuildResponse {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StatsResponse {
-    /// Number of files, folders, symlinks and special files, including deleted ones that are still in the
-    /// history.
+    /// Number of files, folders, symlinks and special files, including deleted ones that are still
+    /// in the history.
     pub nodes: u64,
     /// Allocated bytes of all these files.
     pub used_bytes: u64,
@@ -252,8 +255,8 @@ pub fn parse_scrub_rate(text: Option<&str>) -> Result<Option<Rate>> {
     text.map_or(Ok(Some(SCRUB_RATE)), Rate::parse_limit)
 }
 
-/// Permanently removes deleted files at or under `path`, or in all projects if `path` is `None`. Returns the
-/// number of files and folders removed, not counting the contents of deleted folders.
+/// Permanently removes deleted files at or under `path`, or in all projects if `path` is `None`.
+/// Returns the number of files and folders removed, not counting the contents of deleted folders.
 ///
 /// # Errors
 /// `NotFound` if nothing was deleted at `path`, `Invalid` on a device, and store errors.

@@ -1,7 +1,7 @@
 //! The background thread that runs the store's backup work: uploading, offloading and deleting.
 //!
-//! The thread logs when the backup starts failing and when it recovers, rather than on every attempt. An
-//! unreachable bucket must not prevent the process from exiting.
+//! The thread logs when the backup starts failing and when it recovers, rather than on every
+//! attempt. An unreachable bucket must not prevent the process from exiting.
 
 use larder_core::{Result, Stop};
 use larder_drive::{Stoppable, Worker};
@@ -22,7 +22,8 @@ const FETCH_RETRY_DELAY: Duration = Duration::from_secs(60);
 pub struct BackupSender {
     state: Arc<SenderState>,
     worker: Worker<SenderState>,
-    /// Runs [`fetch_back`] on a separate thread, because it can take hours and must not delay uploads.
+    /// Runs [`fetch_back`] on a separate thread, because it can take hours and must not delay
+    /// uploads.
     fetcher: Option<Worker<Stop>>,
 }
 
@@ -58,7 +59,8 @@ impl BackupSender {
         })
     }
 
-    /// Uploads the remaining changes for up to `FINAL_UPLOAD_TIMEOUT`, and logs a warning if any are left.
+    /// Uploads the remaining changes for up to `FINAL_UPLOAD_TIMEOUT`, and logs a warning if any
+    /// are left.
     pub fn finish(self) {
         drop(self.fetcher);
         let state = &self.state;
@@ -82,7 +84,8 @@ impl BackupSender {
 fn fetch_back(store: &LogStore, stop: &Stop) {
     let Some(backup) = store.backup() else { return };
     loop {
-        // Each attempt rereads the data that is already local, so skip it while the backup is known to fail.
+        // Each attempt rereads the data that is already local, so skip it while the backup is known
+        // to fail.
         if backup.status().error.is_none() {
             let Err(error) = backup.fetch_back() else {
                 return tracing::info!("all data is back on the local disk");

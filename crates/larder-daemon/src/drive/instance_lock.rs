@@ -1,7 +1,7 @@
 //! The instance lock, a file that marks a data directory as belonging to a server in a cluster.
 //!
-//! Such a directory may lag behind the drive, so it is only opened after the server has become the primary.
-//! The file also records what the server is currently doing.
+//! Such a directory may lag behind the drive, so it is only opened after the server has become the
+//! primary. The file also records what the server is currently doing.
 
 use larder_core::{Error, Result};
 use std::fs::{File, TryLockError};
@@ -20,8 +20,8 @@ pub struct InstanceLock {
 }
 
 impl InstanceLock {
-    /// Marks `data` as part of a cluster and acquires its instance lock, which is held until the process
-    /// exits.
+    /// Marks `data` as part of a cluster and acquires its instance lock, which is held until the
+    /// process exits.
     ///
     /// # Errors
     /// `Conflict` if another process holds the lock, and I/O errors.
@@ -44,8 +44,8 @@ impl InstanceLock {
             .and_then(|folder| folder.sync_all())
             .map_err(io_error)?;
         let metadata = file.metadata().map_err(io_error)?;
-        // The name is unique: a copy of the directory has a different inode, and another machine has a
-        // different boot ID.
+        // The name is unique: a copy of the directory has a different inode, and another machine
+        // has a different boot ID.
         let name = if boot_id.is_empty() {
             format!("{:x}", u128::from_be_bytes(crate::random::array()))
         } else {
@@ -62,8 +62,8 @@ impl InstanceLock {
     /// Records the server's current state in the lock file.
     pub fn set_state(&self, state: &str) {
         let line = format!("{} {state}\n", std::process::id());
-        // Ignore errors such as a full disk. The only consequence is that commands show less detail about
-        // this server.
+        // Ignore errors such as a full disk. The only consequence is that commands show less detail
+        // about this server.
         let _ = self.file.write_all_at(line.as_bytes(), 0);
     }
 }
@@ -78,7 +78,8 @@ pub fn state(data: &Path) -> Option<String> {
         .then(|| state.to_owned())
 }
 
-/// Checks that `data` is not part of a cluster, and can therefore be opened without becoming the primary.
+/// Checks that `data` is not part of a cluster, and can therefore be opened without becoming the
+/// primary.
 ///
 /// # Errors
 /// `Unavailable` if a cluster server is running there, and `Invalid` if one has run there before.
@@ -95,8 +96,8 @@ pub fn check_standalone(data: &Path) -> Result<()> {
     })
 }
 
-/// Returns the error for an attempt to mount on a cluster server. Mounts are not supported there, because the
-/// kernel would keep serving cached data after a failover.
+/// Returns the error for an attempt to mount on a cluster server. Mounts are not supported there,
+/// because the kernel would keep serving cached data after a failover.
 pub fn mounts_unsupported_error() -> Error {
     Error::invalid(
         "a server in a cluster cannot mount the drive itself: use `larder mount ADDRESS`",

@@ -1,4 +1,5 @@
-//! Combines the primary's lease and its store into the `Lease` that is checked before every response is sent.
+//! Combines the primary's lease and its store into the `Lease` that is checked before every
+//! response is sent.
 
 use larder_backends::postgres::PrimaryLease;
 use larder_core::Result;

@@ -1,12 +1,13 @@
 //! The drive that this process has open, and its mounts.
 //!
 //! - `open_drive` assembles the drive from its components.
-//! - `mounts` serves the drive at its mount points, and `mount_table` lists the mounts on this machine.
+//! - `mounts` serves the drive at its mount points, and `mount_table` lists the mounts on this
+//!   machine.
 //! - `projects_folder` manages the folder in which all of a server's projects are mounted.
 //! - `shown_folders` runs the publishers of the folders that a server shows in place.
 //! - `backup_sender` runs the thread that keeps the backup up to date.
-//! - `instance_lock` marks a data directory as belonging to a server in a cluster, and records that server's
-//!   state.
+//! - `instance_lock` marks a data directory as belonging to a server in a cluster, and records that
+//!   server's state.
 
 pub mod backup_sender;
 pub mod instance_lock;

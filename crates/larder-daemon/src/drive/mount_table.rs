@@ -1,8 +1,8 @@
 //! Reads the kernel's mount table. Source: proc_pid_mounts(5).
 //!
 //! Any local user can create a mount that names an arbitrary data directory as its source, because
-//! fusermount3 does not check the name. The kernel only vouches for the user who created the mount. The
-//! source is therefore trusted only for mounts created by root or by the current user.
+//! fusermount3 does not check the name. The kernel only vouches for the user who created the mount.
+//! The source is therefore trusted only for mounts created by root or by the current user.
 
 use larder_core::{Error, Result};
 use larder_fuse::{FS_TYPE, unescape_path};
@@ -29,8 +29,9 @@ pub struct MountEntry {
 }
 
 impl MountEntry {
-    /// Returns the mount(8) options that recreate this mount, except for `suid` and `dev`. Earlier releases
-    /// set those two on every mount created by root, so the table does not show whether they were requested.
+    /// Returns the mount(8) options that recreate this mount, except for `suid` and `dev`. Earlier
+    /// releases set those two on every mount created by root, so the table does not show whether
+    /// they were requested.
     pub fn remount_options(&self) -> Vec<String> {
         let has_option = |name: &&str| self.options.iter().any(|option| option == name);
         let preserved = [
@@ -68,8 +69,9 @@ impl MountEntry {
         format!("{dir}: its process died; mount it again, or run `larder umount {dir}`")
     }
 
-    /// Returns advice if the mount is writable but the current user lacks permission to create files in it.
-    /// Returns `None` if the user has permission, or if the mount does not respond in time.
+    /// Returns advice if the mount is writable but the current user lacks permission to create
+    /// files in it. Returns `None` if the user has permission, or if the mount does not respond in
+    /// time.
     pub fn write_permission_hint(&self) -> Option<String> {
         let dir = self.dir.clone();
         let (sender, response) = mpsc::channel();
@@ -125,8 +127,8 @@ pub fn topmost() -> Result<Vec<MountEntry>> {
     Ok(entries)
 }
 
-/// Returns the current user's mounts of the drive in `data` whose process has died. Blocks for 2 s on each
-/// unresponsive mount.
+/// Returns the current user's mounts of the drive in `data` whose process has died. Blocks for 2 s
+/// on each unresponsive mount.
 pub fn abandoned(data: &Path) -> Vec<MountEntry> {
     let mut entries = topmost().unwrap_or_default();
     let is_dead = |dir: &Path| larder_fuse::is_abandoned(dir).unwrap_or(false);
@@ -145,13 +147,14 @@ pub fn live(data: &Path) -> Result<Option<MountEntry>> {
         .find(|mount| canonical(&mount.source) == data && !is_dead(&mount.dir)))
 }
 
-/// Returns the newest mount at `dir`, regardless of the user who made it. `dir` may contain symlinks.
+/// Returns the newest mount at `dir`, regardless of the user who made it. `dir` may contain
+/// symlinks.
 pub fn find_at(dir: &Path) -> Result<Option<MountEntry>> {
     let mut entries = all()?;
     entries.reverse();
     let find = |dir: &Path| entries.iter().find(|mount| mount.dir == dir).cloned();
-    // Paths in the table have no symlinks. Try the path as given first, because resolving it sends a request
-    // to the mount's process, which may not respond.
+    // Paths in the table have no symlinks. Try the path as given first, because resolving it sends
+    // a request to the mount's process, which may not respond.
     Ok(find(dir).or_else(|| find(&dir.canonicalize().ok()?)))
 }
 

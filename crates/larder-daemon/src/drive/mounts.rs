@@ -1,8 +1,8 @@
 //! The FUSE mount that this process serves, along with its mount points and their options.
 //!
-//! A drive is never served by two separate mounts, because applications using them would undo each other's
-//! writes. The mutex in `Mounts` must not be held while the mount shuts down, so that `larder status` stays
-//! responsive.
+//! A drive is never served by two separate mounts, because applications using them would undo each
+//! other's writes. The mutex in `Mounts` must not be held while the mount shuts down, so that
+//! `larder status` stays responsive.
 
 use super::mount_table;
 use crate::remote::desktop_thumbnails::DesktopThumbnails;
@@ -23,8 +23,9 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 pub const REPLACE_DEAD_OPTION: &str = "x-larder.again";
 /// Mount option that changes the options of an existing mount.
 pub const REMOUNT_OPTION: &str = "remount";
-/// Options that are ignored, either because they are meant for mount(8) itself or because the drive has its
-/// own timestamp policy: reads never update the access time, and timestamps are saved with the file.
+/// Options that are ignored, either because they are meant for mount(8) itself or because the drive
+/// has its own timestamp policy: reads never update the access time, and timestamps are saved with
+/// the file.
 const IGNORED_OPTIONS: [&str; 24] = [
     "defaults",
     "auto",
@@ -63,8 +64,8 @@ const IGNORED_PREFIXES: [&str; 8] = [
     "helper=",
 ];
 
-/// The mount of this process's drive, which can have any number of mount points. Dropping it unmounts them
-/// all.
+/// The mount of this process's drive, which can have any number of mount points. Dropping it
+/// unmounts them all.
 #[derive(Default)]
 pub struct Mounts {
     state: Mutex<MountState>,
@@ -81,8 +82,8 @@ pub struct Mounts {
 #[derive(Default)]
 struct MountState {
     mount: Option<FuseMount>,
-    /// True while an unmount is in progress. Applications that use the mount get a few seconds to finish, and
-    /// then their writes are committed.
+    /// True while an unmount is in progress. Applications that use the mount get a few seconds to
+    /// finish, and then their writes are committed.
     is_unmounting: bool,
     /// True if the process is shutting down and accepts no more mounts.
     is_shutting_down: bool,
@@ -108,7 +109,8 @@ impl Drop for UnmountGuard<'_> {
 }
 
 impl Mounts {
-    /// Creates an empty set of mounts. `command_handler` handles the commands that users send through them.
+    /// Creates an empty set of mounts. `command_handler` handles the commands that users send
+    /// through them.
     pub fn new(command_handler: FolderCommand, thumbnails: Option<DesktopThumbnails>) -> Self {
         Self {
             command_handler: Some(command_handler),
@@ -173,8 +175,9 @@ impl Mounts {
         }
     }
 
-    /// Returns one of the mount points, or `None` if the drive is not mounted. First waits for a mount that
-    /// was just unmounted to shut down, so that the next mount sees everything written through it.
+    /// Returns one of the mount points, or `None` if the drive is not mounted. First waits for a
+    /// mount that was just unmounted to shut down, so that the next mount sees everything written
+    /// through it.
     fn first_mount_point(&self, state: &mut MutexGuard<'_, MountState>) -> Result<Option<PathBuf>> {
         let mount_points = state.mount_points()?;
         if mount_points.is_empty()
@@ -229,16 +232,16 @@ impl Mounts {
         Ok(())
     }
 
-    /// Takes the mount so that it can be unmounted without holding the lock. Unmounting can take a while, and
-    /// `status` should stay responsive.
+    /// Takes the mount so that it can be unmounted without holding the lock. Unmounting can take a
+    /// while, and `status` should stay responsive.
     fn begin_unmount(&self, state: &mut MountState) -> Option<(UnmountGuard<'_>, FuseMount)> {
         let mount = state.mount.take()?;
         state.is_unmounting = true;
         Some((UnmountGuard(self), mount))
     }
 
-    /// Returns, for each mount point, the number of entries that the mount hides in the underlying folder.
-    /// Returns `None` if no mount hides any.
+    /// Returns, for each mount point, the number of entries that the mount hides in the underlying
+    /// folder. Returns `None` if no mount hides any.
     pub fn hidden(&self) -> Option<BTreeMap<String, usize>> {
         let state = self.state.lock();
         let mount = state.mount.as_ref()?;
@@ -258,8 +261,8 @@ impl Mounts {
         self.state.lock().mount_points().unwrap_or_default()
     }
 
-    /// If no mount is left and no unmount is in progress, starts shutting down and returns true. Once this
-    /// has returned true, no more mounts can be added.
+    /// If no mount is left and no unmount is in progress, starts shutting down and returns true.
+    /// Once this has returned true, no more mounts can be added.
     pub fn shut_down_if_empty(&self) -> bool {
         let mut state = self.state.lock();
         // The drive may have been unmounted externally.
@@ -279,7 +282,8 @@ impl Mounts {
                 .is_ok_and(|mount_points| mount_points.iter().any(|mount_point| mount_point == dir))
     }
 
-    /// Unmounts the drive if `dir` is its only mount point. Otherwise does nothing and returns false.
+    /// Unmounts the drive if `dir` is its only mount point. Otherwise does nothing and returns
+    /// false.
     pub fn remove(&self, dir: &Path) -> Result<bool> {
         let mut state = self.state.lock();
         if state.is_unmounting {
@@ -325,7 +329,8 @@ impl Mounts {
 
 /// Creates the mount point directory if it does not exist.
 pub fn create_mount_point(dir: &Path) -> Result<()> {
-    // Do not stat the directory first: that could block on another mount's process, or on this mount.
+    // Do not stat the directory first: that could block on another mount's process, or on this
+    // mount.
     match std::fs::create_dir(dir) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => std::fs::create_dir_all(dir)
             .map_err(|e| Error::io(format!("mount point {}", dir.display()), e)),
@@ -334,8 +339,8 @@ pub fn create_mount_point(dir: &Path) -> Result<()> {
     }
 }
 
-/// Logs a warning for each dead mount of the drive in `data`. A dead mount is unusable until the drive is
-/// mounted again. This process must have the drive open.
+/// Logs a warning for each dead mount of the drive in `data`. A dead mount is unusable until the
+/// drive is mounted again. This process must have the drive open.
 pub fn warn_about_dead_mounts(data: &Path) {
     for mount in mount_table::abandoned(data) {
         let dir = mount.dir.display();
@@ -343,8 +348,9 @@ pub fn warn_about_dead_mounts(data: &Path) {
     }
 }
 
-/// Remounts `drive` wherever one of this user's mount processes died, with the same options as before. This
-/// process must have the drive open, so that no other process can remount it at the same time.
+/// Remounts `drive` wherever one of this user's mount processes died, with the same options as
+/// before. This process must have the drive open, so that no other process can remount it at the
+/// same time.
 pub fn remount_dead_mounts(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
     for mount in mount_table::abandoned(data) {
         let options = parse_options(&mount.source, &mount.remount_options());
@@ -361,9 +367,9 @@ pub fn remount_dead_mounts(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
 
 /// Parses options as passed on by mount(8), skipping those meant for mount(8) itself.
 ///
-/// In a mount of a server's project, the kernel only checks permissions if `default_permissions` is given.
-/// Without it, anyone who can access the mount has the user's full access, so even root must share the mount
-/// explicitly with `allow_other`.
+/// In a mount of a server's project, the kernel only checks permissions if `default_permissions` is
+/// given. Without it, anyone who can access the mount has the user's full access, so even root must
+/// share the mount explicitly with `allow_other`.
 ///
 /// # Errors
 /// `Invalid` for an unknown option, and errors from [`ProjectUrl::read`].

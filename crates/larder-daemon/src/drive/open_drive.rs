@@ -1,8 +1,8 @@
 //! Opens a data directory and assembles its drive.
 //!
-//! Only one process at a time can have a data directory open. Other modules go through `control::client`,
-//! which handles the case where another process already has it open. All mounts must be shut down before
-//! `close` is called.
+//! Only one process at a time can have a data directory open. Other modules go through
+//! `control::client`, which handles the case where another process already has it open. All mounts
+//! must be shut down before `close` is called.
 
 use crate::actor;
 use crate::config::StoreSettings;
@@ -38,12 +38,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
 
-/// The file that contains the ID of the current boot. As long as the ID is unchanged, the machine has not
-/// rebooted, so writes that were not yet synced to disk cannot have been lost. Source: random(4).
+/// The file that contains the ID of the current boot. As long as the ID is unchanged, the machine
+/// has not rebooted, so writes that were not yet synced to disk cannot have been lost. Source:
+/// random(4).
 const BOOT_ID_PATH: &str = "/proc/sys/kernel/random/boot_id";
 
-/// An open data directory: the drive, its store, and the background workers that keep it in sync and backed
-/// up.
+/// An open data directory: the drive, its store, and the background workers that keep it in sync
+/// and backed up.
 pub struct OpenDrive {
     /// The drive: the `home` project on a server, or the mirrored project on a device.
     pub drive: Arc<Drive>,
@@ -71,7 +72,8 @@ impl OpenDrive {
     /// Opens the drive described by `settings`, creating it if it does not exist.
     ///
     /// # Errors
-    /// `Conflict` if another process has the drive open, `Invalid` for a bad key file, and store errors.
+    /// `Conflict` if another process has the drive open, `Invalid` for a bad key file, and store
+    /// errors.
     pub fn open(settings: &StoreSettings) -> Result<Self> {
         let data = &settings.data;
         prepare_directory(data)?;
@@ -88,7 +90,8 @@ impl OpenDrive {
         };
         let project_url = ProjectUrl::read(data)?;
         if project_url.as_ref().is_some_and(ProjectUrl::is_past) {
-            // Pins and peers are meant for the present. A mount of the past fetches only what is read.
+            // Pins and peers are meant for the present. A mount of the past fetches only what is
+            // read.
             settings.fetch_pinned = false;
             settings.peer_port = None;
         }
@@ -103,8 +106,8 @@ impl OpenDrive {
         Self::assemble(settings, store, project_url.zip(cache_limit))
     }
 
-    /// Builds the drive on top of `store`. A mirror passes the project that it mirrors, and the size limit of
-    /// its cache in bytes.
+    /// Builds the drive on top of `store`. A mirror passes the project that it mirrors, and the
+    /// size limit of its cache in bytes.
     fn assemble(
         settings: StoreSettings,
         store: Arc<LogStore>,
@@ -229,8 +232,8 @@ impl OpenDrive {
 
     /// Returns a token that changes whenever the data directory is restored from a backup.
     ///
-    /// The token is the creation time of the lock file, or empty if the file system does not record creation
-    /// times. The servers of a cluster all use the drive's ID instead.
+    /// The token is the creation time of the lock file, or empty if the file system does not record
+    /// creation times. The servers of a cluster all use the drive's ID instead.
     pub fn restore_token(&self) -> String {
         if let Some(primary_lease) = self.primary_lease() {
             return primary_lease.drive_id().to_owned();
@@ -251,8 +254,8 @@ impl OpenDrive {
         self.services_with(ServicesSettings::default())
     }
 
-    /// Like [`OpenDrive::services`], but with explicit settings, which only apply if the services are not
-    /// open yet. The audit log retention always comes from the store settings.
+    /// Like [`OpenDrive::services`], but with explicit settings, which only apply if the services
+    /// are not open yet. The audit log retention always comes from the store settings.
     ///
     /// # Errors
     /// The same as for [`OpenDrive::services`].
@@ -280,8 +283,8 @@ impl OpenDrive {
         Ok(services.insert(Services::open(deps, settings)?).clone())
     }
 
-    /// Stores the records that a server keeps in memory to let an idle disk sleep: known time, and the last
-    /// uses of tokens and sessions. Failures are only logged.
+    /// Stores the records that a server keeps in memory to let an idle disk sleep: known time, and
+    /// the last uses of tokens and sessions. Failures are only logged.
     pub fn store_deferred_records(&self) {
         let Some(services) = self.services.lock().clone() else {
             return;
@@ -293,7 +296,8 @@ impl OpenDrive {
     }
 
     /// Purges expired history from all projects, and then collects garbage with
-    /// [`Maintenance::collect_garbage`]. Also deletes the thumbnails of purged and replaced content.
+    /// [`Maintenance::collect_garbage`]. Also deletes the thumbnails of purged and replaced
+    /// content.
     pub fn collect_garbage(
         &self,
         accept_clock: bool,
@@ -307,8 +311,9 @@ impl OpenDrive {
         Ok(collected)
     }
 
-    /// Returns the latest measurement of where the space went, and starts a new one if it is due. Waits half a
-    /// second at most. Returns `None` for a mirror, and before the first measurement has finished.
+    /// Returns the latest measurement of where the space went, and starts a new one if it is due.
+    /// Waits half a second at most. Returns `None` for a mirror, and before the first measurement
+    /// has finished.
     pub fn space(&self) -> Option<SpaceReport> {
         if self.sync.is_some() {
             return None;
@@ -369,15 +374,16 @@ impl OpenDrive {
         accept_clock: bool,
         progress: &dyn Fn(TaskProgress),
     ) -> Result<GcReport> {
-        // A server needs its services even if it has only `home`, because they apply its retention period.
+        // A server needs its services even if it has only `home`, because they apply its retention
+        // period.
         if self.sync.is_some() {
             return self.maintenance.collect_garbage(accept_clock, progress);
         }
         if accept_clock {
             self.drive.retention().accept_clock()?;
         }
-        // Do not purge if the log is incomplete: an unreadable record may have restored data that now looks
-        // deleted.
+        // Do not purge if the log is incomplete: an unreadable record may have restored data that
+        // now looks deleted.
         self.store.check_complete()?;
         let purged = self
             .services()?
@@ -392,8 +398,8 @@ impl OpenDrive {
         Ok(collected)
     }
 
-    /// Verifies all stored data with [`Maintenance::scrub`]. A running server asks its devices for intact
-    /// copies of damaged chunks.
+    /// Verifies all stored data with [`Maintenance::scrub`]. A running server asks its devices for
+    /// intact copies of damaged chunks.
     pub fn scrub(
         &self,
         rate: Option<Rate>,
@@ -428,8 +434,8 @@ impl OpenDrive {
         primary_lease(&self.settings)
     }
 
-    /// Returns a gate that only lets responses through while this server holds the primary's lease. `None`
-    /// outside a cluster.
+    /// Returns a gate that only lets responses through while this server holds the primary's lease.
+    /// `None` outside a cluster.
     pub fn lease_gate(&self) -> Option<Arc<LeaseGate>> {
         let lease = PrimaryStore {
             store: self.store.clone(),
@@ -458,8 +464,8 @@ impl OpenDrive {
         self.backup_sender.lock().take();
     }
 
-    /// Returns the options for mounting this drive: `options`, plus `ro` if the server does not allow this
-    /// device to write.
+    /// Returns the options for mounting this drive: `options`, plus `ro` if the server does not
+    /// allow this device to write.
     pub fn mount_options(&self, options: &[String]) -> Vec<String> {
         let read_only = self.sync.as_ref().is_some_and(|sync| !sync.is_writable());
         options
@@ -472,8 +478,8 @@ impl OpenDrive {
     /// Parses and validates the options for a mount of `source` that root creates or changes.
     ///
     /// # Errors
-    /// `Invalid` for an unknown option, or for a writable mount when the server does not allow this device to
-    /// write.
+    /// `Invalid` for an unknown option, or for a writable mount when the server does not allow this
+    /// device to write.
     pub fn validate_mount_options(
         &self,
         source: &Path,
@@ -498,8 +504,8 @@ impl OpenDrive {
         }
     }
 
-    /// Sets up handling of device-hosted content for a drive that this process has opened without running an
-    /// HTTP server. A process that runs the server always has this set up.
+    /// Sets up handling of device-hosted content for a drive that this process has opened without
+    /// running an HTTP server. A process that runs the server always has this set up.
     pub fn enable_hosted_content(&self) -> Result<()> {
         if self.sync.is_none() && HostedContent::any_exists(self.drive.catalog())? {
             self.services()?;
@@ -518,8 +524,8 @@ impl OpenDrive {
             .publish(settings)
     }
 
-    /// Starts exchanging chunks with peers, if the drive is a mirror and the settings allow it. Must be
-    /// called on a tokio runtime, and after [`OpenDrive::publish`].
+    /// Starts exchanging chunks with peers, if the drive is a mirror and the settings allow it.
+    /// Must be called on a tokio runtime, and after [`OpenDrive::publish`].
     pub fn start_peer_exchange(&self) -> Result<()> {
         let Some((sync, port)) = self.sync.as_ref().zip(self.settings.peer_port) else {
             return Ok(());
@@ -532,12 +538,14 @@ impl OpenDrive {
         self.sync.as_ref()
     }
 
-    /// Returns the evictor that keeps a mirror within its size limit, or `None` if the drive is not a mirror.
+    /// Returns the evictor that keeps a mirror within its size limit, or `None` if the drive is not
+    /// a mirror.
     pub fn evictor(&self) -> Option<&Evictor> {
         self.evictor.as_ref()
     }
 
-    /// Stops everything that could block waiting for a server. Must be called before mounts are shut down.
+    /// Stops everything that could block waiting for a server. Must be called before mounts are
+    /// shut down.
     pub fn cancel_waits(&self) {
         self.store.leases().shortage().shut_down();
         // The evictor stops first, because fetches may be waiting for free space.
@@ -560,8 +568,8 @@ impl OpenDrive {
         self.shown_folders.stop();
         self.store_deferred_records();
         let backup_sender = self.backup_sender.lock().take();
-        // Skip the final backup in a cluster: the next primary reads the rest from the WAL tail, and must not
-        // be kept waiting.
+        // Skip the final backup in a cluster: the next primary reads the rest from the WAL tail,
+        // and must not be kept waiting.
         if let Some(backup_sender) = backup_sender.filter(|_| {
             self.backup()
                 .is_some_and(|(_, backup)| backup.primary_lease.is_none())
@@ -594,7 +602,8 @@ pub fn prepare_directory(data: &Path) -> Result<()> {
     ensure_private(data)
 }
 
-/// Collects the store's dependencies on the environment: the boot ID, randomness and the encryption key.
+/// Collects the store's dependencies on the environment: the boot ID, randomness and the encryption
+/// key.
 ///
 /// # Errors
 /// `Invalid` for a bad key file.
@@ -616,7 +625,8 @@ pub fn log_deps(settings: &StoreSettings) -> Result<log::LogDeps> {
     })
 }
 
-/// Returns the clock by which restore points expire after `retention_ns`. It is the clock of the history.
+/// Returns the clock by which restore points expire after `retention_ns`. It is the clock of the
+/// history.
 fn trusted_clock(
     drive: &Arc<Drive>,
     retention_ns: i64,

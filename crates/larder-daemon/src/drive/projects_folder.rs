@@ -1,8 +1,9 @@
-//! The folder in which `larder mount` shows all of a server's projects, each mounted in its own subfolder.
+//! The folder in which `larder mount` shows all of a server's projects, each mounted in its own
+//! subfolder.
 //!
-//! If this process has permission to mount, it covers the folder with an empty in-memory file system, so that
-//! mount(8), fstab and systemd see a mount there. For other users it remains a plain folder, because
-//! fusermount3 cannot enter a mount that excludes other users.
+//! If this process has permission to mount, it covers the folder with an empty in-memory file
+//! system, so that mount(8), fstab and systemd see a mount there. For other users it remains a
+//! plain folder, because fusermount3 cannot enter a mount that excludes other users.
 //!
 //! See `docs/decisions/0261-one-mount-per-project.md`.
 
@@ -11,9 +12,9 @@ use larder_core::{Error, Result};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-/// Name of the marker file, which contains the server's URL. The process that mounts the projects exits when
-/// the file is removed or its URL changes. No process keeps the file open, because that would keep the mount
-/// busy.
+/// Name of the marker file, which contains the server's URL. The process that mounts the projects
+/// exits when the file is removed or its URL changes. No process keeps the file open, because that
+/// would keep the mount busy.
 const MARKER_FILE: &str = ".larder-projects";
 
 /// A folder in which all of a server's projects are mounted.
@@ -25,8 +26,8 @@ pub struct ProjectsFolder {
 }
 
 impl ProjectsFolder {
-    /// Claims `dir` for the projects of the server at `url`. If `may_hide` is true, existing files in `dir`
-    /// may be hidden.
+    /// Claims `dir` for the projects of the server at `url`. If `may_hide` is true, existing files
+    /// in `dir` may be hidden.
     ///
     /// # Errors
     /// - `NotFound` if the folder does not exist.
@@ -52,15 +53,16 @@ impl ProjectsFolder {
         Ok(folder)
     }
 
-    /// Returns true if a drive or another server's projects are mounted here. Mounts of this server's own
-    /// projects do not count: they were left behind by a process that died, and are taken over.
+    /// Returns true if a drive or another server's projects are mounted here. Mounts of this
+    /// server's own projects do not count: they were left behind by a process that died, and are
+    /// taken over.
     fn is_taken(&self) -> Result<bool> {
         if mount_table::find_at(&self.path)?.is_some() {
             return Ok(true);
         }
-        // Check the mount table before looking inside the folder. If the folder is an autofs trigger, looking
-        // inside would block until the mount that this process is making has finished. A trigger has no
-        // mounts inside it, so it is never looked into.
+        // Check the mount table before looking inside the folder. If the folder is an autofs
+        // trigger, looking inside would block until the mount that this process is making has
+        // finished. A trigger has no mounts inside it, so it is never looked into.
         let has_mounts = !self.mounts()?.is_empty();
         Ok(has_mounts
             && Self::find(&self.path)
@@ -87,8 +89,8 @@ impl ProjectsFolder {
         self.path.join(name)
     }
 
-    /// Returns false once [`ProjectsFolder::clear`] has been called, the folder has been unmounted, or it has
-    /// been claimed for another server.
+    /// Returns false once [`ProjectsFolder::clear`] has been called, the folder has been unmounted,
+    /// or it has been claimed for another server.
     pub fn is_claimed(&self) -> bool {
         match std::fs::read_to_string(self.marker_path()) {
             Ok(server_url) => server_url == self.server_url,

@@ -17,9 +17,9 @@ use std::path::{Path, PathBuf};
 pub struct ShownFolders(Mutex<BTreeMap<PathBuf, Publication>>);
 
 impl ShownFolders {
-    /// Starts scanning the folders of the `show` setting in the background, and deletes the projects of folders
-    /// that are no longer in it. Returns a line for the user about each folder. A failure does not keep the
-    /// server from starting, because it may be due to a full disk.
+    /// Starts scanning the folders of the `show` setting in the background, and deletes the
+    /// projects of folders that are no longer in it. Returns a line for the user about each folder.
+    /// A failure does not keep the server from starting, because it may be due to a full disk.
     pub fn start(
         &self,
         services: &Services,
@@ -62,7 +62,8 @@ impl ShownFolders {
             name,
             drive,
         } = services.show_folder(dir)?;
-        // Do not report deletions as losses, because the notification would suggest an undo that cannot work.
+        // Do not report deletions as losses, because the notification would suggest an undo that
+        // cannot work.
         let actor = Actor {
             is_restoring: true,
             ..actor::server()
@@ -96,8 +97,8 @@ impl ShownFolders {
     }
 }
 
-/// Checks that none of `dirs` is inside the data directory, the backup, a Larder mount, or `mount_point`,
-/// where the drive is about to be mounted.
+/// Checks that none of `dirs` is inside the data directory, the backup, a Larder mount, or
+/// `mount_point`, where the drive is about to be mounted.
 ///
 /// # Errors
 /// `Invalid`.
@@ -136,7 +137,8 @@ fn excluded_paths(dir: &Path, store: &StoreSettings, server: &ServerSettings) ->
     excluded
 }
 
-/// Returns the folders that the server writes to. If they were shown, each scan would cause another change.
+/// Returns the folders that the server writes to. If they were shown, each scan would cause another
+/// change.
 fn own_folders(store: &StoreSettings) -> Vec<PathBuf> {
     let mut folders = vec![resolved(&store.data)];
     // The URL of a bucket is harmless here, because it is not an absolute path.

@@ -1,8 +1,8 @@
 //! Metrics of a long-running process, in the Prometheus text format.
 //!
-//! Each component keeps its own counters. On every scrape, they are read and registered in a temporary
-//! registry that exists only for that response. `docs/guide/monitoring.md` lists all metrics, and a test
-//! checks that list against the output.
+//! Each component keeps its own counters. On every scrape, they are read and registered in a
+//! temporary registry that exists only for that response. `docs/guide/monitoring.md` lists all
+//! metrics, and a test checks that list against the output.
 //!
 //! See `docs/decisions/0121-collect-metrics-on-scrape.md`.
 
@@ -501,8 +501,8 @@ fn counter(registry: &mut Registry, name: &str, help: &str, value: u64) {
 }
 
 fn gauge(registry: &mut Registry, name: &str, help: &str, value: u64) {
-    // The library rejects values above `i64::MAX`. The total size of all files can exceed that, because files
-    // can reference the same chunks any number of times.
+    // The library rejects values above `i64::MAX`. The total size of all files can exceed that,
+    // because files can reference the same chunks any number of times.
     registry.register(
         name,
         help,

@@ -1,7 +1,8 @@
 //! The text of notifications.
 //!
-//! A title becomes an HTTP or email header, so it never contains text that users control. No message contains
-//! file names, because messages pass through third parties, and admins may not see every project's files.
+//! A title becomes an HTTP or email header, so it never contains text that users control. No
+//! message contains file names, because messages pass through third parties, and admins may not see
+//! every project's files.
 
 use crate::actor::host_name;
 use crate::time::rfc3339;
@@ -101,7 +102,8 @@ impl Message {
         // An empty device name selects the changes that were made without a device.
         let device = author.device.as_deref().unwrap_or_default();
         for (flag, name) in [("by", author.user.as_deref()), ("device", Some(device))] {
-            // A name that cannot be shown cannot be copied either. Without it, the undo selects more changes.
+            // A name that cannot be shown cannot be copied either. Without it, the undo selects
+            // more changes.
             if let Some(name) = name.filter(|name| display(name) == *name) {
                 body += &format!(" --{flag}={}", shell_quote(name));
             }

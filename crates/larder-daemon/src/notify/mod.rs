@@ -1,8 +1,8 @@
 //! Tells the operator about health warnings, and about bursts of replaced or deleted files.
 //!
-//! `watch` produces the messages, `message` has their text, and `target` delivers them. In between is a queue
-//! in memory, so that a slow target never delays a request. Nothing here writes to the disk, because messages
-//! matter most when the disk is full or damaged.
+//! `watch` produces the messages, `message` has their text, and `target` delivers them. In between
+//! is a queue in memory, so that a slow target never delays a request. Nothing here writes to the
+//! disk, because messages matter most when the disk is full or damaged.
 
 mod message;
 mod target;
@@ -62,7 +62,8 @@ impl Notifier {
         &self.target
     }
 
-    /// Returns the error from the last attempt to deliver a message, if it failed. It contains no secrets.
+    /// Returns the error from the last attempt to deliver a message, if it failed. It contains no
+    /// secrets.
     pub fn last_error(&self) -> Option<String> {
         self.last_error.lock().clone()
     }

@@ -17,8 +17,8 @@ use std::time::Duration;
 /// How often to check whether a command has exited.
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Where messages go. Any part of the setting can be a secret, even the path of a URL, so `Display` and `Debug`
-/// show at most the host.
+/// Where messages go. Any part of the setting can be a secret, even the path of a URL, so `Display`
+/// and `Debug` show at most the host.
 #[derive(Clone)]
 pub enum NotifyTarget {
     /// A URL that receives a POST request.
@@ -88,8 +88,8 @@ fn parse_url(text: &str) -> Option<NotifyTarget> {
         .split_once("://")
         .filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
     let (user_info, location) = rest.rsplit_once('@').unwrap_or(("", rest));
-    // It is unclear whether such an `@` ends a password or belongs to the path, and a wrong guess would send a
-    // secret to the wrong host.
+    // It is unclear whether such an `@` ends a password or belongs to the path, and a wrong guess
+    // would send a secret to the wrong host.
     if user_info.contains(['/', '?', '#']) {
         return None;
     }
@@ -153,8 +153,8 @@ impl Drop for RunningCommand {
     }
 }
 
-/// Runs `command` with `message` as an email on its standard input. The shell sees only the operator's text,
-/// and the command's standard error goes to the server's log.
+/// Runs `command` with `message` as an email on its standard input. The shell sees only the
+/// operator's text, and the command's standard error goes to the server's log.
 async fn run(command: &str, message: &Message, timeout: Duration) -> Result<()> {
     let failed = |error: std::io::Error| {
         Error::unavailable("cannot run the notify command").with_source(error)
@@ -167,8 +167,8 @@ async fn run(command: &str, message: &Message, timeout: Duration) -> Result<()> 
         .process_group(0);
     let mut running = RunningCommand(shell.spawn().map_err(failed)?);
     if let Some(mut input) = running.0.stdin.take() {
-        // This does not block, because a message is smaller than the smallest pipe buffer. It fails if the
-        // command does not read its input, and then the exit status decides.
+        // This does not block, because a message is smaller than the smallest pipe buffer. It fails
+        // if the command does not read its input, and then the exit status decides.
         let _ =
             input.write_all(format!("Subject: {}\n\n{}", message.title, message.body).as_bytes());
     }

@@ -1,4 +1,5 @@
-//! Watches a server's health warnings and commits, and queues a message whenever the operator should know.
+//! Watches a server's health warnings and commits, and queues a message whenever the operator
+//! should know.
 
 use super::message::{BurstProject, Message};
 use super::{MAX_QUEUED, Notifier};
@@ -17,8 +18,8 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-/// How often the warnings are checked. The first check waits too, so that a server that keeps crashing at
-/// startup does not repeat its warnings each time.
+/// How often the warnings are checked. The first check waits too, so that a server that keeps
+/// crashing at startup does not repeat its warnings each time.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a warning that often clears by itself has to last before it is announced.
 const TRANSIENT_DELAY: Duration = Duration::from_secs(60);
@@ -29,7 +30,8 @@ pub(crate) type WarningSource = Arc<dyn Fn() -> Result<Vec<HealthWarning>> + Sen
 /// A burst of replaced or deleted files: its project, its author and its start.
 type Burst = (ProjectNumber, Author, Timestamp);
 
-/// Spawns the tasks that produce and deliver messages. `command_prefix` starts the suggested commands.
+/// Spawns the tasks that produce and deliver messages. `command_prefix` starts the suggested
+/// commands.
 pub(crate) fn start(
     notifier: &Arc<Notifier>,
     services: Arc<Services>,

@@ -1,5 +1,5 @@
-//! This machine's saved logins. The machine authenticates as a device, using its own token instead of a
-//! password.
+//! This machine's saved logins. The machine authenticates as a device, using its own token instead
+//! of a password.
 //!
 //! | file | content |
 //! |---|---|
@@ -32,7 +32,8 @@ pub struct RegisteredServer {
     pub device: String,
     /// Token with which the device authenticates.
     pub token: String,
-    /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single certificate.
+    /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single
+    /// certificate.
     pub ca: Option<String>,
     /// True if the user allows plain HTTP, which exposes the token and the files to eavesdroppers.
     #[serde(default)]
@@ -51,8 +52,8 @@ impl RegisteredServer {
     /// Loads the saved login for the server at `url`.
     ///
     /// # Errors
-    /// `Denied` if this machine is not registered there. `Invalid` if the URL uses plain HTTP to another
-    /// machine and the user did not allow that when logging in.
+    /// `Denied` if this machine is not registered there. `Invalid` if the URL uses plain HTTP to
+    /// another machine and the user did not allow that when logging in.
     pub fn load(url: &str) -> Result<Self> {
         Self::read(&Self::path(url)?, url)
     }
@@ -97,12 +98,12 @@ impl RegisteredServer {
         save_json(&Disk::new(folder.to_owned(), None), name, self)
     }
 
-    /// Changes the password of this device's user from `current` to `new_password`. `code` is a two-factor
-    /// code. Returns what still gives access to the account.
+    /// Changes the password of this device's user from `current` to `new_password`. `code` is a
+    /// two-factor code. Returns what still gives access to the account.
     ///
     /// # Errors
-    /// `Denied` if `current` is wrong or a required code is missing, `Invalid` if the new password is
-    /// unacceptable, and network errors.
+    /// `Denied` if `current` is wrong or a required code is missing, `Invalid` if the new password
+    /// is unacceptable, and network errors.
     pub fn change_password(
         &self,
         current: &str,
@@ -142,7 +143,8 @@ impl RegisteredServer {
         std::fs::remove_file(&path).map_err(|e| Error::io(path.display().to_string(), e))
     }
 
-    /// Returns the URLs of all servers that this machine is registered with, most recent login first.
+    /// Returns the URLs of all servers that this machine is registered with, most recent login
+    /// first.
     pub fn registered_urls() -> Vec<String> {
         let folder = logins_directory().and_then(|folder| std::fs::read_dir(folder).ok());
         let files = folder
@@ -154,8 +156,8 @@ impl RegisteredServer {
             path.extension()
                 .is_some_and(|extension| extension == "json")
         });
-        // Skip damaged files, which are reported when their server is used. Each login replaces its server's
-        // file, so the modification time is the time of the login.
+        // Skip damaged files, which are reported when their server is used. Each login replaces its
+        // server's file, so the modification time is the time of the login.
         let read = |path: PathBuf| {
             let server: Self = serde_json::from_slice(&std::fs::read(&path).ok()?).ok()?;
             Some((path.metadata().ok()?.modified().ok()?, server.url))
@@ -188,8 +190,8 @@ impl RegisteredServer {
         ))
     }
 
-    /// Returns a client that authenticates as this device. If the user logs in again, the client picks up the
-    /// new token and trusted certificates.
+    /// Returns a client that authenticates as this device. If the user logs in again, the client
+    /// picks up the new token and trusted certificates.
     ///
     /// # Errors
     /// `Invalid` for bad certificates, and errors from spawning a thread.
@@ -213,8 +215,8 @@ pub fn with_code(connection: ApiClient, code: Option<&str>) -> ApiClient {
     }
 }
 
-/// Validates and normalizes a server URL, which consists of `http(s)://host[:port]` and an optional base
-/// path.
+/// Validates and normalizes a server URL, which consists of `http(s)://host[:port]` and an optional
+/// base path.
 ///
 /// # Errors
 /// `Invalid` for any other URL.

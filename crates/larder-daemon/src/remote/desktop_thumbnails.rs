@@ -1,5 +1,5 @@
-//! Puts the server's thumbnails into the desktop's cache, so that file managers show online-only photos
-//! without downloading them. See `docs/decisions/0708-desktop-thumbnails.md`.
+//! Puts the server's thumbnails into the desktop's cache, so that file managers show online-only
+//! photos without downloading them. See `docs/decisions/0708-desktop-thumbnails.md`.
 
 use crate::config::paths;
 use larder_client::HttpOrigin;
@@ -16,8 +16,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 
-/// How long a thumbnailer gets to give up, and GNOME to record the failure. The record is then removed, so
-/// that GNOME tries again when the server is reachable or the file has been downloaded.
+/// How long a thumbnailer gets to give up, and GNOME to record the failure. The record is then
+/// removed, so that GNOME tries again when the server is reachable or the file has been downloaded.
 const RETRY_DELAY: Duration = Duration::from_secs(3);
 /// The maximum number of files that are handled within [`RETRY_DELAY`].
 const MAX_RECENT_FILES: usize = 1024;

@@ -1,7 +1,7 @@
 //! Resolves an address typed by a user to a server URL.
 //!
-//! Users often omit the scheme or port, or paste the URL of a project. A candidate URL only counts if a
-//! Larder server responds there. No secrets are sent while probing.
+//! Users often omit the scheme or port, or paste the URL of a project. A candidate URL only counts
+//! if a Larder server responds there. No secrets are sent while probing.
 
 use super::certificates::parse_trust_anchors;
 use super::credentials::{RegisteredServer, insecure_error, is_insecure, parse_server_url};
@@ -21,13 +21,15 @@ const STATUS_PATH: &str = "/status.php";
 pub struct DiscoveredServer {
     /// The server's URL: `http(s)://host:port`, plus its base path if it has one.
     pub url: String,
-    /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single certificate.
+    /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single
+    /// certificate.
     pub ca: Option<String>,
 }
 
 /// The trust settings that the user specified.
 pub struct Trust {
-    /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single certificate.
+    /// PEM certificates to trust instead of the system's roots, or the fingerprint of a single
+    /// certificate.
     pub ca: Option<String>,
     /// True if plain HTTP to another machine is allowed.
     pub insecure_http: bool,
@@ -41,9 +43,9 @@ struct Status {
 impl DiscoveredServer {
     /// Tries each URL that `address` could mean, and returns the first server that responds.
     ///
-    /// If the server's certificate is not trusted, `confirm_trust` is called with the URL and fingerprint to
-    /// decide. If this machine is already logged in to that server, only the certificate trusted at that
-    /// login is accepted.
+    /// If the server's certificate is not trusted, `confirm_trust` is called with the URL and
+    /// fingerprint to decide. If this machine is already logged in to that server, only the
+    /// certificate trusted at that login is accepted.
     ///
     /// # Errors
     /// - `Invalid` for a malformed address, or for plain HTTP that was not allowed.
@@ -82,8 +84,8 @@ impl DiscoveredServer {
                     "{FINGERPRINT_PREFIX}{}",
                     hex::encode(&presented.fingerprint)
                 );
-                // Only prompt if a Larder server responds there. If some other application uses that port, it
-                // cannot be the server that the user means.
+                // Only prompt if a Larder server responds there. If some other application uses
+                // that port, it cannot be the server that the user means.
                 if probe(&url, Some(&fingerprint)).is_ok() {
                     return if confirm_trust(&url, &fingerprint)? {
                         Ok(Self {
@@ -112,7 +114,8 @@ impl DiscoveredServer {
     }
 }
 
-/// Expands the address of a server or project to a full URL, if this machine is logged in to that server.
+/// Expands the address of a server or project to a full URL, if this machine is logged in to that
+/// server.
 pub fn expand_known_url(address: &str) -> Option<String> {
     let server = candidate_urls(address)
         .ok()?
@@ -121,8 +124,8 @@ pub fn expand_known_url(address: &str) -> Option<String> {
     Some(url_on_server(&server, address))
 }
 
-/// Returns the full URL that `address` refers to on the server at `url`: either the server itself or one of
-/// its projects.
+/// Returns the full URL that `address` refers to on the server at `url`: either the server itself
+/// or one of its projects.
 pub fn url_on_server(url: &str, address: &str) -> String {
     let path = |url: &str| {
         let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
@@ -142,9 +145,9 @@ pub fn url_on_server(url: &str, address: &str) -> String {
     }
 }
 
-/// Returns true if `url` uses plain HTTP for a server that this machine is logged in to over HTTPS. Such a
-/// URL must not be tried: while the server is down, another local user could listen on its port and capture
-/// the password.
+/// Returns true if `url` uses plain HTTP for a server that this machine is logged in to over HTTPS.
+/// Such a URL must not be tried: while the server is down, another local user could listen on its
+/// port and capture the password.
 fn is_downgrade(url: &str) -> bool {
     let address = url.strip_prefix("http://");
     address.is_some_and(|address| RegisteredServer::is_registered(&format!("https://{address}")))
@@ -188,8 +191,8 @@ fn candidate_urls(address: &str) -> Result<Vec<String>> {
         None => vec!["https"],
     };
     if scheme.is_none() {
-        // A bare host name is usually on the local network with no proxy on port 443, so try Larder's port
-        // first.
+        // A bare host name is usually on the local network with no proxy on port 443, so try
+        // Larder's port first.
         hosts.reverse();
     }
     // The last path segment may be a project name.

@@ -1,5 +1,5 @@
-//! Registers this machine as a device with a server. No secrets are sent until the server has presented a
-//! certificate that the user trusts.
+//! Registers this machine as a device with a server. No secrets are sent until the server has
+//! presented a certificate that the user trusts.
 
 use super::certificates::parse_trust_anchors;
 use super::credentials::{RegisteredServer, with_code};
@@ -17,7 +17,8 @@ use std::path::PathBuf;
 pub struct Login {
     /// Address of the server, as the user typed it.
     pub address: String,
-    /// The user name. With `None`, the name from an existing login is used, or else the user is prompted.
+    /// The user name. With `None`, the name from an existing login is used, or else the user is
+    /// prompted.
     pub user: Option<String>,
     /// Name of this device. Defaults to the host name.
     pub device: Option<String>,
@@ -35,7 +36,8 @@ pub struct Login {
 
 /// Interactive prompts during a login. Each is only shown if its answer is needed.
 pub trait LoginPrompts {
-    /// Asks whether the user trusts the certificate with this fingerprint, which `server` presented.
+    /// Asks whether the user trusts the certificate with this fingerprint, which `server`
+    /// presented.
     fn confirm_trust(&self, server: &str, fingerprint: &str) -> Result<bool>;
 
     /// Prompts for the user name on `server`.
@@ -58,8 +60,8 @@ impl Login {
     /// Registers the device and saves its token.
     ///
     /// # Errors
-    /// - `Invalid` if the address is malformed, does not point to a Larder server, or uses plain HTTP to
-    ///   another machine without `insecure_http`.
+    /// - `Invalid` if the address is malformed, does not point to a Larder server, or uses plain
+    ///   HTTP to another machine without `insecure_http`.
     /// - `Denied` for a wrong password.
     /// - Network errors.
     pub fn run(self, prompts: &impl LoginPrompts) -> Result<RegisteredServer> {
@@ -121,9 +123,9 @@ impl Login {
     }
 }
 
-/// Registers a device for the user that `connection` authenticates as. If `existing_token` is given, the
-/// device is already registered with that token, and the server replaces the token instead of adding a
-/// device.
+/// Registers a device for the user that `connection` authenticates as. If `existing_token` is
+/// given, the device is already registered with that token, and the server replaces the token
+/// instead of adding a device.
 fn register_device(
     connection: &ApiClient,
     name: &str,

@@ -1,6 +1,6 @@
-//! Rate limits for a mount of a server's project. The limits form a tree. An explicitly requested fetch also
-//! counts against the limit of its file, each file against the limit of its direction (up or down), and both
-//! directions against the total limit.
+//! Rate limits for a mount of a server's project. The limits form a tree. An explicitly requested
+//! fetch also counts against the limit of its file, each file against the limit of its direction
+//! (up or down), and both directions against the total limit.
 
 use larder_client::{Flow, RateLimiter, StreamLimiter};
 use larder_device_proto::WireLimits;
@@ -51,7 +51,8 @@ impl RateLimiter for BandwidthMeter {
 /// Rate-limits the bytes of one call.
 struct Stream {
     share: StreamShare,
-    /// The limit for data that an application is waiting for, which is exempt from the fetch's own limit.
+    /// The limit for data that an application is waiting for, which is exempt from the fetch's own
+    /// limit.
     read_limit: Arc<LimitNode>,
     fetch_limit: Arc<LimitNode>,
     /// Keeps the accounts alive, so that other calls for the file share them.

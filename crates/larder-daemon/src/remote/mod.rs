@@ -1,10 +1,11 @@
-//! The device side of a server's project: its URL, the credentials for it, and the components that keep it in
-//! sync. `larder-sync` does the syncing, and `larder-client` talks to the server.
+//! The device side of a server's project: its URL, the credentials for it, and the components that
+//! keep it in sync. `larder-sync` does the syncing, and `larder-client` talks to the server.
 //!
 //! - `project_url` identifies a project and locates the data directory that mirrors it.
-//! - `discovery` resolves an address to a server, and `login` registers this machine with that server.
-//! - `credentials` stores the device's token, and `certificates` parses the certificates that the user
-//!   trusts.
+//! - `discovery` resolves an address to a server, and `login` registers this machine with that
+//!   server.
+//! - `credentials` stores the device's token, and `certificates` parses the certificates that the
+//!   user trusts.
 //! - `recent_login` caches a password login for a few minutes, for commands that require one.
 //! - `session` keeps the mirror in sync, and `meter` applies its rate limits.
 //! - `shared_settings` stores the limits and pauses of a mount of all projects.

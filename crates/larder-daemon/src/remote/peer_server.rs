@@ -1,9 +1,10 @@
 //! Serves chunks directly to this device's peers, bypassing the server. Source:
 //! `crates/larder-device-proto/PROTOCOL.md` § Peers.
 //!
-//! A request is only served if it carries the peer token of a device that the server has authorized. An
-//! unauthenticated client must not learn anything, and must not be able to take a peer's connection slot.
-//! A client that does not know the listener's secret name does not even get the certificate.
+//! A request is only served if it carries the peer token of a device that the server has
+//! authorized. An unauthenticated client must not learn anything, and must not be able to take a
+//! peer's connection slot. A client that does not know the listener's secret name does not even get
+//! the certificate.
 
 use http::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderValue};
 use http::{Method, Request, Response, StatusCode, Uri};
@@ -39,10 +40,11 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor};
 
-/// Maximum number of connections. Authenticated and unauthenticated connections each have their own limit.
+/// Maximum number of connections. Authenticated and unauthenticated connections each have their own
+/// limit.
 const MAX_CONNECTIONS: usize = 96;
-/// Number of consecutive ports to try, starting at the configured one. Each mounted project has its own
-/// process, and so needs its own port.
+/// Number of consecutive ports to try, starting at the configured one. Each mounted project has its
+/// own process, and so needs its own port.
 const PORTS_TO_TRY: u16 = 64;
 /// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,11 +56,11 @@ const MAX_REQUEST_BYTES: usize = 16 << 10;
 const STALL_TIMEOUT_MS: u32 = 60_000;
 /// How often to check whether this machine's addresses have changed.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
-/// How long to wait for the chunk list to be rebuilt. After that, the peer gets the Bloom filter of the
-/// previous list.
+/// How long to wait for the chunk list to be rebuilt. After that, the peer gets the Bloom filter of
+/// the previous list.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
-/// When a peer requests the Bloom filter, the chunk list is first rebuilt if its age is at least this many
-/// times as long as it took to build.
+/// When a peer requests the Bloom filter, the chunk list is first rebuilt if its age is at least
+/// this many times as long as it took to build.
 const REFRESH_AGE_FACTOR: u32 = 10;
 /// Placeholder port for addresses that nothing is sent to. It is the discard port of RFC 863.
 const DISCARD_PORT: u16 = 9;
@@ -80,8 +82,8 @@ pub struct PeerServerDeps {
 pub struct PeerServer([JoinHandle<()>; 2]);
 
 impl PeerServer {
-    /// Listens on the first free port starting at `port`, or on any port if it is 0. The TLS certificate is
-    /// stored in the directory `data`. Must be called on a tokio runtime.
+    /// Listens on the first free port starting at `port`, or on any port if it is 0. The TLS
+    /// certificate is stored in the directory `data`. Must be called on a tokio runtime.
     pub fn start(data: &Path, port: u16, deps: PeerServerDeps) -> Result<Self> {
         let io_error = |e| Error::io(format!("--direct-port {port}"), e);
         let listener = bind(port, deps.origin.peers().last_port()).map_err(io_error)?;
@@ -131,8 +133,9 @@ fn bind(first_port: u16, previous_port: u16) -> std::io::Result<std::net::TcpLis
     bound
 }
 
-/// Returns up to one IPv4 and one IPv6 address at which other machines on the local network can reach this
-/// one. Prefers the address used to reach the server, and only returns a loopback address as a last resort.
+/// Returns up to one IPv4 and one IPv6 address at which other machines on the local network can
+/// reach this one. Prefers the address used to reach the server, and only returns a loopback
+/// address as a last resort.
 async fn local_addresses(server: &str) -> Vec<IpAddr> {
     let uri = server.parse::<Uri>().unwrap_or_default();
     let server_addresses = tokio::net::lookup_host((
@@ -173,8 +176,8 @@ impl Drop for OpenConnection {
     }
 }
 
-/// Frees a slot for a new connection. Authenticated and unauthenticated connections have separate pools. When
-/// a pool is full, the host with the most connections loses its oldest one.
+/// Frees a slot for a new connection. Authenticated and unauthenticated connections have separate
+/// pools. When a pool is full, the host with the most connections loses its oldest one.
 fn make_room(connections: &mut Vec<OpenConnection>) {
     connections.retain(|connection| !connection.task.is_finished());
     for is_authenticated in [false, true] {
@@ -253,7 +256,8 @@ impl PeerServerDeps {
         name: String,
         is_authenticated: Arc<AtomicBool>,
     ) {
-        // Best effort: without these options the connection is slower, and a stalled peer keeps its slot.
+        // Best effort: without these options the connection is slower, and a stalled peer keeps its
+        // slot.
         let _ = socket.set_nodelay(true);
         let _ = set_tcp_user_timeout(&socket, STALL_TIMEOUT_MS);
         let handshake = async {
@@ -378,8 +382,9 @@ impl Reply {
         }
     }
 
-    /// Sends the Bloom filter of the served chunks. An encoded filter starts with its salt, so if it starts
-    /// with the `salt` that the peer sent, the peer already has this filter and it is not sent again.
+    /// Sends the Bloom filter of the served chunks. An encoded filter starts with its salt, so if
+    /// it starts with the `salt` that the peer sent, the peer already has this filter and it is not
+    /// sent again.
     async fn filter(self, salt: &str) -> StatusCode {
         let served = self.deps.served.clone();
         if served.is_refresh_due(REFRESH_AGE_FACTOR) {
@@ -396,7 +401,8 @@ impl Reply {
         if hex::decode(salt).is_some_and(|salt| !salt.is_empty() && filter.starts_with(&salt)) {
             return StatusCode::NO_CONTENT;
         }
-        // Bypass the rate limit, which could be so low that the peer would never receive the filter.
+        // Bypass the rate limit, which could be so low that the peer would never receive the
+        // filter.
         let _ = self.frames.try_send(filter);
         StatusCode::OK
     }
@@ -413,9 +419,9 @@ impl Reply {
         Some(())
     }
 
-    /// Responds to one round of a focused sync. Sends `count` frames with the slices that are missing from
-    /// the filters in `request`, followed by a frame with the root hash. Anything that this device does not
-    /// have is marked as absent.
+    /// Responds to one round of a focused sync. Sends `count` frames with the slices that are
+    /// missing from the filters in `request`, followed by a frame with the root hash. Anything that
+    /// this device does not have is marked as absent.
     async fn send_slices(self, node: NodeId, count: usize, request: Bytes) -> Option<()> {
         let served = self.deps.served.clone();
         let found =
@@ -441,8 +447,8 @@ impl Reply {
         self.send(trailer.into()).await
     }
 
-    /// Sends bytes at the rate that the limits allow. Returns `None` once the peer has disconnected or lost
-    /// access.
+    /// Sends bytes at the rate that the limits allow. Returns `None` once the peer has disconnected
+    /// or lost access.
     async fn send(&self, mut bytes: Bytes) -> Option<()> {
         let mut meter = self.deps.limiter.stream(Flow::Up);
         while !bytes.is_empty() {

@@ -1,7 +1,7 @@
 //! The URL of a project on a server, and the data directory that mirrors the project.
 //!
-//! A data directory is a mirror if it contains `origin.json`. That file must be written before the drive is
-//! created.
+//! A data directory is a mirror if it contains `origin.json`. That file must be written before the
+//! drive is created.
 
 use super::credentials::{RegisteredServer, directory_name, parse_server_url};
 use crate::config::data_directory::{ORIGIN_FILE, contains_drive, create_private};
@@ -20,7 +20,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Minimum age of a mirror of the past before it is deleted, so that a mount that is just starting is safe.
+/// Minimum age of a mirror of the past before it is deleted, so that a mount that is just starting
+/// is safe.
 const MIN_UNUSED_AGE: Duration = Duration::from_secs(600);
 
 /// The URL of a project on a server.
@@ -31,15 +32,16 @@ pub struct ProjectUrl {
     pub server: String,
     /// The project's ID, or its name as the user saw it at the first mount.
     pub project: String,
-    /// The project's ID, if `project` is a name. The name may later refer to a different project, which must
-    /// not receive this mirror's unsent changes. For a view of the past, both fields end with `@TIME`.
+    /// The project's ID, if `project` is a name. The name may later refer to a different project,
+    /// which must not receive this mirror's unsent changes. For a view of the past, both fields end
+    /// with `@TIME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     id: Option<String>,
 }
 
 impl ProjectUrl {
-    /// Parses `http(s)://host[:port]/PROJECT`, where a base path may precede the project. Returns `None` if
-    /// `source` is not a URL.
+    /// Parses `http(s)://host[:port]/PROJECT`, where a base path may precede the project. Returns
+    /// `None` if `source` is not a URL.
     ///
     /// # Errors
     /// `Invalid` for any other URL.
@@ -83,11 +85,12 @@ impl ProjectUrl {
         self.id.as_ref().is_some_and(|id| id.contains('@'))
     }
 
-    /// Like [`ProjectUrl::prepare`], but also accepts `PROJECT@TIME`. The time is resolved once, as of `now` and
-    /// in the local time zone, so that a mount of `home@yesterday` does not change at midnight.
+    /// Like [`ProjectUrl::prepare`], but also accepts `PROJECT@TIME`. The time is resolved once, as
+    /// of `now` and in the local time zone, so that a mount of `home@yesterday` does not change at
+    /// midnight.
     ///
-    /// Each time gets its own data directory, which is only a cache. The directories of earlier mounts of the
-    /// past are therefore deleted from the default location.
+    /// Each time gets its own data directory, which is only a cache. The directories of earlier
+    /// mounts of the past are therefore deleted from the default location.
     ///
     /// # Errors
     /// Errors from [`ProjectUrl::prepare`]; `Invalid` if the server cannot show that time.
@@ -155,8 +158,8 @@ impl ProjectUrl {
         }
     }
 
-    /// Returns the data directory inside `folder` that mirrors project `id` of `server`, creating it if
-    /// necessary.
+    /// Returns the data directory inside `folder` that mirrors project `id` of `server`, creating
+    /// it if necessary.
     ///
     /// # Errors
     /// Errors from [`ProjectUrl::prepare`].
@@ -167,8 +170,8 @@ impl ProjectUrl {
                 project_url.server == server && project_url.stable_id() == id
             })
         };
-        // Search all entries rather than only `id`, because the directory has a different name if the user
-        // previously mounted this project on its own.
+        // Search all entries rather than only `id`, because the directory has a different name if
+        // the user previously mounted this project on its own.
         let entries = std::fs::read_dir(folder).into_iter().flatten().flatten();
         match entries.map(|entry| entry.path()).find(is_mirror) {
             Some(data) => Ok(data),
@@ -183,17 +186,18 @@ impl ProjectUrl {
         }
     }
 
-    /// Creates the data directory for mirroring this project, unless it exists, and returns its path. `data`
-    /// overrides the default location.
+    /// Creates the data directory for mirroring this project, unless it exists, and returns its
+    /// path. `data` overrides the default location.
     ///
     /// # Errors
-    /// `Denied` if this machine is not registered with the server, and `Conflict` if the directory contains
-    /// another drive. The first call can also fail with network errors.
+    /// `Denied` if this machine is not registered with the server, and `Conflict` if the directory
+    /// contains another drive. The first call can also fail with network errors.
     pub fn prepare(&self, data: Option<PathBuf>) -> Result<PathBuf> {
         self.prepare_with(data, |server| self.find_id(server))
     }
 
-    /// Like [`ProjectUrl::prepare`], but calls `find_id` for the ID of a project that is not mirrored yet.
+    /// Like [`ProjectUrl::prepare`], but calls `find_id` for the ID of a project that is not
+    /// mirrored yet.
     fn prepare_with(
         &self,
         data: Option<PathBuf>,
@@ -225,7 +229,8 @@ impl ProjectUrl {
         Ok(data)
     }
 
-    /// Checks that the project exists, and returns its ID. Returns `None` for `home`, whose ID is its name.
+    /// Checks that the project exists, and returns its ID. Returns `None` for `home`, whose ID is
+    /// its name.
     fn find_id(&self, server: &RegisteredServer) -> Result<Option<String>> {
         let origin = server.origin(&self.project, Arc::new(Unlimited))?;
         let found = origin.project().and_then(|_| {
@@ -253,8 +258,8 @@ impl ProjectUrl {
     }
 }
 
-/// Deletes the mirrors of the past in `folder` that no process has open, except for `keep`. They are read-only,
-/// so they contain nothing that the server has not sent.
+/// Deletes the mirrors of the past in `folder` that no process has open, except for `keep`. They
+/// are read-only, so they contain nothing that the server has not sent.
 fn remove_unused_past_mirrors(folder: &Path, keep: &Path, now: Timestamp) {
     let created_before =
         Duration::from_secs(now.secs().unsigned_abs()).saturating_sub(MIN_UNUSED_AGE);
@@ -290,8 +295,9 @@ pub fn devices_folder(server: &str) -> Option<PathBuf> {
     Some(paths::devices_data()?.join(directory_name(server)))
 }
 
-/// Returns the server's URL if `source` names a whole server rather than one project. A path in the URL is
-/// taken as the server's base path if this machine is logged in at that URL, and as a project name otherwise.
+/// Returns the server's URL if `source` names a whole server rather than one project. A path in the
+/// URL is taken as the server's base path if this machine is logged in at that URL, and as a
+/// project name otherwise.
 pub fn server_root_url(source: &Path) -> Option<String> {
     let url = parse_server_url(source.to_str()?).ok()?;
     let has_path = url.matches('/').count() > 2;

@@ -1,5 +1,5 @@
-//! Caches a password login for a few minutes, so that a series of commands only prompts once. The server
-//! decides what a session may do: see [`larder_services::Callers::require_recent_login`].
+//! Caches a password login for a few minutes, so that a series of commands only prompts once. The
+//! server decides what a session may do: see [`larder_services::Callers::require_recent_login`].
 //!
 //! | file | content |
 //! |---|---|
@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Commands prompt for the password again this long before the server stops treating the login as recent,
-/// because one command may make several calls.
+/// Commands prompt for the password again this long before the server stops treating the login as
+/// recent, because one command may make several calls.
 const EXPIRY_MARGIN: Duration = Duration::from_secs(60);
 
 /// The most recent session started by a command.
@@ -77,8 +77,8 @@ impl RegisteredServer {
     /// Starts a session for this device's user, and saves it for later commands.
     ///
     /// # Errors
-    /// `Denied` if the password is wrong or a required two-factor code is missing. Also network and I/O
-    /// errors.
+    /// `Denied` if the password is wrong or a required two-factor code is missing. Also network and
+    /// I/O errors.
     pub fn start_session(&self, login: &Login) -> Result<Session> {
         self.end_session();
         let Login {

@@ -1,5 +1,5 @@
-//! Keeps the mirror of a server's project in sync, by following the server's change feed and pushing local
-//! changes.
+//! Keeps the mirror of a server's project in sync, by following the server's change feed and
+//! pushing local changes.
 
 use super::credentials::RegisteredServer;
 use super::peer_server::{PeerServer, PeerServerDeps};
@@ -47,7 +47,8 @@ pub struct MirrorSettings {
     pub policy: ConflictPolicy,
     /// Whether to fetch files that are pinned by rules.
     pub fetch_pinned: bool,
-    /// The mirror's data directory, if it inherits the [`SharedSettings`] of a mount of all projects.
+    /// The mirror's data directory, if it inherits the [`SharedSettings`] of a mount of all
+    /// projects.
     pub inheriting_data: Option<PathBuf>,
 }
 
@@ -61,8 +62,8 @@ pub struct RemoteSession {
     deps: SyncDeps,
     /// The publication of a local folder, if there is one.
     publication: OnceLock<Publication>,
-    /// The connection over which the server tells this device about its peers, and the listener for those
-    /// peers. Only set if peer-to-peer transfers are enabled.
+    /// The connection over which the server tells this device about its peers, and the listener for
+    /// those peers. Only set if peer-to-peer transfers are enabled.
     peers: OnceLock<(PeerSocket, Option<PeerServer>)>,
     http: Arc<HttpOrigin>,
     /// A wrapper around `http` that counts calls.
@@ -81,8 +82,8 @@ impl RemoteSession {
     /// Opens the mirror of the project at `project_url`, and starts syncing.
     ///
     /// # Errors
-    /// `Denied` if this machine is not registered with the server. Opening a mirror for the first time can
-    /// also fail with network errors.
+    /// `Denied` if this machine is not registered with the server. Opening a mirror for the first
+    /// time can also fail with network errors.
     pub fn open(
         project_url: &ProjectUrl,
         deps: MirrorDeps,
@@ -135,7 +136,8 @@ impl RemoteSession {
         let drive = Drive::open_remote(deps, settings.drive, fetcher, placements)?;
         // Assigned only here, so it cannot fail.
         let _ = drive_cell.set(Arc::downgrade(&drive));
-        // A new mirror cannot be opened without the server, so it inherits only now, before any transfer starts.
+        // A new mirror cannot be opened without the server, so it inherits only now, before any
+        // transfer starts.
         if let Some(data) = &settings.inheriting_data {
             SharedSettings::inherit(data, &drive, &limiter)?;
             http.set_network_mode(limiter.network_mode());
@@ -192,8 +194,8 @@ impl RemoteSession {
     /// Publishes a local folder in the project for the rest of the session.
     ///
     /// # Errors
-    /// `Denied` if the user has read-only access, `Conflict` if a folder is already published, and errors
-    /// from spawning threads.
+    /// `Denied` if the user has read-only access, `Conflict` if a folder is already published, and
+    /// errors from spawning threads.
     pub fn publish(&self, settings: PublishSettings) -> Result<()> {
         if !self.is_writable() {
             return Err(Error::denied("this user has read-only access"));
@@ -206,9 +208,9 @@ impl RemoteSession {
         })
     }
 
-    /// Starts exchanging the chunks of the mirror behind `maintenance` with peers, listening on the first
-    /// free port starting at `port`. The peer list and a certificate are stored in the directory `data`. Must
-    /// be called on a tokio runtime.
+    /// Starts exchanging the chunks of the mirror behind `maintenance` with peers, listening on the
+    /// first free port starting at `port`. The peer list and a certificate are stored in the
+    /// directory `data`. Must be called on a tokio runtime.
     pub fn start_peer_exchange(
         &self,
         maintenance: &Maintenance,
@@ -261,14 +263,14 @@ impl RemoteSession {
         self.follower.disconnects()
     }
 
-    /// Returns when the mirror was last known to be fully caught up with the server, or `None` if it has not
-    /// been since startup.
+    /// Returns when the mirror was last known to be fully caught up with the server, or `None` if
+    /// it has not been since startup.
     pub fn synced_at(&self) -> Option<Timestamp> {
         self.follower.synced_at()
     }
 
-    /// Returns why the last attempt to reach the server failed. Returns `None` if it succeeded, or in offline
-    /// mode.
+    /// Returns why the last attempt to reach the server failed. Returns `None` if it succeeded, or
+    /// in offline mode.
     pub fn connection_error(&self) -> Option<String> {
         if self.network_mode() == NetworkMode::Offline {
             None
@@ -277,8 +279,8 @@ impl RemoteSession {
         }
     }
 
-    /// Returns an explanation if files cannot be changed yet because the server has not granted any IDs for
-    /// new nodes.
+    /// Returns an explanation if files cannot be changed yet because the server has not granted any
+    /// IDs for new nodes.
     pub fn id_grant_error(&self) -> Option<String> {
         self.follower.last_id_error()
     }
@@ -295,8 +297,8 @@ impl RemoteSession {
 
     /// Changes the network mode.
     pub fn set_network_mode(&self, drive: &Drive, mode: NetworkMode) {
-        // Switch the connection first. When going offline, it must be closed before the other components
-        // learn of the change. When going online, it must be open before they retry.
+        // Switch the connection first. When going offline, it must be closed before the other
+        // components learn of the change. When going online, it must be open before they retry.
         self.http.set_network_mode(mode);
         if let Some(fetcher) = drive.fetcher() {
             fetcher.set_network_mode(mode);
@@ -315,14 +317,14 @@ impl RemoteSession {
         &*self.origin
     }
 
-    /// Returns the underlying HTTP client, whose calls are not counted in the metrics. Used for status
-    /// reports.
+    /// Returns the underlying HTTP client, whose calls are not counted in the metrics. Used for
+    /// status reports.
     pub fn http(&self) -> &Arc<HttpOrigin> {
         &self.http
     }
 
-    /// Replaces this device's rules, both locally and on the server, provided that their version is still
-    /// `expected_version`.
+    /// Replaces this device's rules, both locally and on the server, provided that their version is
+    /// still `expected_version`.
     ///
     /// # Errors
     /// Errors from [`Origin::set_rules`], and index errors.
@@ -348,8 +350,8 @@ impl RemoteSession {
         if let Some(publication) = self.publication.get() {
             publication.stop();
         }
-        // Stopping the follower cancels all calls to the server. If they were canceled any earlier, the
-        // follower would mistake that for a lost connection.
+        // Stopping the follower cancels all calls to the server. If they were canceled any earlier,
+        // the follower would mistake that for a lost connection.
         self.follower.stop();
         self.pinner.iter().for_each(Pinner::stop);
         self.pusher.shut_down();

@@ -1,8 +1,9 @@
 //! The limits, network mode and pauses of a mount of all projects, which its projects inherit.
 //!
-//! The settings are stored in the folder that contains the projects' data directories. Each project stores a
-//! copy of the settings that it last received. A project whose copy differs when it is mounted is new or has
-//! missed a change, and inherits the settings. Otherwise it keeps what the user has since set for it alone.
+//! The settings are stored in the folder that contains the projects' data directories. Each project
+//! stores a copy of the settings that it last received. A project whose copy differs when it is
+//! mounted is new or has missed a change, and inherits the settings. Otherwise it keeps what the
+//! user has since set for it alone.
 //!
 //! See `docs/decisions/0261-one-mount-per-project.md`.
 
@@ -21,8 +22,8 @@ use std::path::Path;
 /// The name of the file with the settings, and of each project's copy.
 const SETTINGS_FILE: &str = "shared-settings.json";
 
-/// The settings of a mount of all projects. `None` means that the user has never changed the setting for the
-/// whole mount.
+/// The settings of a mount of all projects. `None` means that the user has never changed the
+/// setting for the whole mount.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SharedSettings {
@@ -72,7 +73,8 @@ impl SharedSettings {
         }
     }
 
-    /// Saves the settings in `dir`. In a project's data directory, this records that the project has them.
+    /// Saves the settings in `dir`. In a project's data directory, this records that the project
+    /// has them.
     pub fn save(&self, dir: &Path) -> Result<()> {
         save_json(&Disk::new(dir.to_owned(), None), SETTINGS_FILE, self)
     }
@@ -87,7 +89,8 @@ impl SharedSettings {
         }
     }
 
-    /// Returns the settings that the project in the data directory `data` has not received yet, if any.
+    /// Returns the settings that the project in the data directory `data` has not received yet, if
+    /// any.
     fn pending(data: &Path) -> Result<Option<Self>> {
         let Some(folder) = data.parent() else {
             return Ok(None);
@@ -96,8 +99,8 @@ impl SharedSettings {
         Ok((shared != Self::load(data)?).then_some(shared))
     }
 
-    /// Applies the settings to the project in the data directory `data`, unless it already has them. The
-    /// caller must then apply the limiter's network mode.
+    /// Applies the settings to the project in the data directory `data`, unless it already has
+    /// them. The caller must then apply the limiter's network mode.
     pub(super) fn inherit(data: &Path, drive: &Drive, limiter: &Limiter) -> Result<()> {
         let Some((shared, fetcher)) = Self::pending(data)?.zip(drive.fetcher()) else {
             return Ok(());

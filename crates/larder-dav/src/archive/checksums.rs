@@ -1,11 +1,12 @@
-//! Caches the CRC-32 of files for archives. A resumed download needs the checksums of all files, including
-//! files that the client already has. Without this cache, the server would have to read those files again.
+//! Caches the CRC-32 of files for archives. A resumed download needs the checksums of all files,
+//! including files that the client already has. Without this cache, the server would have to read
+//! those files again.
 
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
-/// The maximum number of cached checksums, which is more than one archive needs. The cache is cleared when it
-/// overflows.
+/// The maximum number of cached checksums, which is more than one archive needs. The cache is
+/// cleared when it overflows.
 const MAX_ENTRIES: usize = 1 << 17;
 
 /// Identifies a file's content by its entity tag, parsed as a number.
@@ -25,7 +26,8 @@ pub(super) struct PartialCrc {
 pub struct ChecksumCache(Mutex<HashMap<ContentId, PartialCrc>>);
 
 impl ChecksumCache {
-    /// Returns the cached checksum of the content's prefix. The prefix is empty if nothing is cached.
+    /// Returns the cached checksum of the content's prefix. The prefix is empty if nothing is
+    /// cached.
     pub(super) fn get(&self, content: ContentId) -> PartialCrc {
         self.0.lock().get(&content).copied().unwrap_or_default()
     }

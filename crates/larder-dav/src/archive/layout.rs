@@ -1,7 +1,7 @@
 //! Computes the layout of an archive: the files and folders it contains, and the offset of each.
 //!
-//! The layout depends only on the folder's contents. An unchanged folder therefore always yields the same
-//! bytes, which makes downloads resumable.
+//! The layout depends only on the folder's contents. An unchanged folder therefore always yields
+//! the same bytes, which makes downloads resumable.
 
 use super::checksums::{ChecksumCache, ContentId};
 use crate::walk::{Walk, WalkStep};
@@ -53,7 +53,8 @@ pub(super) struct LayoutBuilder {
 }
 
 impl LayoutBuilder {
-    /// Adds every entry that `walk` yields. The walk's hrefs must be relative to the root of the archive.
+    /// Adds every entry that `walk` yields. The walk's hrefs must be relative to the root of the
+    /// archive.
     ///
     /// # Errors
     /// Errors from [`LayoutBuilder::add`] and from the catalog.
@@ -67,8 +68,8 @@ impl LayoutBuilder {
         }
     }
 
-    /// Adds a file, or a folder without its children. `parent_href` is the percent-encoded path of the parent
-    /// folder.
+    /// Adds a file, or a folder without its children. `parent_href` is the percent-encoded path of
+    /// the parent folder.
     ///
     /// # Errors
     /// `Unsupported` if there are too many files or the path is too long.
@@ -158,9 +159,9 @@ fn too_large() -> Error {
     )
 }
 
-/// Returns an entry's path within the archive. Paths must be UTF-8, and Windows treats a backslash as a
-/// separator. Invalid bytes and backslashes are percent-encoded so that no file overwrites another during
-/// extraction.
+/// Returns an entry's path within the archive. Paths must be UTF-8, and Windows treats a backslash
+/// as a separator. Invalid bytes and backslashes are percent-encoded so that no file overwrites
+/// another during extraction.
 fn archive_path(folder: &[u8], name: &[u8], node: &Node) -> Result<Box<str>> {
     let bytes = [&*percent::decoded(folder)?, name].concat();
     let mut path = String::with_capacity(bytes.len() + 1);

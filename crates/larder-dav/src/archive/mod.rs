@@ -1,5 +1,6 @@
-//! Serves a folder, or a selection of its files, as a zip archive. The archive is streamed while the files
-//! are read, its exact length is known up front, and an interrupted download can be resumed.
+//! Serves a folder, or a selection of its files, as a zip archive. The archive is streamed while
+//! the files are read, its exact length is known up front, and an interrupted download can be
+//! resumed.
 //!
 //! - `layout` computes the position of every byte before any file is read.
 //! - `stream` produces the bytes, and `checksums` caches the checksums that it needs.
@@ -32,11 +33,13 @@ use stream::ArchiveStream;
 /// A request extension that makes a GET return the folder at its URL as a zip archive.
 #[derive(Clone, Debug)]
 pub struct RequestedArchive {
-    /// The files and folders to include, as paths relative to the folder. `None` includes everything.
+    /// The files and folders to include, as paths relative to the folder. `None` includes
+    /// everything.
     pub selection: Option<Arc<[DrivePath]>>,
 }
 
-/// A response extension for an archive that holds too much memory to be kept open during a long pause.
+/// A response extension for an archive that holds too much memory to be kept open during a long
+/// pause.
 #[derive(Clone, Copy, Debug)]
 pub struct LargeArchive;
 
@@ -67,19 +70,20 @@ pub(crate) async fn handle_requested(call: &Arc<DavCall>) -> Result<Response<Bod
     response(call, &folder, &name, selection).await
 }
 
-/// Handles GET and HEAD for the archive of a folder whose display name is `name`. If `selection` is set, the
-/// archive contains just those paths.
+/// Handles GET and HEAD for the archive of a folder whose display name is `name`. If `selection` is
+/// set, the archive contains just those paths.
 ///
 /// # Errors
-/// 304, 412 or 416 for preconditions and ranges; 501 if the folder is too large; errors from the catalog.
+/// 304, 412 or 416 for preconditions and ranges; 501 if the folder is too large; errors from the
+/// catalog.
 pub(crate) async fn response(
     call: &Arc<DavCall>,
     folder: &Node,
     name: &Name,
     selection: Option<Arc<[DrivePath]>>,
 ) -> Result<Response<Body>, Failure> {
-    // Reserve the maximum amount of memory up front. A request that held some memory while waiting for more
-    // could block other requests.
+    // Reserve the maximum amount of memory up front. A request that held some memory while waiting
+    // for more could block other requests.
     let mut reservation = call
         .queue
         .reserve(MAX_LAYOUT_BYTES + RESPONSE_BYTES)

@@ -1,9 +1,9 @@
 //! Produces the bytes of an archive, starting at any offset.
 //!
-//! A file's checksum is computed while the file is sent. A resumed download also needs the checksums of files
-//! that the client already has. Any that are not cached in `checksums` are recomputed while the rest is being
-//! sent. Each batch takes a bounded time, and if the client disconnects, its next attempt continues from the
-//! cached progress.
+//! A file's checksum is computed while the file is sent. A resumed download also needs the
+//! checksums of files that the client already has. Any that are not cached in `checksums` are
+//! recomputed while the rest is being sent. Each batch takes a bounded time, and if the client
+//! disconnects, its next attempt continues from the cached progress.
 
 use super::checksums::{ChecksumCache, PartialCrc};
 use super::layout::Layout;
@@ -17,11 +17,11 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// The number of bytes after which a batch ends. A separate limit of the same size applies to the bytes that
-/// a batch rereads to compute checksums.
+/// The number of bytes after which a batch ends. A separate limit of the same size applies to the
+/// bytes that a batch rereads to compute checksums.
 const BATCH_BYTES: usize = 1 << 20;
-/// The maximum number of buffers that a batch sends, and separately the maximum number that it rereads. A
-/// limit on bytes is not enough, because a file can be as small as one byte.
+/// The maximum number of buffers that a batch sends, and separately the maximum number that it
+/// rereads. A limit on bytes is not enough, because a file can be as small as one byte.
 const MAX_BATCH_BUFFERS: usize = 1024;
 /// Buffers up to this length are coalesced, so that small files are not sent one by one.
 const COALESCE_BYTES: usize = 16 << 10;
@@ -42,7 +42,8 @@ pub(super) struct ArchiveStream {
     checksums: Arc<ChecksumCache>,
     /// The bytes that are still to be sent.
     range: Range<u64>,
-    /// The part that contains the next byte to send, or an earlier part that has not been skipped yet.
+    /// The part that contains the next byte to send, or an earlier part that has not been skipped
+    /// yet.
     part: ArchivePart,
     /// The start of that part.
     part_start: u64,
@@ -80,8 +81,8 @@ impl OpenFile {
                 "file content is shorter than its recorded size",
             ));
         }
-        // The hasher may be ahead of the read position, in which case only the bytes beyond it are hashed. If
-        // it is behind, the bytes in between are missing, so it cannot be updated.
+        // The hasher may be ahead of the read position, in which case only the bytes beyond it are
+        // hashed. If it is behind, the bytes in between are missing, so it cannot be updated.
         let already_hashed = self
             .hashed_bytes
             .checked_sub(self.offset)
@@ -250,7 +251,8 @@ impl ArchiveStream {
         }
     }
 
-    /// Rereads up to one batch of the files that the client already has, to compute their checksums.
+    /// Rereads up to one batch of the files that the client already has, to compute their
+    /// checksums.
     fn reread_batch(&mut self) -> Result<()> {
         let mut remaining = BATCH_BYTES;
         for _ in 0..MAX_BATCH_BUFFERS {
@@ -270,7 +272,8 @@ impl ArchiveStream {
         Ok(())
     }
 
-    /// Returns the file to reread next: the one whose checksum is needed now, or else the last remaining one.
+    /// Returns the file to reread next: the one whose checksum is needed now, or else the last
+    /// remaining one.
     fn next_file_to_reread(&mut self) -> Result<Option<OpenFile>> {
         if let Some(file) = self.reread.take() {
             return Ok(Some(file));

@@ -1,5 +1,5 @@
-//! Compresses a body batch by batch, on the blocking threads that produce the batches. Short bodies are not
-//! compressed, so the headers cannot be sent until the first batch is ready.
+//! Compresses a body batch by batch, on the blocking threads that produce the batches. Short bodies
+//! are not compressed, so the headers cannot be sent until the first batch is ready.
 
 use crate::body::BatchSource;
 use bytes::Bytes;

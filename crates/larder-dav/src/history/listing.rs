@@ -1,6 +1,6 @@
-//! Lists deleted files and earlier versions page by page, so that memory use does not depend on the size of
-//! the history. PROPFIND takes its entries from here and writes the response. The `trash` and `versions`
-//! modules look up individual items.
+//! Lists deleted files and earlier versions page by page, so that memory use does not depend on the
+//! size of the history. PROPFIND takes its entries from here and writes the response. The `trash`
+//! and `versions` modules look up individual items.
 
 use crate::methods::nextcloud::Deletion;
 use crate::methods::propfind::Entries;
@@ -22,8 +22,8 @@ pub(super) struct HistoryItem {
     /// The item's path segment in URLs.
     pub segment: String,
     pub node: Node,
-    /// When the item was deleted, if it was. Its original path is read only when the item is listed, because
-    /// a path can be 512 KiB long.
+    /// When the item was deleted, if it was. Its original path is read only when the item is
+    /// listed, because a path can be 512 KiB long.
     pub deleted_at: Option<Timestamp>,
 }
 
@@ -171,8 +171,8 @@ impl HistoryListing {
         Ok(true)
     }
 
-    /// Adds a node that was deleted at `at`, if clients may see nodes of its kind. A file that still has a
-    /// hard link outside the deleted folder does not count as deleted.
+    /// Adds a node that was deleted at `at`, if clients may see nodes of its kind. A file that
+    /// still has a hard link outside the deleted folder does not count as deleted.
     fn add(&mut self, node: Node, at: Timestamp) -> Result<()> {
         if is_visible(node.kind) && !is_in_tree(self.service.drive.catalog(), node.id)? {
             let segment = self.service.file_id(node.id).to_string();

@@ -1,6 +1,7 @@
-//! Deleted files and earlier versions for Nextcloud clients. Both are resources with their own URLs, which a
-//! client can read, or restore by moving them to a folder named `restore`. Deleted files can also be deleted
-//! permanently. The work is done by the drive's history, which the REST API uses too.
+//! Deleted files and earlier versions for Nextcloud clients. Both are resources with their own
+//! URLs, which a client can read, or restore by moving them to a folder named `restore`. Deleted
+//! files can also be deleted permanently. The work is done by the drive's history, which the REST
+//! API uses too.
 //!
 //! Sources: the "Trashbin" and "Versions" pages of Nextcloud's WebDAV documentation;
 //! nextcloud/android-library.
@@ -65,7 +66,8 @@ async fn list(
     propfind::stream_multistatus(call, MultistatusBody { responses, entries }, false).await
 }
 
-/// Starts the response with the resource that `target` names, and returns a listing of the remaining entries.
+/// Starts the response with the resource that `target` names, and returns a listing of the
+/// remaining entries.
 fn start_listing(
     call: &DavCall,
     target: HistoryTarget,

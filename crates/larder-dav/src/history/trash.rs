@@ -12,8 +12,8 @@ use larder_store::catalog::Deleted;
 /// The maximum number of names to try when a restored file's own name is taken.
 const MAX_NAME_ATTEMPTS: usize = 100;
 
-/// Returns a deleted node and the deletion that removed it from the tree, which may be the deletion of an
-/// ancestor folder.
+/// Returns a deleted node and the deletion that removed it from the tree, which may be the deletion
+/// of an ancestor folder.
 ///
 /// # Errors
 /// `NotFound` if the node is not deleted.
@@ -32,7 +32,8 @@ pub(super) fn find(drive: &Drive, id: NodeId) -> Result<(Node, Deleted)> {
     Err(Error::not_found("the file is not deleted"))
 }
 
-/// Returns the deletion record of a node. Fails with 409 if the node's parent folder is deleted too.
+/// Returns the deletion record of a node. Fails with 409 if the node's parent folder is deleted
+/// too.
 fn own_deletion(drive: &Drive, id: NodeId) -> Result<Deleted, Failure> {
     let (_, deleted) = find(drive, id)?;
     if deleted.node != id || !is_in_tree(drive.catalog(), deleted.parent)? {
@@ -43,8 +44,8 @@ fn own_deletion(drive: &Drive, id: NodeId) -> Result<Deleted, Failure> {
     Ok(deleted)
 }
 
-/// Restores a deleted file or folder to its original folder. If the name is taken, a number is added to it,
-/// because clients have no way to choose another name.
+/// Restores a deleted file or folder to its original folder. If the name is taken, a number is
+/// added to it, because clients have no way to choose another name.
 pub(super) fn restore(call: &DavCall, id: NodeId) -> Result<(), Failure> {
     let drive = &call.service.drive;
     let deleted = own_deletion(drive, id)?;
@@ -79,8 +80,8 @@ pub(super) fn purge(call: &DavCall, id: NodeId) -> Result<(), Failure> {
         .purge_deleted(&call.actor(), &own_deletion(drive, id)?)?)
 }
 
-/// Empties the trash of every project in which the user has the owner role. Fails with 403 if there is no
-/// such project.
+/// Empties the trash of every project in which the user has the owner role. Fails with 403 if there
+/// is no such project.
 pub(super) fn purge_all(call: &DavCall) -> Result<(), Failure> {
     let mut owns_any_project = false;
     for project in 0..call.service.settings.projects.len() {

@@ -1,5 +1,5 @@
-//! Earlier versions of a file. Clients identify a version by its modification time in seconds, so if several
-//! versions share the same second, they see only the newest.
+//! Earlier versions of a file. Clients identify a version by its modification time in seconds, so
+//! if several versions share the same second, they see only the newest.
 
 use super::listing::HistoryItem;
 use crate::call::DavCall;
@@ -16,8 +16,8 @@ fn versions_by_second(
     let path = drive.path_of(file)?;
     let mut versions = drive.history().versions(&path)?;
     versions.retain(|version| version.until.is_some() && version.node.is_file());
-    // Versions are sorted by when they were replaced. If several have the same modification time in seconds,
-    // the newest is inserted last and replaces the others.
+    // Versions are sorted by when they were replaced. If several have the same modification time in
+    // seconds, the newest is inserted last and replaces the others.
     let versions = versions
         .into_iter()
         .map(|version| (version.node.mtime.secs(), version))

@@ -1,10 +1,10 @@
-//! The OC-Checksum header, which carries the client's checksum of an upload. It is verified before the
-//! content is published.
+//! The OC-Checksum header, which carries the client's checksum of an upload. It is verified before
+//! the content is published.
 //!
-//! A verified checksum is stored together with the content's entity tag and served as the `checksums`
-//! property, so that rclone can compare files without downloading them. In ownCloud mode, rclone sends SHA-1
-//! but compares by MD5, falling back to the size if there is no MD5. Both are therefore stored, as ownCloud
-//! does. Source: ownCloud, "Checksums in oc:checksums".
+//! A verified checksum is stored together with the content's entity tag and served as the
+//! `checksums` property, so that rclone can compare files without downloading them. In ownCloud
+//! mode, rclone sends SHA-1 but compares by MD5, falling back to the size if there is no MD5. Both
+//! are therefore stored, as ownCloud does. Source: ownCloud, "Checksums in oc:checksums".
 
 use crate::conditions::{etag, tag};
 use crate::dead_properties;
@@ -39,12 +39,13 @@ enum HasherState {
 }
 
 const ADLER_MODULUS: u32 = 65_521;
-/// The maximum number of bytes that can be summed in 32 bits before reducing by the modulus (zlib's NMAX).
+/// The maximum number of bytes that can be summed in 32 bits before reducing by the modulus (zlib's
+/// NMAX).
 const ADLER_BLOCK_BYTES: usize = 5552;
 
 impl ChecksumVerifier {
-    /// Parses a header such as `SHA1:hex`. If it lists several checksums, the first supported one is used.
-    /// Returns `None` if none is supported.
+    /// Parses a header such as `SHA1:hex`. If it lists several checksums, the first supported one
+    /// is used. Returns `None` if none is supported.
     pub(crate) fn parse(header: &str) -> Option<Self> {
         header.split_whitespace().find_map(|entry| {
             let (algorithm, expected) = entry.split_once(':')?;
@@ -152,8 +153,8 @@ fn key() -> Vec<u8> {
     )
 }
 
-/// Returns the name and value of the extended attribute that stores the verified checksums of the content
-/// with the manifest root `root`.
+/// Returns the name and value of the extended attribute that stores the verified checksums of the
+/// content with the manifest root `root`.
 pub(crate) fn attribute(root: &ManifestRoot, checksum: &str) -> (Vec<u8>, Vec<u8>) {
     (key(), format!("{} {checksum}", tag(root)).into_bytes())
 }

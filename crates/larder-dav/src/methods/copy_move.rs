@@ -1,9 +1,9 @@
-//! COPY and MOVE. The result appears in a single commit, which also replaces any existing destination. See
-//! RFC 4918 § 9.8 and § 9.9.
+//! COPY and MOVE. The result appears in a single commit, which also replaces any existing
+//! destination. See RFC 4918 § 9.8 and § 9.9.
 //!
-//! COPY works across projects. MOVE does not, because the file would lose its history. The exception is
-//! Nextcloud clients, which are unaware of projects: for them, a cross-project MOVE copies the source and
-//! then deletes it.
+//! COPY works across projects. MOVE does not, because the file would lose its history. The
+//! exception is Nextcloud clients, which are unaware of projects: for them, a cross-project MOVE
+//! copies the source and then deletes it.
 
 use crate::Service;
 use crate::body::Body;
@@ -23,8 +23,8 @@ use larder_store::{Durability, Expect, Op};
 use std::cell::Cell;
 use std::sync::Arc;
 
-/// The maximum number of attempts at a cross-project move whose source keeps changing. Each discarded copy
-/// ends up in the trash.
+/// The maximum number of attempts at a cross-project move whose source keeps changing. Each
+/// discarded copy ends up in the trash.
 const MAX_MOVE_ATTEMPTS: u32 = 10;
 
 /// Handles COPY and MOVE.
@@ -70,8 +70,8 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
         service,
         is_cross_project,
     };
-    // On a concurrent change, resolve both URLs and check the preconditions again, because clients cannot
-    // handle such a conflict themselves.
+    // On a concurrent change, resolve both URLs and check the preconditions again, because clients
+    // cannot handle such a conflict themselves.
     let work = move || {
         let actor = Actor {
             is_owner: to.service.role(&call.user) == Role::Owner,
@@ -117,7 +117,8 @@ fn destination(call: &DavCall) -> Result<ParsedUrl, Failure> {
     let text = call
         .header_text("destination")?
         .ok_or_else(|| Failure::bad_request("missing Destination header"))?;
-    // The parser would drop a fragment or query, and the remaining path would name a different resource.
+    // The parser would drop a fragment or query, and the remaining path would name a different
+    // resource.
     if text.contains(['#', '?']) {
         return Err(Failure::bad_request(
             "invalid Destination header: write `#` as %23 and `?` as %3F",
@@ -161,8 +162,8 @@ struct Endpoints {
     to: Location,
     /// True if the destination already exists.
     replaces: bool,
-    /// The expectations to attach to the commit, so that the preconditions still hold at commit time. A
-    /// commit in another project cannot have expectations about the source.
+    /// The expectations to attach to the commit, so that the preconditions still hold at commit
+    /// time. A commit in another project cannot have expectations about the source.
     expect: Vec<Expect>,
 }
 
@@ -245,7 +246,8 @@ fn resolve_endpoints(
     })
 }
 
-/// Translates a drive error. `Invalid` means that the source contains the destination, or vice versa.
+/// Translates a drive error. `Invalid` means that the source contains the destination, or vice
+/// versa.
 fn map_error(error: Error, replace: Replace) -> Failure {
     match error.kind() {
         ErrorKind::Invalid => Failure::new(StatusCode::FORBIDDEN, error.to_string()),
@@ -295,8 +297,9 @@ fn make_copy(
     ))
 }
 
-/// Copies a resource to another project and then deletes the source. If the source has changed in the
-/// meantime, it is kept and the copy is removed. `actor` is the user as an actor in the destination project.
+/// Copies a resource to another project and then deletes the source. If the source has changed in
+/// the meantime, it is kept and the copy is removed. `actor` is the user as an actor in the
+/// destination project.
 fn move_across_projects(
     call: &DavCall,
     to: &Target,
@@ -310,17 +313,17 @@ fn move_across_projects(
     };
     let entry =
         entry.ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
-    // Check the locks on the source and its parent first. Otherwise they would be noticed only after the copy
-    // has been made.
+    // Check the locks on the source and its parent first. Otherwise they would be noticed only
+    // after the copy has been made.
     drive.locks().check(&call.actor(), entry.0, false)?;
     drive.locks().check(&call.actor(), node.id, true)?;
     let source = NodeSnapshot::new(drive, node, entry)?;
     let (endpoints, copy) = make_copy(call, to, CopyDepth::Infinity, copier)?;
     let copy = NodeSnapshot::new(&to.service.drive, copy, endpoints.to);
     if let Err(error) = source.remove(&call.actor()) {
-        // Remove the copy, because with `Overwrite: F` the next attempt needs the destination to be free.
-        // Check that the source still exists first, because after some errors it may have been deleted
-        // anyway.
+        // Remove the copy, because with `Overwrite: F` the next attempt needs the destination to be
+        // free. Check that the source still exists first, because after some errors it may have
+        // been deleted anyway.
         if !endpoints.replaces
             && source.still_exists()
             && let Ok(copy) = copy

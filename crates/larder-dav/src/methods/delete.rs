@@ -15,8 +15,8 @@ use std::sync::Arc;
 pub(crate) async fn delete(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
     call.check_writable()?;
     let queue = call.queue.clone();
-    // On a concurrent change, resolve the URL and check the preconditions again, because clients cannot
-    // handle such a conflict themselves.
+    // On a concurrent change, resolve the URL and check the preconditions again, because clients
+    // cannot handle such a conflict themselves.
     queue
         .call_checked(move || retry_on_conflict(Failure::is_concurrent_change, || remove(&call)))
         .await?;
@@ -44,8 +44,8 @@ fn remove(call: &DavCall) -> Result<(), Failure> {
             "invalid Depth header: DELETE accepts only infinity",
         ));
     }
-    // Require the name to still refer to this node, so that a file that a mount creates under the same name
-    // in the meantime is not deleted.
+    // Require the name to still refer to this node, so that a file that a mount creates under the
+    // same name in the meantime is not deleted.
     expect.push(Expect::Name(parent, name.clone(), Some(node.id)));
     let op = Op::Unlink {
         parent,

@@ -1,6 +1,6 @@
-//! The `displayname` property. It defaults to the name in the URL, but a client can override it. The override
-//! applies only while the resource keeps its name, so that a renamed file is not displayed under its old
-//! name. See RFC 4918 § 15.2.
+//! The `displayname` property. It defaults to the name in the URL, but a client can override it.
+//! The override applies only while the resource keeps its name, so that a renamed file is not
+//! displayed under its old name. See RFC 4918 § 15.2.
 
 use crate::dead_properties;
 use crate::xml_names::PropName;
@@ -10,7 +10,8 @@ use larder_drive::Drive;
 use std::sync::LazyLock;
 use unicode_normalization::UnicodeNormalization;
 
-/// The version of a node that has not changed since it was created. Such a node cannot have this property.
+/// The version of a node that has not changed since it was created. Such a node cannot have this
+/// property.
 const FIRST_VERSION: u64 = 1;
 
 /// The name of the attribute that stores the property.
@@ -20,7 +21,8 @@ static KEY: LazyLock<Vec<u8>> = LazyLock::new(|| {
     )
 });
 
-/// Returns the value of the attribute for a resource called `name`: the encoded name, a space, and the text.
+/// Returns the value of the attribute for a resource called `name`: the encoded name, a space, and
+/// the text.
 pub(crate) fn attribute(name: Option<&Name>, text: &str) -> String {
     format!("{} {text}", encoded(name))
 }

@@ -1,5 +1,5 @@
-//! Renders a folder as an HTML page for browsers. The page has no scripts, escapes all names, and is
-//! streamed, so folders can be of any size.
+//! Renders a folder as an HTML page for browsers. The page has no scripts, escapes all names, and
+//! is streamed, so folders can be of any size.
 
 use crate::body::{BatchSource, Body};
 use crate::call::DavCall;
@@ -68,8 +68,8 @@ pub(crate) fn response(
     response
 }
 
-/// Returns the HTML that precedes the first entry. `above`, `below` and `actions` are HTML fragments placed
-/// above, below and beside the title.
+/// Returns the HTML that precedes the first entry. `above`, `below` and `actions` are HTML
+/// fragments placed above, below and beside the title.
 pub(crate) fn head(title: &str, above: &str, below: &str, actions: &str) -> Vec<u8> {
     let start = page_start(title, "");
     let title = escape(&name_text::sanitize_for_display(title));
@@ -157,8 +157,8 @@ pub(crate) fn single_file_page(
     Body::whole(page.into())
 }
 
-/// Describes where a file's content is stored if it is device-hosted, and returns an empty string otherwise.
-/// Device names are shown only to members. `estimator` is shared by all files on a page.
+/// Describes where a file's content is stored if it is device-hosted, and returns an empty string
+/// otherwise. Device names are shown only to members. `estimator` is shared by all files on a page.
 pub(crate) fn residency_text(
     drive: &Drive,
     estimator: &AvailabilityEstimator,
@@ -212,8 +212,8 @@ fn href(call: &DavCall, url: &ParsedUrl) -> Vec<u8> {
     url.href(&call.service.settings, true)
 }
 
-/// Writes a table row that links to the percent-encoded `href`. `details` holds three texts: the content's
-/// location (shown below the name), the size, and the modification time.
+/// Writes a table row that links to the percent-encoded `href`. `details` holds three texts: the
+/// content's location (shown below the name), the size, and the modification time.
 fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, details: [&str; 3]) {
     let icon = if href.ends_with(b"/") {
         "<svg class=\"i d\" viewBox=\"0 0 24 24\" aria-hidden=\"true\"><use href=\"#d\"/></svg>"
@@ -235,8 +235,8 @@ fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, details: [&str; 3]) {
     out.extend_from_slice(cells.as_bytes());
 }
 
-/// Writes a thumbnail that links to the percent-encoded `href`. The stylesheet arranges these rows side by
-/// side, after the other rows.
+/// Writes a thumbnail that links to the percent-encoded `href`. The stylesheet arranges these rows
+/// side by side, after the other rows.
 fn write_thumbnail(out: &mut Vec<u8>, href: &[u8], name: &str, taken_at: Timestamp) {
     let href = String::from_utf8_lossy(href);
     let name = escape(name);
@@ -265,7 +265,8 @@ struct Page {
     is_empty: bool,
     has_photos: bool,
     walk: Walk,
-    /// The second pass over the folder, which lists only the photos. `None` once it has replaced `walk`.
+    /// The second pass over the folder, which lists only the photos. `None` once it has replaced
+    /// `walk`.
     gallery: Option<Walk>,
     drive: Arc<Drive>,
     estimator: AvailabilityEstimator,

@@ -1,10 +1,11 @@
 //! GET and HEAD for whole files, byte ranges, and folders as HTML pages.
 //!
-//! Data in the kernel's page cache is read, verified and sent chunk by chunk on the connection's own thread.
-//! Processing 256 KiB takes about 100 µs, which is cheaper than a handoff between threads and keeps the data
-//! in the CPU caches. Data that must be read from disk, decrypted or decompressed is produced on a blocking
-//! thread, one batch ahead of the socket. Short paths are also resolved inline, which takes about a
-//! microsecond per name, or at worst a few index page reads from disk.
+//! Data in the kernel's page cache is read, verified and sent chunk by chunk on the connection's
+//! own thread. Processing 256 KiB takes about 100 µs, which is cheaper than a handoff between
+//! threads and keeps the data in the CPU caches. Data that must be read from disk, decrypted or
+//! decompressed is produced on a blocking thread, one batch ahead of the socket. Short paths are
+//! also resolved inline, which takes about a microsecond per name, or at worst a few index page
+//! reads from disk.
 
 use crate::body::{BatchSource, Body, MAX_SHORT_BODY_BYTES, NextBytes, PendingFetch, StartedBody};
 use crate::call::DavCall;
@@ -28,8 +29,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 
-/// The size of a batch, which is read from disk while the previous batch is being sent. A long response
-/// reserves memory for both. Halving this size makes disk reads a quarter slower.
+/// The size of a batch, which is read from disk while the previous batch is being sent. A long
+/// response reserves memory for both. Halving this size makes disk reads a quarter slower.
 const BATCH_BYTES: usize = 1 << 20;
 /// The maximum number of buffers in one batch, because a chunk can be as small as one byte.
 const MAX_BATCH_BUFFERS: usize = 1024;
@@ -39,8 +40,8 @@ const READAHEAD_BYTES: u64 = 8 << 20;
 const MAX_INLINE_BYTES: u64 = 64 << 10;
 /// The initial capacity of the response's header map, large enough that it never has to grow.
 const HEADER_CAPACITY: usize = 16;
-/// How often a request that is waiting for its first bytes checks that a host device can still send them. A
-/// device reports a pause within a second.
+/// How often a request that is waiting for its first bytes checks that a host device can still send
+/// them. A device reports a pause within a second.
 const REACHABILITY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Handles GET and HEAD.
@@ -220,9 +221,9 @@ async fn check_reachable(call: &DavCall, node: &Node) -> Result<(), Failure> {
         .await
 }
 
-/// Waits for the first bytes of a file, and fails promptly if all of its host devices go offline or are
-/// paused in the meantime. Once the response has started it can no longer report an error, so later reads
-/// wait for the devices instead.
+/// Waits for the first bytes of a file, and fails promptly if all of its host devices go offline or
+/// are paused in the meantime. Once the response has started it can no longer report an error, so
+/// later reads wait for the devices instead.
 async fn while_reachable(
     call: &DavCall,
     node: &Node,
@@ -248,8 +249,8 @@ async fn body(
     len: u64,
 ) -> Result<Body, Failure> {
     let queue = call.queue.clone();
-    // Reserve before reading anything, because a client could send many requests without reading the
-    // responses.
+    // Reserve before reading anything, because a client could send many requests without reading
+    // the responses.
     let reservation = if len > MAX_SHORT_BODY_BYTES {
         Some(queue.reserve(2 * BATCH_BYTES).await?)
     } else {
@@ -351,8 +352,8 @@ impl FileStream {
         }
     }
 
-    /// Returns the next bytes, or `None` at the end. `read` is called with the start and end offsets of the
-    /// range that remains to be read.
+    /// Returns the next bytes, or `None` at the end. `read` is called with the start and end
+    /// offsets of the range that remains to be read.
     fn next_bytes<E>(
         &mut self,
         read: impl FnOnce(&FileReader, u64, u64) -> Result<Bytes, E>,
@@ -423,8 +424,8 @@ impl BatchSource for FileStream {
             BodyPart::Text(_) => None,
         });
         let range = ranges.find(|range| !range.is_empty())?;
-        // Setting `prefetched_to` enables prefetching in `try_next`. This is needed because jobs do not
-        // prefetch while the data is coming from a host device.
+        // Setting `prefetched_to` enables prefetching in `try_next`. This is needed because jobs do
+        // not prefetch while the data is coming from a host device.
         self.prefetched_to.get_or_insert(range.start);
         let (sender, receiver) = oneshot::channel();
         // Sending fails only if the client has disconnected.

@@ -1,7 +1,7 @@
 //! Writes locks as `activelock` XML elements. See RFC 4918 § 14.1 and § 15.8.
 //!
-//! A lock can cover a whole tree, so a listing repeats the same locks for every entry. Their XML and root
-//! URLs are therefore computed once per folder.
+//! A lock can cover a whole tree, so a listing repeats the same locks for every entry. Their XML
+//! and root URLs are therefore computed once per folder.
 
 use crate::Service;
 use crate::methods::props::DAV;
@@ -15,12 +15,12 @@ use larder_drive::{Lock, NodePath};
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// The maximum number of locks reported for one resource, which can have many shared locks. The caller's own
-/// locks take priority.
+/// The maximum number of locks reported for one resource, which can have many shared locks. The
+/// caller's own locks take priority.
 const MAX_SHOWN_LOCKS: usize = 100;
 
-/// The maximum length of a lock root's URL path in a response, which may repeat it many times. Applications
-/// open paths of up to 4096 bytes, and percent-encoding can triple that.
+/// The maximum length of a lock root's URL path in a response, which may repeat it many times.
+/// Applications open paths of up to 4096 bytes, and percent-encoding can triple that.
 pub(crate) const MAX_ROOT_HREF_BYTES: usize = 16 << 10;
 
 /// Writes the locks in one response, as seen by one user.
@@ -41,8 +41,8 @@ pub(crate) struct VisibleLock {
 struct LockedFolder {
     id: NodeId,
     locks: Vec<Arc<VisibleLock>>,
-    /// The folder's href, truncated if it is too long to be written. The href of each ancestor is a prefix of
-    /// it, whose length is stored in `href_lengths`.
+    /// The folder's href, truncated if it is too long to be written. The href of each ancestor is a
+    /// prefix of it, whose length is stored in `href_lengths`.
     href: Vec<u8>,
     href_lengths: HashMap<NodeId, usize>,
 }
@@ -169,8 +169,8 @@ impl VisibleLock {
 
     /// Writes the lock, whose root has the href `root`.
     fn write(&self, remaining_s: i64, root: &[u8], out: &mut XmlWriter) {
-        // If the href is too long, write an empty reference instead, which stands for the URL of the request.
-        // Source: RFC 3986 § 4.4.
+        // If the href is too long, write an empty reference instead, which stands for the URL of
+        // the request. Source: RFC 3986 § 4.4.
         let root = if root.len() <= MAX_ROOT_HREF_BYTES {
             root
         } else {
@@ -204,8 +204,8 @@ impl VisibleLock {
     }
 }
 
-/// Returns the URL path of a locked node. A very long path may be truncated, but is then still longer than
-/// [`MAX_ROOT_HREF_BYTES`].
+/// Returns the URL path of a locked node. A very long path may be truncated, but is then still
+/// longer than [`MAX_ROOT_HREF_BYTES`].
 pub(crate) fn root_href(service: &Service, root: NodeId) -> Result<Vec<u8>> {
     let node = service.drive.node(root)?;
     let parent = if node.is_folder() {

@@ -48,7 +48,8 @@ pub(crate) async fn lock(call: Arc<DavCall>, body: Incoming) -> Result<Response<
         let resolved = call.resolve(FinalSymlink::Follow)?;
         call.conditions.check(&call, &resolved)?;
         match &wanted {
-            // Ignore cancellation, so that a disconnect cannot leave a newly created file without its lock.
+            // Ignore cancellation, so that a disconnect cannot leave a newly created file without
+            // its lock.
             Some(wanted) => Stop::new().scope(|| acquire(&call, resolved, wanted, timeout_s)),
             None => refresh(&call, resolved, timeout_s),
         }
@@ -120,7 +121,8 @@ impl LockInfo {
     }
 }
 
-/// Returns the requested lock timeout, using the first value that can be parsed. See RFC 4918 § 10.7.
+/// Returns the requested lock timeout, using the first value that can be parsed. See RFC 4918
+/// § 10.7.
 fn timeout_s(call: &DavCall) -> Result<u64, Failure> {
     let limit = crate::MAX_LOCK_TIMEOUT_S;
     let wanted = call
@@ -183,8 +185,8 @@ fn acquire(
             }
         })?;
     if !is_in_tree(drive.catalog(), found.node.id)? {
-        // Another client deleted the resource just before the lock was taken. Retry, now that the URL is
-        // unmapped.
+        // Another client deleted the resource just before the lock was taken. Retry, now that the
+        // URL is unmapped.
         drive.locks().release(&call.actor(), &lock.token)?;
         return Err(Failure::from(Error::not_found(call.head.uri.path())).concurrent_change());
     }
@@ -242,8 +244,8 @@ fn release(call: &DavCall, token: &str) -> Result<(), Failure> {
         .locks()
         .find(token, found.node.id)?
         .ok_or_else(no_lock)?;
-    // The user may have taken the lock with different credentials, so check that the current credentials
-    // allow writing.
+    // The user may have taken the lock with different credentials, so check that the current
+    // credentials allow writing.
     call.check_writable()?;
     drive
         .locks()
@@ -254,8 +256,8 @@ fn release(call: &DavCall, token: &str) -> Result<(), Failure> {
         })
 }
 
-/// Returns the error for a token that does not match any lock on the resource. See RFC 4918 § 9.11.1 and
-/// § 16.
+/// Returns the error for a token that does not match any lock on the resource. See RFC 4918
+/// § 9.11.1 and § 16.
 fn token_mismatch(status: StatusCode, message: &str) -> Failure {
     Failure::new(status, message).condition("D:lock-token-matches-request-uri")
 }

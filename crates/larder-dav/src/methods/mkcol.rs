@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 /// Permissions of a new folder.
 const FOLDER_MODE: u16 = 0o755;
-/// The header with which a Nextcloud client asks an upload to create its folders. The iOS app relies on it
-/// since Nextcloud 33. Source: nextcloud/NextcloudKit, `NextcloudKit+Upload.swift`.
+/// The header with which a Nextcloud client asks an upload to create its folders. The iOS app
+/// relies on it since Nextcloud 33. Source: nextcloud/NextcloudKit, `NextcloudKit+Upload.swift`.
 const AUTO_MKCOL_HEADER: &str = "x-nc-webdav-auto-mkcol";
 
 /// Handles MKCOL.

@@ -1,4 +1,5 @@
-//! The WebDAV method handlers, one per module, and the code they share for locks, properties and checksums.
+//! The WebDAV method handlers, one per module, and the code they share for locks, properties and
+//! checksums.
 //!
 //! Handlers leave URL resolution to [`path`](crate::path), and file system semantics to the drive.
 

@@ -1,6 +1,6 @@
-//! Modification times for ownCloud and Nextcloud clients. Parses the X-OC-Mtime header, with which these
-//! clients and rclone set the time of a new file or folder, and clamps times to the range that the desktop
-//! client accepts.
+//! Modification times for ownCloud and Nextcloud clients. Parses the X-OC-Mtime header, with which
+//! these clients and rclone set the time of a new file or folder, and clamps times to the range
+//! that the desktop client accepts.
 
 use crate::call::DavCall;
 use crate::failure::Failure;
@@ -8,8 +8,8 @@ use http::header::{HeaderMap, HeaderValue};
 use larder_core::Timestamp;
 
 const HEADER: &str = "x-oc-mtime";
-/// The range of Unix times that the Nextcloud desktop client accepts. It never downloads a file with a time
-/// outside this range, such as 0. Observed with version 3.7.3.
+/// The range of Unix times that the Nextcloud desktop client accepts. It never downloads a file
+/// with a time outside this range, such as 0. Observed with version 3.7.3.
 const DESKTOP_MIN_S: i64 = 1;
 const DESKTOP_MAX_S: i64 = 4_294_967_294;
 
@@ -51,8 +51,8 @@ pub(crate) fn for_desktop(time: Timestamp) -> Timestamp {
     Timestamp::new(time.secs().clamp(DESKTOP_MIN_S, DESKTOP_MAX_S), 0)
 }
 
-/// Parses a Unix time, which is negative before 1970. Some clients also send a fraction of a second: the time
-/// is rounded down, as [`Timestamp::secs`] does.
+/// Parses a Unix time, which is negative before 1970. Some clients also send a fraction of a
+/// second: the time is rounded down, as [`Timestamp::secs`] does.
 fn unix_time(text: &str) -> Option<i64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let secs: i64 = whole.parse().ok()?;

@@ -1,5 +1,5 @@
-//! The parts common to all multistatus responses: the media type, and the root element, which declares each
-//! namespace once.
+//! The parts common to all multistatus responses: the media type, and the root element, which
+//! declares each namespace once.
 
 use crate::Service;
 use crate::body::Body;
@@ -13,8 +13,8 @@ use std::borrow::Cow;
 
 /// The maximum number of properties that a request may name.
 const MAX_NAMES: usize = 500;
-/// The maximum total size of the property names in bytes, counting each namespace once. Every entry in the
-/// response may repeat these names.
+/// The maximum total size of the property names in bytes, counting each namespace once. Every entry
+/// in the response may repeat these names.
 const MAX_NAMES_BYTES: usize = 32 << 10;
 /// The prefixes of the namespaces that have live properties.
 const KNOWN_PREFIXES: [(&str, &str); 6] = [
@@ -59,7 +59,8 @@ impl PropNames {
         Ok(name.tagged(&prefix))
     }
 
-    /// Returns the index of a namespace, which is part of its prefix. Adds the namespace if it is new.
+    /// Returns the index of a namespace, which is part of its prefix. Adds the namespace if it is
+    /// new.
     fn namespace_index(&mut self, ns: &str) -> usize {
         let existing = self.namespaces.iter().position(|existing| existing == ns);
         existing.unwrap_or_else(|| {

@@ -1,5 +1,6 @@
-//! OPTIONS, and the lists of methods that a user may use on a resource. A new method must be added to these
-//! lists and to `dispatch` in `lib.rs`. The `error_details` module adds the same lists to every 405 response.
+//! OPTIONS, and the lists of methods that a user may use on a resource. A new method must be added
+//! to these lists and to `dispatch` in `lib.rs`. The `error_details` module adds the same lists to
+//! every 405 response.
 
 use crate::body::Body;
 use crate::call::DavCall;
@@ -10,9 +11,9 @@ use http::{Response, StatusCode};
 use larder_core::Role;
 use std::sync::Arc;
 
-/// The compliance classes, in a single header line because some clients read only one. The last entry
-/// advertises that clients may set the `executable` property, which cadaver and davfs2 look for. Sources: RFC
-/// 4918 § 10.1 and § 18; sabre/dav; Apache mod_dav_fs.
+/// The compliance classes, in a single header line because some clients read only one. The last
+/// entry advertises that clients may set the `executable` property, which cadaver and davfs2 look
+/// for. Sources: RFC 4918 § 10.1 and § 18; sabre/dav; Apache mod_dav_fs.
 const CLASSES: HeaderValue = HeaderValue::from_static(
     "1, 2, 3, sabredav-partialupdate, <http://apache.org/dav/propset/fs/1>",
 );
@@ -57,7 +58,8 @@ pub(crate) async fn allow_header(call: &Arc<DavCall>) -> Result<HeaderValue, Fai
     if !call.service.is_nextcloud() {
         return Ok(HeaderValue::from_static(methods));
     }
-    // Nextcloud clients can list favorites under any URL. The Android app searches only if SEARCH is listed.
+    // Nextcloud clients can list favorites under any URL. The Android app searches only if SEARCH
+    // is listed.
     let search = if call.url == ParsedUrl::ProjectList {
         ", SEARCH"
     } else {
@@ -67,8 +69,8 @@ pub(crate) async fn allow_header(call: &Arc<DavCall>) -> Result<HeaderValue, Fai
         .expect("method names are visible ASCII"))
 }
 
-/// Returns the methods that this user may use on the file, folder or unmapped URL, regardless of the client's
-/// dialect.
+/// Returns the methods that this user may use on the file, folder or unmapped URL, regardless of
+/// the client's dialect.
 async fn methods(call: &Arc<DavCall>) -> Result<&'static str, Failure> {
     let resolved = call
         .run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?))

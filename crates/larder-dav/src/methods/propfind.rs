@@ -1,8 +1,8 @@
-//! PROPFIND: parses which properties are requested, and streams the multistatus response while reading the
-//! catalog.
+//! PROPFIND: parses which properties are requested, and streams the multistatus response while
+//! reading the catalog.
 //!
-//! All depths are supported, infinity included. The response is produced in batches of limited size, so
-//! memory use does not depend on the number of resources.
+//! All depths are supported, infinity included. The response is produced in batches of limited
+//! size, so memory use does not depend on the number of resources.
 
 use crate::body::{BatchSource, Body, StartedBody};
 use crate::call::{DavCall, Depth};
@@ -91,8 +91,8 @@ async fn respond_with_entries(
     {
         requested.add_quota();
     }
-    // Some properties are slow: a folder's entity tag may require reading many changes from the catalog, and
-    // a file's residency requires reading part of its manifest.
+    // Some properties are slow: a folder's entity tag may require reading many changes from the
+    // catalog, and a file's residency requires reading part of its manifest.
     let is_slow =
         |live: LiveProp| live.is_quota() || matches!(live, LiveProp::Residency | LiveProp::HeldBy);
     let is_quick = !call.service.is_nextcloud() && !requested.live().any(is_slow);
@@ -113,8 +113,8 @@ async fn respond_with_entries(
     .await
 }
 
-/// Streams `body` as the response. If `is_inline` is true, the first batch is produced on the current task
-/// instead of a worker thread, and the response is not compressed.
+/// Streams `body` as the response. If `is_inline` is true, the first batch is produced on the
+/// current task instead of a worker thread, and the response is not compressed.
 pub(crate) async fn stream_multistatus<E: Entries>(
     call: &DavCall,
     body: MultistatusBody<E>,
@@ -178,8 +178,8 @@ fn top_level_entries(call: &DavCall, depth: Depth) -> Result<VecDeque<LeadingEnt
     urls.iter().map(|url| top_level_entry(call, url)).collect()
 }
 
-/// Describes a project's root, or a virtual folder above the projects. Virtual folders have no node, so they
-/// show the properties of the first project's root.
+/// Describes a project's root, or a virtual folder above the projects. Virtual folders have no
+/// node, so they show the properties of the first project's root.
 fn top_level_entry(call: &DavCall, url: &ParsedUrl) -> Result<LeadingEntry, Failure> {
     call.lookup_budget.spend()?;
     let settings = &call.service.settings;
@@ -280,7 +280,8 @@ pub(crate) fn add_requested(requested: &mut RequestedProps, prop: &Element) -> R
     Ok(())
 }
 
-/// A resource that is listed before the entries found by walking the folder, such as the folder itself.
+/// A resource that is listed before the entries found by walking the folder, such as the folder
+/// itself.
 struct LeadingEntry {
     href: Vec<u8>,
     name: Option<Name>,
@@ -299,8 +300,8 @@ enum EntryKind {
 
 /// An iterator over the resources in a multistatus response.
 pub(crate) trait Entries: Send + 'static {
-    /// Starts the `response` element for the next resource, unless the resource is hidden from clients.
-    /// Returns false when there are no more resources.
+    /// Starts the `response` element for the next resource, unless the resource is hidden from
+    /// clients. Returns false when there are no more resources.
     fn begin_next(&mut self, responses: &mut ResponseWriter) -> Result<bool>;
 }
 

@@ -77,14 +77,16 @@ enum Action {
     Executable(bool),
     /// Adds the node to the user's favorites, or removes it.
     Favorite(bool),
-    /// Succeeds without a change, for example when a client removes one of the Win32 time properties.
+    /// Succeeds without a change, for example when a client removes one of the Win32 time
+    /// properties.
     NoOp,
-    /// The change is rejected with this status, and optionally with a precondition element of RFC 4918 § 16.
+    /// The change is rejected with this status, and optionally with a precondition element of
+    /// RFC 4918 § 16.
     Rejected(StatusCode, Option<&'static str>),
 }
 
-/// The epoch of Windows file times, 1601-01-01, as a Unix time. Explorer sends it for a time that it does not
-/// want to change. Source: `[MS-FSCC]` § 2.4.7.
+/// The epoch of Windows file times, 1601-01-01, as a Unix time. Explorer sends it for a time that
+/// it does not want to change. Source: `[MS-FSCC]` § 2.4.7.
 const WINDOWS_EPOCH_S: i64 = -11_644_473_600;
 
 const PROTECTED: Action = Action::Rejected(
@@ -96,7 +98,8 @@ const TOO_LARGE: Action = Action::Rejected(StatusCode::INSUFFICIENT_STORAGE, Non
 /// The result of a change that would have succeeded had another change not failed.
 const FAILED_DEPENDENCY: Action = Action::Rejected(StatusCode::FAILED_DEPENDENCY, None);
 
-/// Returns the changes that the request body lists, in document order, for a resource called `name`.
+/// Returns the changes that the request body lists, in document order, for a resource called
+/// `name`.
 fn changes(
     root: &Element,
     names: &mut PropNames,
@@ -170,8 +173,8 @@ fn set_action(property: &Element, own_name: Option<&Name>) -> Action {
             "0" => Action::Favorite(false),
             _ => INVALID_VALUE,
         },
-        // When rclone sets a new time, it also sends the content's checksums. The stored ones are still
-        // correct.
+        // When rclone sets a new time, it also sends the content's checksums. The stored ones are
+        // still correct.
         Some(LiveProp::Checksums) => Action::NoOp,
         Some(_) => PROTECTED,
         // rclone sets the modification time of an upload this way, in seconds of Unix time.
@@ -229,7 +232,8 @@ fn apply(call: &DavCall, names: &PropNames, changes: &[Change]) -> Result<Bytes,
         others.for_each(|action| *action = FAILED_DEPENDENCY);
     } else if !ops.is_empty() {
         let mut expect = call.conditions.expectations(&resolved);
-        // The size limit was checked against this version of the node, so require it to be unchanged.
+        // The size limit was checked against this version of the node, so require it to be
+        // unchanged.
         expect.push(Expect::Version(found.node.id, found.node.version));
         drive.commit(&call.actor(), expect, ops, Durability::Power)?;
     }
@@ -241,14 +245,15 @@ fn apply(call: &DavCall, names: &PropNames, changes: &[Change]) -> Result<Bytes,
     ))
 }
 
-/// Returns the operations that apply the changes, and whether the node's properties will stay within their
-/// size limit.
+/// Returns the operations that apply the changes, and whether the node's properties will stay
+/// within their size limit.
 fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool)> {
     let drive = &call.service.drive;
     let mut ops = Vec::new();
     let mut favorite = None;
-    // For each dead property, its stored size and its size after the changes so far. Changes are applied in
-    // document order, because the last change of a property wins. Source: RFC 4918 § 9.2.
+    // For each dead property, its stored size and its size after the changes so far. Changes are
+    // applied in document order, because the last change of a property wins. Source: RFC 4918
+    // § 9.2.
     let mut sizes: HashMap<Vec<u8>, (Option<usize>, Option<usize>)> = HashMap::new();
     for change in changes {
         match &change.action {
@@ -298,8 +303,8 @@ fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool
         }
     }
     if let Some(is_enabled) = favorite {
-        // Call `set_ops` only once, because it compares against the stored state and may read a thousand
-        // other favorites.
+        // Call `set_ops` only once, because it compares against the stored state and may read a
+        // thousand other favorites.
         ops.extend(
             drive
                 .favorites()

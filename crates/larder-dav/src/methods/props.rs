@@ -1,7 +1,7 @@
 //! Live properties: their names, their XML values, and which of them a client may set.
 //!
-//! Sources: RFC 4918 § 15, RFC 4331 (quota), RFC 3744 § 5.4 (privileges), [MS-WDV] § 2.2.10 (Win32 times),
-//! Apache mod_dav (executable), Nextcloud's "Basic APIs" of WebDAV (permissions).
+//! Sources: RFC 4918 § 15, RFC 4331 (quota), RFC 3744 § 5.4 (privileges), [MS-WDV] § 2.2.10 (Win32
+//! times), Apache mod_dav (executable), Nextcloud's "Basic APIs" of WebDAV (permissions).
 
 use crate::Service;
 use crate::date;
@@ -123,8 +123,8 @@ pub(crate) const ALLPROP_WINDOWS: &[LiveProp] = &[
     LiveProp::WinAttributes,
 ];
 
-/// Additional properties that allprop returns for a single folder. RFC 4331 § 3 advises against this, but it
-/// is the only way in which some clients request the quota.
+/// Additional properties that allprop returns for a single folder. RFC 4331 § 3 advises against
+/// this, but it is the only way in which some clients request the quota.
 pub(crate) const ALLPROP_QUOTA: &[LiveProp] = &[LiveProp::QuotaAvailable, LiveProp::QuotaUsed];
 
 /// The privileges of read-only users and of users who may write. Source: RFC 3744 § 3.
@@ -155,7 +155,8 @@ static SUPPORTED_LOCK: LazyLock<Canonical> = LazyLock::new(|| {
     out.into_canonical()
 });
 
-/// Returns the name under which Win32FileAttributes is stored as a dead property; nodes have no field for it.
+/// Returns the name under which Win32FileAttributes is stored as a dead property; nodes have no
+/// field for it.
 pub(crate) fn win32_attributes_name() -> PropName {
     PropName::new(MICROSOFT, "Win32FileAttributes").expect("`Win32FileAttributes` is a valid name")
 }
@@ -197,16 +198,18 @@ impl LiveProp {
         others.contains(&self) || self.tag().starts_with("N:")
     }
 
-    /// Returns true for the quota properties, which need a system call to query the free disk space.
+    /// Returns true for the quota properties, which need a system call to query the free disk
+    /// space.
     pub(crate) fn is_quota(self) -> bool {
         ALLPROP_QUOTA.contains(&self)
     }
 }
 
 impl<'a> PropContext<'a> {
-    /// Returns the property `live` of `node`, or `None` if the node does not have it. `name` is the last
-    /// segment of the node's URL. The value of `lockdiscovery` is written by [`crate::methods::lock_xml`],
-    /// and the values of `residency` and `held-by` by [`ResidencyWriter`].
+    /// Returns the property `live` of `node`, or `None` if the node does not have it. `name` is the
+    /// last segment of the node's URL. The value of `lockdiscovery` is written by
+    /// [`crate::methods::lock_xml`], and the values of `residency` and `held-by` by
+    /// [`ResidencyWriter`].
     pub(crate) fn get(
         &self,
         live: LiveProp,
@@ -335,7 +338,8 @@ pub(crate) struct ResidencyWriter {
 }
 
 impl ResidencyWriter {
-    /// Writes how much of a file is on the server or, for [`LiveProp::HeldBy`], which devices host it.
+    /// Writes how much of a file is on the server or, for [`LiveProp::HeldBy`], which devices host
+    /// it.
     pub(crate) fn write(
         &mut self,
         live: LiveProp,
@@ -373,8 +377,8 @@ impl ResidencyWriter {
     }
 }
 
-/// Returns the letters of the user's permissions: read (G), delete (D), rename (N), move (V), write (W), and
-/// create files (C) and folders (K).
+/// Returns the letters of the user's permissions: read (G), delete (D), rename (N), move (V), write
+/// (W), and create files (C) and folders (K).
 pub(crate) fn permissions(node: &Node, may_write: bool) -> &'static str {
     // Only the root of a project is a folder without a name.
     match (may_write, node.is_folder(), node.name.is_some()) {
@@ -390,8 +394,8 @@ pub(crate) fn is_win32_attributes(text: &str) -> bool {
     !text.is_empty() && text.len() <= 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Returns the stored attributes, or else FILE_ATTRIBUTE_DIRECTORY for a folder and FILE_ATTRIBUTE_ARCHIVE
-/// for a file. Source: [MS-FSCC] § 2.6.
+/// Returns the stored attributes, or else FILE_ATTRIBUTE_DIRECTORY for a folder and
+/// FILE_ATTRIBUTE_ARCHIVE for a file. Source: [MS-FSCC] § 2.6.
 fn win32_attributes(drive: &Drive, node: &Node) -> String {
     let stored = drive
         .catalog()

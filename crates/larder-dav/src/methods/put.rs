@@ -1,7 +1,8 @@
-//! PUT and PATCH: stream the body into an upload, which is published as a whole once all bytes have arrived.
+//! PUT and PATCH: stream the body into an upload, which is published as a whole once all bytes have
+//! arrived.
 //!
-//! [`BodyWriter`] writes the body while it arrives. Dropping the future before the last byte aborts the
-//! upload.
+//! [`BodyWriter`] writes the body while it arrives. Dropping the future before the last byte aborts
+//! the upload.
 
 use crate::Incoming;
 use crate::body::Body;
@@ -34,24 +35,24 @@ const LEGACY_CHUNK_HEADER: &str = "oc-chunked";
 /// Permissions of a new file.
 pub(crate) const FILE_MODE: u16 = 0o644;
 
-/// A blocking callback that assembles the parts of an upload for the drive in which the file will be
-/// published.
+/// A blocking callback that assembles the parts of an upload for the drive in which the file will
+/// be published.
 pub type AssembleUpload = Box<dyn FnOnce(&Arc<Drive>) -> Result<FinalizedUpload> + Send>;
 
 /// Handles PUT.
 pub(crate) async fn put(call: Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     call.check_writable()?;
     if call.headers().contains_key(header::CONTENT_ENCODING) {
-        // Storing the encoded bytes as they are would not produce the file that the client intends. See RFC
-        // 9110 § 8.4.
+        // Storing the encoded bytes as they are would not produce the file that the client intends.
+        // See RFC 9110 § 8.4.
         return Err(Failure::new(
             StatusCode::UNSUPPORTED_MEDIA_TYPE,
             "Content-Encoding is not supported",
         ));
     }
     if call.headers().contains_key(LEGACY_CHUNK_HEADER) {
-        // Otherwise each part would be stored as a separate file, and the client's actual file would never
-        // appear.
+        // Otherwise each part would be stored as a separate file, and the client's actual file
+        // would never appear.
         let message =
             "OC-Chunked is not supported: send the whole file, or use Nextcloud's chunked upload";
         return Err(Failure::bad_request(message));
@@ -86,8 +87,8 @@ pub(crate) async fn patch(call: Arc<DavCall>, body: Incoming) -> Result<Response
     store(call, body, Some(update_range)).await
 }
 
-/// Handles a request to recompute checksums. There is nothing to do, because stored checksums always match
-/// the content.
+/// Handles a request to recompute checksums. There is nothing to do, because stored checksums
+/// always match the content.
 async fn confirm_checksums(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> {
     let resolved = call
         .run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?))
@@ -98,9 +99,9 @@ async fn confirm_checksums(call: &Arc<DavCall>) -> Result<Response<Body>, Failur
     Ok(Body::empty_response(StatusCode::NO_CONTENT))
 }
 
-/// Publishes previously uploaded content, as PUT does with its body. The work continues after the client
-/// disconnects, because otherwise a file whose checksum takes longer than the client's timeout would never
-/// appear.
+/// Publishes previously uploaded content, as PUT does with its body. The work continues after the
+/// client disconnects, because otherwise a file whose checksum takes longer than the client's
+/// timeout would never appear.
 pub(crate) async fn publish(
     call: Arc<DavCall>,
     content: AssembleUpload,
@@ -127,9 +128,9 @@ pub(crate) async fn publish(
     queue.call_checked(work).await
 }
 
-/// Verifies the client's checksum against `finalized` and returns the computed checksums. Nothing is read if
-/// the `old` file already has the same content and checksum, which happens when a client times out and
-/// retries.
+/// Verifies the client's checksum against `finalized` and returns the computed checksums. Nothing
+/// is read if the `old` file already has the same content and checksum, which happens when a client
+/// times out and retries.
 fn verify_checksum(
     mut verifier: ChecksumVerifier,
     finalized: &FinalizedUpload,
@@ -153,7 +154,8 @@ struct UploadPlan {
     name: Name,
     expect: Vec<Expect>,
     old: Option<Node>,
-    /// The offset at which the body begins. For a partial update, the bytes before and after it are kept.
+    /// The offset at which the body begins. For a partial update, the bytes before and after it are
+    /// kept.
     start: u64,
     update_range: Option<UpdateRange>,
     mtime: Option<RequestedTime>,
@@ -256,8 +258,8 @@ pub(crate) async fn receive_new(
     .await
 }
 
-/// Copies a range of the old file into the upload. Each step is bounded, so the copy stops if the client
-/// disconnects.
+/// Copies a range of the old file into the upload. Each step is bounded, so the copy stops if the
+/// client disconnects.
 async fn copy_old_range(
     queue: &UserQueue,
     mut state: UploadState,
@@ -329,16 +331,16 @@ fn plan(
     let size = old.as_ref().map_or(0, Node::size_bytes);
     let start = update_range.map_or(Ok(0), |update_range| update_range.start(size))?;
     if old.is_some() && update_range.is_some() {
-        // The bytes that are copied from the old content are correct only if that content is still current at
-        // commit time.
+        // The bytes that are copied from the old content are correct only if that content is still
+        // current at commit time.
         expect.extend(expect_unchanged((parent, name.clone()), old.as_ref()));
     }
     let expected_entity_len = call
         .header_text("x-expected-entity-length")?
         .map(expected_length)
         .transpose()?;
-    // The expected length comes before Content-Length, because some proxies drop the body that Finder
-    // streams.
+    // The expected length comes before Content-Length, because some proxies drop the body that
+    // Finder streams.
     let len = [
         update_range.and_then(UpdateRange::len),
         expected_entity_len,
@@ -431,8 +433,8 @@ impl UploadState {
 /// Reads the body, and passes the length of each frame to `meter` before storing it.
 ///
 /// # Errors
-/// 413 if the body exceeds `max_bytes` or `meter` returns false; 400 if the connection breaks; errors from
-/// the drive.
+/// 413 if the body exceeds `max_bytes` or `meter` returns false; 400 if the connection breaks;
+/// errors from the drive.
 async fn receive(
     queue: &UserQueue,
     mut body: Incoming,
@@ -478,8 +480,8 @@ fn finish(
         .map(ChecksumVerifier::verify)
         .transpose()?;
     let finalized = state.finalize()?;
-    // The checksum covers only the request body. For a partial update that is not the whole file, so the
-    // checksum is not stored.
+    // The checksum covers only the request body. For a partial update that is not the whole file,
+    // so the checksum is not stored.
     let checksum = checksum.filter(|_| plan.update_range.is_none());
     publish_finalized(call, plan, finalized, checksum)
 }

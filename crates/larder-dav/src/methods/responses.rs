@@ -1,7 +1,7 @@
 //! Writes the response elements of a PROPFIND, one property at a time.
 //!
-//! A batch can end in the middle of a resource. Memory use therefore does not depend on how many properties
-//! or locks a node has.
+//! A batch can end in the middle of a resource. Memory use therefore does not depend on how many
+//! properties or locks a node has.
 
 use crate::Service;
 use crate::call::DavCall;
@@ -29,8 +29,8 @@ pub(crate) struct RequestedProps {
     pub items: Vec<PropItem>,
     /// True for propname: the response lists names without values.
     pub names_only: bool,
-    /// True if the client named the properties explicitly, so that the response also lists the properties
-    /// that a resource lacks.
+    /// True if the client named the properties explicitly, so that the response also lists the
+    /// properties that a resource lacks.
     pub lists_missing: bool,
     pub names: PropNames,
 }
@@ -72,8 +72,9 @@ pub(crate) struct ResponseWriter {
     requested: Arc<RequestedProps>,
     /// True if the user may change resources.
     may_write: bool,
-    /// True for Nextcloud and ownCloud desktop clients. They must not be shown names or times that make a
-    /// download fail, because they do not delete any folder on the server while a download is failing.
+    /// True for Nextcloud and ownCloud desktop clients. They must not be shown names or times that
+    /// make a download fail, because they do not delete any folder on the server while a download
+    /// is failing.
     is_for_desktop: bool,
     /// The usage of the drive, once a property needs it.
     usage: Option<Usage>,
@@ -105,7 +106,8 @@ struct Entry {
     has_ok_propstat: bool,
     /// Indices of the items that the node does not have.
     missing: Vec<usize>,
-    /// The number of missing items that have been written. `None` until the first one has been written.
+    /// The number of missing items that have been written. `None` until the first one has been
+    /// written.
     missing_written: Option<usize>,
 }
 
@@ -126,9 +128,9 @@ impl Entry {
         }
     }
 
-    /// Returns true if `item` must be omitted for this entry. The properties that identify a resource are
-    /// omitted for a history listing, because clients would mistake the listing for a deleted file, and might
-    /// delete it.
+    /// Returns true if `item` must be omitted for this entry. The properties that identify a
+    /// resource are omitted for a history listing, because clients would mistake the listing for a
+    /// deleted file, and might delete it.
     fn omits(&self, item: &PropItem) -> bool {
         let identifies = matches!(
             item,
@@ -145,8 +147,8 @@ enum PendingProperties {
 }
 
 impl ResponseWriter {
-    /// Creates a writer for the response to `call`. `has_many_resources` is true if it may cover more than
-    /// one resource.
+    /// Creates a writer for the response to `call`. `has_many_resources` is true if it may cover
+    /// more than one resource.
     pub(crate) fn new(call: &DavCall, requested: RequestedProps, has_many_resources: bool) -> Self {
         let out = requested.names.begin(
             &call.service,
@@ -185,13 +187,14 @@ impl ResponseWriter {
         self.usage = None;
     }
 
-    /// Returns true if the client is able to request a file or folder with this name. Desktop clients support
-    /// only UTF-8 names.
+    /// Returns true if the client is able to request a file or folder with this name. Desktop
+    /// clients support only UTF-8 names.
     pub(crate) fn supports_name(&self, name: &Name) -> bool {
         !self.is_for_desktop || std::str::from_utf8(name.as_bytes()).is_ok()
     }
 
-    /// Begins the response element of `node`. Its href is the concatenation of the slices in `href`.
+    /// Begins the response element of `node`. Its href is the concatenation of the slices in
+    /// `href`.
     pub(crate) fn begin(&mut self, href: &[&[u8]], name: Option<Name>, node: Node) {
         self.out.open("D:response");
         self.out.open("D:href");
@@ -216,8 +219,8 @@ impl ResponseWriter {
         });
     }
 
-    /// Marks the current resource as a virtual collection. It is read-only, and reports a quota only if there
-    /// is exactly one project.
+    /// Marks the current resource as a virtual collection. It is read-only, and reports a quota
+    /// only if there is exactly one project.
     pub(crate) fn mark_as_list(&mut self, list: ListKind) {
         if let Some(entry) = &mut self.entry {
             entry.list_kind = Some(list);
@@ -233,8 +236,8 @@ impl ResponseWriter {
         }
     }
 
-    /// Continues the current response element. Returns false if the batch is full; the element may then be
-    /// incomplete.
+    /// Continues the current response element. Returns false if the batch is full; the element may
+    /// then be incomplete.
     pub(crate) fn continue_entry(&mut self) -> Result<bool> {
         let Some(mut entry) = self.entry.take() else {
             return Ok(self.out.len() < BATCH_BYTES);
@@ -331,8 +334,8 @@ impl ResponseWriter {
             }
             PropItem::Live(live @ LiveProp::Favorite) if !requested.names_only => {
                 let user = self.locks.user();
-                // The project list borrows the node of a project's root, so it must not report that node's
-                // favorite flag.
+                // The project list borrows the node of a project's root, so it must not report that
+                // node's favorite flag.
                 let is_favorite = entry.list_kind.is_none()
                     && self
                         .service

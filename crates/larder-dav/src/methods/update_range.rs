@@ -1,5 +1,5 @@
-//! Parses the header that says which part of a file a PATCH request, or a PUT request with Content-Range,
-//! replaces.
+//! Parses the header that says which part of a file a PATCH request, or a PUT request with
+//! Content-Range, replaces.
 //!
 //! Sources: RFC 9110 § 14.5; sabre/dav, "HTTP PATCH" (`application/x-sabredav-partialupdate`).
 

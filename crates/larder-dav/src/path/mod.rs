@@ -1,13 +1,14 @@
-//! Parses and resolves URLs, which involves percent-decoding, selecting the project, and walking through
-//! folders and symlinks.
+//! Parses and resolves URLs, which involves percent-decoding, selecting the project, and walking
+//! through folders and symlinks.
 //!
-//! A path is parsed exactly once, in this module. The parser rejects `..`, `%2f` and NUL. Symlinks are
-//! followed within the project, up to [`MAX_SYMLINKS`] links with [`MAX_SYMLINK_COMPONENTS`] path components
-//! in total. Absolute targets start at the project's root, and `..` stops there. For a share link, the shared
-//! folder acts as the root. A dangling link yields 404 and is omitted from listings.
+//! A path is parsed exactly once, in this module. The parser rejects `..`, `%2f` and NUL. Symlinks
+//! are followed within the project, up to [`MAX_SYMLINKS`] links with [`MAX_SYMLINK_COMPONENTS`]
+//! path components in total. Absolute targets start at the project's root, and `..` stops there.
+//! For a share link, the shared folder acts as the root. A dangling link yields 404 and is omitted
+//! from listings.
 //!
-//! If a name does not exist exactly as given, a canonically equivalent one is used, because macOS writes `ü`
-//! as two code points and most other systems as one.
+//! If a name does not exist exactly as given, a canonically equivalent one is used, because macOS
+//! writes `ü` as two code points and most other systems as one.
 
 mod normalization;
 mod requested;
@@ -29,10 +30,11 @@ use larder_core::{
 };
 use larder_drive::{Audience, Drive, is_within};
 
-/// The maximum number of symlinks followed while resolving one path. See MAXSYMLINKS in path_resolution(7).
+/// The maximum number of symlinks followed while resolving one path. See MAXSYMLINKS in
+/// path_resolution(7).
 pub(crate) const MAX_SYMLINKS: usize = 40;
-/// The maximum total number of components in the symlink targets followed while resolving one path. A single
-/// target may be as long as any path.
+/// The maximum total number of components in the symlink targets followed while resolving one path.
+/// A single target may be as long as any path.
 pub(crate) const MAX_SYMLINK_COMPONENTS: usize = MAX_PATH_DEPTH;
 
 /// A project, served as a folder at the top level.
@@ -44,7 +46,8 @@ pub struct DavProject {
     pub role: Role,
     /// The offset added to this project's node IDs to make them unique across projects.
     pub id_offset: u64,
-    /// The user's relationship to the project, which determines the usage figures that the user sees.
+    /// The user's relationship to the project, which determines the usage figures that the user
+    /// sees.
     pub audience: Audience,
 }
 
@@ -163,7 +166,8 @@ impl ParsedUrl {
         }
     }
 
-    /// Returns the canonical URL path as clients see it. It ends with a slash if `is_folder` is true.
+    /// Returns the canonical URL path as clients see it. It ends with a slash if `is_folder` is
+    /// true.
     pub(crate) fn href(&self, settings: &DavSettings, is_folder: bool) -> Vec<u8> {
         let DavSettings {
             base_path,
@@ -254,8 +258,8 @@ impl Tree<'_> {
         final_symlink: FinalSymlink,
     ) -> Result<Resolved> {
         let found = self.find(from, names, final_symlink)?;
-        // Check that the result is still inside the shared folder. Otherwise, if a folder is moved out of the
-        // shared folder during the walk, a symlink in it could lead outside.
+        // Check that the result is still inside the shared folder. Otherwise, if a folder is moved
+        // out of the shared folder during the walk, a symlink in it could lead outside.
         if self.root != NodeId::ROOT
             && let Resolved::Found(FoundNode {
                 entry: Some((folder, _)),
@@ -346,8 +350,8 @@ impl Tree<'_> {
         if current == self.root {
             return Ok(Resolved::Found(FoundNode { node, entry: None }));
         }
-        // If the path ended with a `..` in a symlink's target, there is no entry yet, so use the folder's own
-        // parent and name.
+        // If the path ended with a `..` in a symlink's target, there is no entry yet, so use the
+        // folder's own parent and name.
         let entry = entry.or_else(|| Some((node.parent, node.name.clone()?)));
         Ok(Resolved::Found(FoundNode { node, entry }))
     }

@@ -1,11 +1,11 @@
-//! Unicode normalization of names. The same name has several encodings, and operating systems differ in which
-//! one they write.
+//! Unicode normalization of names. The same name has several encodings, and operating systems
+//! differ in which one they write.
 
 use larder_core::Name;
 use unicode_normalization::UnicodeNormalization;
 
-/// Returns the normalization forms of `name` that differ from it: composed (NFC) and decomposed (NFD, as on
-/// macOS). See Unicode Standard Annex #15.
+/// Returns the normalization forms of `name` that differ from it: composed (NFC) and decomposed
+/// (NFD, as on macOS). See Unicode Standard Annex #15.
 pub fn other_normalizations(name: &Name) -> impl Iterator<Item = Name> {
     let text = std::str::from_utf8(name.as_bytes())
         .ok()
@@ -31,8 +31,8 @@ fn normalize_with(text: &str, normalize: impl Fn(&str, &mut String)) -> String {
     out
 }
 
-/// Returns true for the characters that macOS never normalizes: symbols, and compatibility ideographs, which
-/// occur in Japanese names. Source: Apple Technical Q&A QA1173.
+/// Returns true for the characters that macOS never normalizes: symbols, and compatibility
+/// ideographs, which occur in Japanese names. Source: Apple Technical Q&A QA1173.
 fn is_never_normalized(character: char) -> bool {
     matches!(character, '\u{2000}'..='\u{2fff}' | '\u{f900}'..='\u{faff}' | '\u{2f800}'..='\u{2faff}')
 }

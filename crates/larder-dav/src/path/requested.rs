@@ -31,8 +31,8 @@ pub enum RequestScope<'a> {
 }
 
 impl<'a> RequestedProjects<'a> {
-    /// Determines the projects from the request's URL, which is expected below `prefix`, and from its
-    /// Destination header.
+    /// Determines the projects from the request's URL, which is expected below `prefix`, and from
+    /// its Destination header.
     pub(crate) fn from_request<B>(request: &'a Request<B>, prefix: &str) -> Self {
         let method = request.method().as_str();
         let is_change = !matches!(
@@ -87,8 +87,9 @@ fn scope<'a>(uri: &'a Uri, prefix: &str) -> RequestScope<'a> {
     name.map_or(RequestScope::Nothing, RequestScope::Project)
 }
 
-/// Percent-encodes characters that are not allowed in a URL in a header, such as spaces and non-ASCII
-/// characters, because some clients send names unencoded. Returns `None` if there is nothing to encode.
+/// Percent-encodes characters that are not allowed in a URL in a header, such as spaces and
+/// non-ASCII characters, because some clients send names unencoded. Returns `None` if there is
+/// nothing to encode.
 pub(crate) fn encode_url(url: &HeaderValue) -> Option<HeaderValue> {
     let needs_encoding = |byte: &u8| !byte.is_ascii() || b" \"<>`".contains(byte);
     if !url.as_bytes().iter().any(needs_encoding) {

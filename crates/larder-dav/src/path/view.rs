@@ -23,9 +23,9 @@ pub struct ProjectView {
 }
 
 impl DavService {
-    /// Returns a copy of this service that serves the projects in `views`. Pass the projects that the user
-    /// can see and that the request needs. If a project appears under two names, both entries must share the
-    /// same `Arc`.
+    /// Returns a copy of this service that serves the projects in `views`. Pass the projects that
+    /// the user can see and that the request needs. If a project appears under two names, both
+    /// entries must share the same `Arc`.
     pub fn with_projects(&self, views: Vec<ProjectView>) -> Self {
         let Service {
             drive,
@@ -67,8 +67,8 @@ impl DavService {
     }
 }
 
-/// Returns an empty drive that uses the same clock as `drive`. For a user with no projects, the project list
-/// shows the properties of this drive's root.
+/// Returns an empty drive that uses the same clock as `drive`. For a user with no projects, the
+/// project list shows the properties of this drive's root.
 fn empty_like(drive: &Drive, random: fn(&mut [u8])) -> Arc<Drive> {
     let clock = drive.clock().clone();
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0));

@@ -1,8 +1,8 @@
 //! Share links, which expose part of a drive to visitors without an account.
 //!
-//! URLs are rooted at the shared file or folder, and symlinks cannot escape from it. Files are served by the
-//! WebDAV GET handler, always as attachments. The `uploads` module accepts uploads into a folder whose
-//! contents stay hidden.
+//! URLs are rooted at the shared file or folder, and symlinks cannot escape from it. Files are
+//! served by the WebDAV GET handler, always as attachments. The `uploads` module accepts uploads
+//! into a folder whose contents stay hidden.
 //!
 //! A link's secret is part of its URLs, so logs show the link's ID in place of the secret.
 
@@ -30,7 +30,8 @@ use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// The message shown to visitors when a file is temporarily unavailable. It deliberately omits the reason.
+/// The message shown to visitors when a file is temporarily unavailable. It deliberately omits the
+/// reason.
 const UNAVAILABLE_MESSAGE: &str = "this file is temporarily unavailable: try again later\n";
 /// The query that asks for a folder as an archive. `zip=a/b` selects only its entries `a` and `b`.
 const ARCHIVE_QUERY: &str = "zip";
@@ -60,8 +61,9 @@ pub struct SharedNode {
     pub description: String,
     /// How many more bytes visitors can upload to the folder, or 0 if it accepts no uploads.
     pub upload_bytes_left: u64,
-    /// True if the link allows a limited number of downloads. It then serves no thumbnails, which would each
-    /// count as a download, and no selections, in which any file could be fetched without being counted.
+    /// True if the link allows a limited number of downloads. It then serves no thumbnails, which
+    /// would each count as a download, and no selections, in which any file could be fetched
+    /// without being counted.
     pub has_download_limit: bool,
 }
 
@@ -82,21 +84,21 @@ pub struct ShareService {
 }
 
 impl ShareService {
-    /// Creates a service under the prefix in `settings`. It has its own thread pool, so that share links do
-    /// not take threads away from users.
+    /// Creates a service under the prefix in `settings`. It has its own thread pool, so that share
+    /// links do not take threads away from users.
     pub fn new(settings: DavSettings) -> Self {
         let pool = FairPool::new(settings.max_threads, settings.budget.clone());
         Self { settings, pool }
     }
 
-    /// Returns the queue for a link's blocking work. Each link gets the same share of threads and memory as a
-    /// user.
+    /// Returns the queue for a link's blocking work. Each link gets the same share of threads and
+    /// memory as a user.
     pub fn queue(&self, id: &str) -> UserQueue {
         self.pool.queue(&link_user_name(id))
     }
 
-    /// Handles GET and HEAD under a share link, responding with a page, a file, or a folder as a zip archive.
-    /// Only files and archives are sent as attachments. Must run on a tokio runtime.
+    /// Handles GET and HEAD under a share link, responding with a page, a file, or a folder as a
+    /// zip archive. Only files and archives are sent as attachments. Must run on a tokio runtime.
     ///
     /// # Cancel safety
     /// Dropping the future has no side effects.
@@ -280,14 +282,14 @@ fn requested_archive(query: &str) -> Result<Option<RequestedArchive>, Error> {
     }))
 }
 
-/// Returns the user name under which a link uses threads, memory and locks. It cannot collide with a real
-/// user's name.
+/// Returns the user name under which a link uses threads, memory and locks. It cannot collide with
+/// a real user's name.
 fn link_user_name(id: &str) -> String {
     format!("link {id}")
 }
 
-/// Returns a URL with the ID of the link in place of its secret. The query is dropped unless the link serves
-/// thumbnails, because handlers read it only to choose a thumbnail.
+/// Returns a URL with the ID of the link in place of its secret. The query is dropped unless the
+/// link serves thumbnails, because handlers read it only to choose a thumbnail.
 fn redact_secret(uri: &Uri, shared: &SharedNode) -> Uri {
     let mut url = uri
         .path()
@@ -310,8 +312,8 @@ fn not_found(call: &DavCall) -> Failure {
     Error::not_found(call.head.uri.path()).into()
 }
 
-/// Handles requests for a shared file. The link's root serves a page, and the file's name below the root
-/// serves the content.
+/// Handles requests for a shared file. The link's root serves a page, and the file's name below the
+/// root serves the content.
 async fn single_file(
     call: &Arc<DavCall>,
     texts: &PageTexts,

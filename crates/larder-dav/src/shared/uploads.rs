@@ -1,5 +1,5 @@
-//! Accepts uploads into a shared folder without revealing its contents. An upload never overwrites an
-//! existing file.
+//! Accepts uploads into a shared folder without revealing its contents. An upload never overwrites
+//! an existing file.
 
 use super::{ShareService, SharedNode, redact_secret};
 use crate::body::Body;
@@ -21,13 +21,13 @@ use std::sync::Arc;
 /// The response to a rejected request.
 type Rejection = Box<Response<Body>>;
 
-/// A blocking callback that publishes a file uploaded through a share link. It returns the final name, which
-/// differs from the target's if that name is taken.
+/// A blocking callback that publishes a file uploaded through a share link. It returns the final
+/// name, which differs from the target's if that name is taken.
 pub type FilePublisher =
     Arc<dyn Fn(FinalizedUpload, &Actor, WriteTarget) -> Result<Name> + Send + Sync>;
 
-/// A callback that counts received bytes before they are stored. It returns false to reject the file, and
-/// must not block.
+/// A callback that counts received bytes before they are stored. It returns false to reject the
+/// file, and must not block.
 pub type UploadMeter = Box<dyn Fn(u64) -> bool + Send + Sync>;
 
 /// A shared folder, opened for one request that uploads files to it.
@@ -36,15 +36,16 @@ pub struct DropFolder {
     folder: NodeId,
     publisher: FilePublisher,
     meter: UploadMeter,
-    /// The size at which a file is rejected early, in bytes. The publisher enforces the link's total.
+    /// The size at which a file is rejected early, in bytes. The publisher enforces the link's
+    /// total.
     max_file_bytes: u64,
     /// Memory for bytes that have arrived and are not stored yet.
     _reservation: Reservation,
 }
 
 impl ShareService {
-    /// Prepares to upload files to a shared folder for the request `head`. Waits for enough memory to receive
-    /// one file at a time.
+    /// Prepares to upload files to a shared folder for the request `head`. Waits for enough memory
+    /// to receive one file at a time.
     ///
     /// # Errors
     /// Returns the error response if the request is invalid or the server has no free memory.
@@ -77,8 +78,8 @@ impl ShareService {
 }
 
 impl DropFolder {
-    /// Returns the file name in the URL, or `None` if the URL does not name a file directly inside the
-    /// folder.
+    /// Returns the file name in the URL, or `None` if the URL does not name a file directly inside
+    /// the folder.
     pub fn name(&self) -> Option<&Name> {
         match &self.call.url {
             ParsedUrl::InProject {
@@ -96,8 +97,8 @@ impl DropFolder {
     /// Stores `body` as a new file and returns its name. The [`FilePublisher`] may change the name.
     ///
     /// # Errors
-    /// Returns the error response: 400 if the body is truncated, 413 if it is too large, 507 if there is no
-    /// space for it, or an error from the [`FilePublisher`].
+    /// Returns the error response: 400 if the body is truncated, 413 if it is too large, 507 if
+    /// there is no space for it, or an error from the [`FilePublisher`].
     ///
     /// # Cancel safety
     /// Nothing is stored if the future is dropped before the end of the body.
@@ -113,8 +114,8 @@ impl DropFolder {
         self.store(name, body.map_err(Into::into).boxed_unsync())
     }
 
-    /// Implements `add`. The future is boxed, so that its code is generated in this crate rather than in
-    /// every caller.
+    /// Implements `add`. The future is boxed, so that its code is generated in this crate rather
+    /// than in every caller.
     fn store(
         &self,
         name: Name,

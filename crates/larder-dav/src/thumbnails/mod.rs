@@ -1,6 +1,6 @@
-//! Serves thumbnails in place of files. Web pages request them with `?thumb=256`, and Nextcloud clients by
-//! giving a width and height. Any response that can send a file can send its thumbnail, so thumbnails also
-//! work for share links and earlier versions.
+//! Serves thumbnails in place of files. Web pages request them with `?thumb=256`, and Nextcloud
+//! clients by giving a width and height. Any response that can send a file can send its thumbnail,
+//! so thumbnails also work for share links and earlier versions.
 
 use crate::body::Body;
 use crate::call::DavCall;
@@ -13,8 +13,8 @@ use larder_drive::{AvailabilityEstimator, Drive, FileReader, LocalState};
 use larder_thumbnails::{ThumbnailKey, ThumbnailSize, ThumbnailSource};
 use std::sync::Arc;
 
-/// The Cache-Control value for requests that identify the file's content in the `v` parameter. The thumbnail
-/// of a given content never changes, so browsers may cache it without revalidating.
+/// The Cache-Control value for requests that identify the file's content in the `v` parameter. The
+/// thumbnail of a given content never changes, so browsers may cache it without revalidating.
 const CACHE_FOREVER: HeaderValue = HeaderValue::from_static("private, max-age=31536000, immutable");
 /// The PNG signature. All other thumbnails are JPEG.
 const PNG_SIGNATURE: &[u8] = b"\x89PNG";
@@ -53,8 +53,9 @@ fn parameter<'a>(call: &'a DavCall, name: &str) -> Option<&'a str> {
         .map(|(_, value)| value)
 }
 
-/// Adds the thumbnail to `response`, which already has the file's headers. If there is no thumbnail,
-/// Nextcloud clients get 404 and web pages get 204, because browsers report a missing image as an error.
+/// Adds the thumbnail to `response`, which already has the file's headers. If there is no
+/// thumbnail, Nextcloud clients get 404 and web pages get 204, because browsers report a missing
+/// image as an error.
 pub(crate) async fn response(
     call: &DavCall,
     node: &Node,
@@ -87,7 +88,8 @@ pub(crate) async fn response(
         } else {
             StatusCode::NO_CONTENT
         };
-        // The file's ETag would keep this response valid even after the missing tool has been installed.
+        // The file's ETag would keep this response valid even after the missing tool has been
+        // installed.
         response
             .headers_mut()
             .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -115,9 +117,9 @@ pub(crate) async fn response(
     Ok(response)
 }
 
-/// Returns true if the file may be read to generate a thumbnail of this size. Listings request small
-/// thumbnails, and must not make host devices send every file in a folder. A page-sized thumbnail means that
-/// someone is viewing the file.
+/// Returns true if the file may be read to generate a thumbnail of this size. Listings request
+/// small thumbnails, and must not make host devices send every file in a folder. A page-sized
+/// thumbnail means that someone is viewing the file.
 fn may_generate(drive: &Arc<Drive>, file: &Node, size: ThumbnailSize) -> Result<bool> {
     let has_hosts = drive.hosted().is_enabled() && !drive.hosted().is_in_place();
     let Some(root) = file
@@ -157,8 +159,8 @@ impl ThumbnailSource for FileContent {
     }
 
     fn read(&self, offset: u64) -> Result<Bytes> {
-        // Fail immediately if the device that hosts the file is unavailable, instead of waiting for the read
-        // to time out.
+        // Fail immediately if the device that hosts the file is unavailable, instead of waiting for
+        // the read to time out.
         self.drive.hosted().check_reachable(&self.file)?;
         let bytes = self.reader.stream(offset, self.reader.size_bytes())?;
         if bytes.is_empty() && offset < self.reader.size_bytes() {

@@ -393,8 +393,8 @@ fn checksum_mismatch_publishes_nothing() {
         400
     );
     assert_eq!(server.get("/dav/home/f").text(), "hello");
-    // A verified checksum can be read back until the content changes. The server also stores the MD5, which
-    // rclone requests.
+    // A verified checksum can be read back until the content changes. The server also stores the
+    // MD5, which rclone requests.
     let propfind_body = "<D:propfind xmlns:D='DAV:'><D:prop><checksums xmlns='http://owncloud.org/ns'/></D:prop>\
                </D:propfind>";
     let stored_checksums = || {

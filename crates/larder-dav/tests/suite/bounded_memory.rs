@@ -1,5 +1,5 @@
-//! Tests that the memory used by a response or an upload does not depend on the size of names, properties,
-//! locks or paths.
+//! Tests that the memory used by a response or an upload does not depend on the size of names,
+//! properties, locks or paths.
 
 use crate::support::{Server, noise};
 use larder_core::manifest::{self, Extent, ManifestRoot};
@@ -36,8 +36,8 @@ fn with_memory_limit<T>(max_kib: u64, run: impl FnOnce() -> T) -> T {
     response
 }
 
-/// Sends a PROPFIND and discards the response while reading it. Returns its length in bytes and the number of
-/// times that it contains `wanted`.
+/// Sends a PROPFIND and discards the response while reading it. Returns its length in bytes and the
+/// number of times that it contains `wanted`.
 fn propfind_with_memory_limit(
     server: &Server,
     depth: &str,
@@ -78,8 +78,8 @@ fn length_and_count(server: &Server, depth: &str, body: &str, wanted: &str) -> (
     (length, count)
 }
 
-/// Lists the whole tree with the content encoding `coding`, discards the response, and returns its length in
-/// bytes.
+/// Lists the whole tree with the content encoding `coding`, discards the response, and returns its
+/// length in bytes.
 fn compressed_length(server: &Server, coding: &str, body: &str) -> u64 {
     let mut stream = server.connect();
     let request = format!(
@@ -288,8 +288,8 @@ fn many_locks_are_listed_in_bounded_memory() {
 #[ignore = "measures the memory of the whole process; tests/run runs it"]
 fn huge_files_are_read_and_changed_in_bounded_memory() {
     let server = Server::start();
-    // Manifest pages can be repeated, so three stored chunks are enough to describe a file of three million
-    // chunks.
+    // Manifest pages can be repeated, so three stored chunks are enough to describe a file of three
+    // million chunks.
     let chunks = server.drive.chunks();
     let lease = chunks.lease();
     let put = |body: &[u8]| {

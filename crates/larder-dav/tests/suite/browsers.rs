@@ -1,11 +1,13 @@
-//! Every response has headers that keep a browser from treating stored content as a page of this server.
+//! Every response has headers that keep a browser from treating stored content as a page of this
+//! server.
 
 use crate::support::{Server, TestResponse};
 
 /// Header names and values.
 type Headers<'a> = &'a [(&'a str, &'a str)];
 
-/// Checks the headers that keep a browser from running, framing, guessing the type of, or caching a response.
+/// Checks the headers that keep a browser from running, framing, guessing the type of, or caching a
+/// response.
 fn assert_security_headers(response: &TestResponse, description: &str) {
     assert_eq!(
         response.header("x-content-type-options"),

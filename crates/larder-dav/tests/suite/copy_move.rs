@@ -1,4 +1,5 @@
-//! Tests that COPY, MOVE and DELETE are atomic and never lose data. Source: RFC 4918 § 9.6, § 9.8, § 9.9.
+//! Tests that COPY, MOVE and DELETE are atomic and never lose data. Source: RFC 4918 § 9.6, § 9.8,
+//! § 9.9.
 
 use crate::support::{Server, noise};
 use bytes::Bytes;
@@ -88,8 +89,8 @@ fn copies_and_moves_survive_concurrent_uploads() {
     });
 }
 
-/// Deletes the file `one`, calling `during_pause` between the server's lookup and its commit. Returns the
-/// status and the result of `during_pause`.
+/// Deletes the file `one`, calling `during_pause` between the server's lookup and its commit.
+/// Returns the status and the result of `during_pause`.
 fn delete_with_pause<T>(server: &Server, during_pause: impl FnOnce() -> T) -> (u16, T) {
     let id = server.node("one").id;
     let (reached, is_reached) = channel();

@@ -1,4 +1,5 @@
-//! Tests that listings are compressed for clients that accept compression. Source: RFC 9110 § 12.5.3.
+//! Tests that listings are compressed for clients that accept compression. Source: RFC 9110
+//! § 12.5.3.
 
 use crate::support::{Server, TestResponse, gunzip};
 

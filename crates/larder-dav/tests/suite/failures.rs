@@ -1,5 +1,6 @@
-//! Tests failure handling. A store failure maps to the right status and changes nothing, and the request
-//! succeeds once the fault is cleared. A client disconnect never leaves a change half applied.
+//! Tests failure handling. A store failure maps to the right status and changes nothing, and the
+//! request succeeds once the fault is cleared. A client disconnect never leaves a change half
+//! applied.
 
 use crate::support::{Server, noise};
 use larder_core::ErrorKind;

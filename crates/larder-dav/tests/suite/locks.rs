@@ -335,7 +335,8 @@ fn a_conflicting_lock_leaves_no_file() {
     server.status("MKCOL", "/dav/home/d", &[]);
     let shared = LOCKINFO.replace("exclusive", "shared");
     let taken = server.send("LOCK", "/dav/home/d", &[], &shared);
-    // The token permits creating the file, but the new exclusive lock conflicts with the shared lock.
+    // The token permits creating the file, but the new exclusive lock conflicts with the shared
+    // lock.
     let if_value = tagged_if_header(
         &server,
         "/dav/home/d/",
@@ -493,7 +494,8 @@ fn a_listing_shows_the_root_of_each_lock() {
     }
     let listed = server.propfind("/dav/home/", "infinity", "").text();
     let count_root = |path: &str| listed.matches(&root(path)).count();
-    // The outer lock appears four times: on the folder, on its two entries, and on the file in the subfolder.
+    // The outer lock appears four times: on the folder, on its two entries, and on the file in the
+    // subfolder.
     assert_eq!(
         (
             count_root("d%20/"),

@@ -1,5 +1,5 @@
-//! Tests the behavior that Nextcloud clients rely on: folder ETags, file ids, user locks, favorites and
-//! upload response headers.
+//! Tests the behavior that Nextcloud clients rely on: folder ETags, file ids, user locks, favorites
+//! and upload response headers.
 
 mod favorites;
 mod history;
@@ -265,8 +265,8 @@ fn desktop_clients_see_only_names_that_they_can_send() {
     }
 }
 
-/// Publishes the text `Wikipedia` as the file `big`, as the last step of a chunked upload. Returns the
-/// status.
+/// Publishes the text `Wikipedia` as the file `big`, as the last step of a chunked upload. Returns
+/// the status.
 fn publish(world: &World, headers: &[(&str, &str)]) -> u16 {
     let request = Request::put(format!("{FILES}/home/big"));
     let request = headers.iter().fold(request, |request, (name, value)| {
@@ -477,7 +477,8 @@ fn others_see_a_lock_without_downloading_the_file() {
             .element("oc:permissions")
             .expect("there are permissions")
     };
-    // A client lists a folder again if its ETag changes, and downloads a file again if its ETag changes.
+    // A client lists a folder again if its ETag changes, and downloads a file again if its ETag
+    // changes.
     let tags = || {
         let ancestors = ["/", "/home/", "/home/a"].map(|path| world.tag(path));
         (

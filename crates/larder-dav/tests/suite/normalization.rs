@@ -1,4 +1,5 @@
-//! Tests that canonically equivalent Unicode names resolve to the same file. Source: Unicode Standard Annex
+//! Tests that canonically equivalent Unicode names resolve to the same file. Source: Unicode
+//! Standard Annex
 //! #15.
 
 use crate::support::Server;

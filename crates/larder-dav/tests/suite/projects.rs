@@ -1,4 +1,5 @@
-//! Tests multiple projects. Each appears as a top-level folder with its own files, locks and permissions.
+//! Tests multiple projects. Each appears as a top-level folder with its own files, locks and
+//! permissions.
 
 use crate::support::{Server, noise};
 use larder_core::{Name, NodeId, ProjectNumber, Role};
@@ -14,8 +15,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 const PROPERTIES: &str = "<D:propfind xmlns:D='DAV:'><D:prop><D:quota-used-bytes/><D:lockdiscovery/>\
     <permissions xmlns='http://owncloud.org/ns'/><x xmlns='urn:x'/></D:prop></D:propfind>";
 
-/// A server with two projects: `home`, which the user owns, and `work`, where the test chooses the user's
-/// role.
+/// A server with two projects: `home`, which the user owns, and `work`, where the test chooses the
+/// user's role.
 struct World {
     server: Server,
     work: Arc<Drive>,
@@ -272,8 +273,8 @@ fn nextcloud_clients_can_move_files_between_projects() {
     assert_eq!(id("/files/ann/home/"), "1");
 }
 
-/// Moves a file to another project the way Nextcloud clients do. Another user replaces the source after each
-/// of the first `changes` commits in the destination project. Returns the status.
+/// Moves a file to another project the way Nextcloud clients do. Another user replaces the source
+/// after each of the first `changes` commits in the destination project. Returns the status.
 fn move_during_changes(world: &World, changes: usize) -> u16 {
     world.server.put("/dav/home/f", "old");
     let home = world.server.drive.clone();
@@ -358,8 +359,8 @@ fn cross_project_copy_respects_destination_locks() {
     let server = &world.server;
     server.put("/dav/home/f", "of home");
     server.put("/dav/work/f", "of work");
-    // A lock on the source does not block the copy, even though the source has the same node ID as the
-    // destination.
+    // A lock on the source does not block the copy, even though the source has the same node ID as
+    // the destination.
     server.lock("/dav/home/f", &[]);
     assert_eq!(world.copy_or_move("COPY", "home/f", "work/f", &[]), 204);
     let token = server.lock("/dav/work/f", &[]);

@@ -1,4 +1,5 @@
-//! Tests what share links serve: a subtree of a drive, files as attachments, and folders as zip archives.
+//! Tests what share links serve: a subtree of a drive, files as attachments, and folders as zip
+//! archives.
 
 use crate::support::{Server, TestResponse, noise};
 use larder_core::{

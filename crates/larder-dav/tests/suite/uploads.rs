@@ -1,5 +1,5 @@
-//! Tests that PUT and PATCH publish a file atomically. Sources: RFC 9110 § 9.3.4, § 14.5; sabre/dav "HTTP
-//! PATCH".
+//! Tests that PUT and PATCH publish a file atomically. Sources: RFC 9110 § 9.3.4, § 14.5; sabre/dav
+//! "HTTP PATCH".
 
 use crate::support;
 use crate::support::{Server, TestResponse};
@@ -200,8 +200,8 @@ fn expect_100_continue_is_answered_before_the_body() {
     );
 }
 
-/// Sends a request with the body `new`, calling `during_pause` while the server waits for the body. Returns
-/// the status.
+/// Sends a request with the body `new`, calling `during_pause` while the server waits for the body.
+/// Returns the status.
 fn send_with_pause(server: &Server, head: &str, during_pause: impl FnOnce()) -> u16 {
     let mut stream = server.connect();
     let fields =

@@ -1,6 +1,6 @@
-//! Property tests for listings. Whatever clients store as properties and whatever the underlying attributes
-//! contain, a listing must be well-formed XML that two independent parsers accept, and must list exactly the
-//! existing entries.
+//! Property tests for listings. Whatever clients store as properties and whatever the underlying
+//! attributes contain, a listing must be well-formed XML that two independent parsers accept, and
+//! must list exactly the existing entries.
 
 use crate::support::Server;
 use larder_core::NodeId;
@@ -98,8 +98,8 @@ fn text() -> impl Strategy<Value = String> {
     prop::collection::vec(token, 0..7).prop_map(|tokens| tokens.concat())
 }
 
-/// Lists the folder, which has one file, and checks the response with two parsers. Returns the text of all
-/// elements called `name`.
+/// Lists the folder, which has one file, and checks the response with two parsers. Returns the text
+/// of all elements called `name`.
 fn list_and_check(
     server: &Server,
     body: &str,
@@ -162,8 +162,8 @@ fn accepted_properties_are_listed_as_xml_with_the_same_text() {
         prop_assert!(matches!(patched.status, 207 | 400), "{}", patched.status);
         let values = list_and_check(&server, ALLPROP, PROPERTY)?;
         if patched.status == 207 && patched.text().contains("200 OK") {
-            // Normalize line endings per XML 1.0 § 2.11, because roxmltree misses some of them, for example
-            // in `&amp;\r`.
+            // Normalize line endings per XML 1.0 § 2.11, because roxmltree misses some of them, for
+            // example in `&amp;\r`.
             let body = body.replace("\r\n", "\n").replace('\r', "\n");
             let document = roxmltree::Document::parse(&body);
             let document = document

@@ -1,5 +1,6 @@
-//! Device-hosted content, whose chunks stay on a device. The device first registers the content, then commits
-//! files that refer to it, and later sends the chunks on demand over a separate connection.
+//! Device-hosted content, whose chunks stay on a device. The device first registers the content,
+//! then commits files that refer to it, and later sends the chunks on demand over a separate
+//! connection.
 
 mod socket;
 

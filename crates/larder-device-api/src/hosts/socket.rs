@@ -1,8 +1,8 @@
-//! The WebSocket over which a device serves chunks, either of content that it hosts or from its cache. A
-//! cache connection also tells the device who its peers are. Source: RFC 6455.
+//! The WebSocket over which a device serves chunks, either of content that it hosts or from its
+//! cache. A cache connection also tells the device who its peers are. Source: RFC 6455.
 //!
-//! The server sends chunk requests, and the device responds to them in order. Nothing that a device sends is
-//! trusted: the drive verifies each chunk against its hash.
+//! The server sends chunk requests, and the device responds to them in order. Nothing that a device
+//! sends is trusted: the drive verifies each chunk against its hash.
 
 use crate::Service;
 use http::{Response, request};
@@ -24,8 +24,8 @@ use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-/// Minimum interval between updates of a device's listening address. Each update makes all its peers store a
-/// new list.
+/// Minimum interval between updates of a device's listening address. Each update makes all its
+/// peers store a new list.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The connection of a device.
@@ -41,12 +41,12 @@ struct Session {
     _slot: StreamSlot,
 }
 
-/// Opens a connection over which the calling device serves chunks. The chunks come from its cache if
-/// `is_cache` is true, and otherwise from the content that it hosts.
+/// Opens a connection over which the calling device serves chunks. The chunks come from its cache
+/// if `is_cache` is true, and otherwise from the content that it hosts.
 ///
 /// # Errors
-/// 426 if the request is not a WebSocket handshake, 403 if the caller is not a device, and 429 if the stream
-/// limit is reached.
+/// 426 if the request is not a WebSocket handshake, 403 if the caller is not a device, and 429 if
+/// the stream limit is reached.
 pub(crate) async fn open(
     service: Arc<Service>,
     caller: Caller,
@@ -135,7 +135,8 @@ impl Session {
             .unwrap_or_default()
     }
 
-    /// Sends the peers and limits if they have changed. Ends the session if the device has lost access.
+    /// Sends the peers and limits if they have changed. Ends the session if the device has lost
+    /// access.
     async fn send_peers(&mut self, socket: &mut Socket) -> Result<(), CloseReason> {
         self.service
             .queue
@@ -233,15 +234,16 @@ fn invalid_message(error: Error) -> CloseReason {
     CloseReason::Close(CloseCode::Invalid)
 }
 
-/// Updates the transfers that are waiting for a device, after the device has connected, disconnected, paused
-/// or resumed. `is_host` is true if the connection serves hosted content rather than the cache.
+/// Updates the transfers that are waiting for a device, after the device has connected,
+/// disconnected, paused or resumed. `is_host` is true if the connection serves hosted content
+/// rather than the cache.
 fn update_transfers(service: &Service, device: &str, is_host: bool) {
     let services = service.services().clone();
     let drive = service.drive.clone();
     let project = service.number;
     let device = device.to_owned();
-    // If this fails, the transfers are updated the next time that someone reads them or reports their
-    // progress.
+    // If this fails, the transfers are updated the next time that someone reads them or reports
+    // their progress.
     service.queue.spawn_detached(move || {
         if is_host {
             drop(services.transfers().on_host_changed(project, &device));

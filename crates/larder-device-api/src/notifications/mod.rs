@@ -1,7 +1,7 @@
 //! Notifies devices when the change feed has new entries or their rules have changed.
 //!
-//! An event only contains the feed's new cursor or the new rules version. It is sent over a WebSocket, or as
-//! a server-sent event by the `events` module.
+//! An event only contains the feed's new cursor or the new rules version. It is sent over a
+//! WebSocket, or as a server-sent event by the `events` module.
 
 mod events;
 
@@ -19,8 +19,8 @@ use serde_json::json;
 use std::sync::Arc;
 use tokio_tungstenite::tungstenite::Message;
 
-/// Opens a stream: a WebSocket if the client requests one and the connection can be upgraded, otherwise
-/// server-sent events.
+/// Opens a stream: a WebSocket if the client requests one and the connection can be upgraded,
+/// otherwise server-sent events.
 pub(crate) async fn open(
     service: Arc<Service>,
     caller: Caller,
@@ -61,7 +61,8 @@ pub(crate) async fn open(
         },
         slot.into(),
     );
-    // A mount of the past must not report or take commands as if it were the device's mount of the project.
+    // A mount of the past must not report or take commands as if it were the device's mount of the
+    // project.
     let listener = if service.drive.past_time().is_some() {
         listener
     } else {

@@ -1,8 +1,8 @@
 //! Reclaims ID ranges that were skipped because of a wrong clock.
 //!
-//! Ranges are granted in sequence, and the sequence advances with time. If the clock was once years ahead,
-//! few ranges remain after the last granted one, and millions are unused before it. Those unused ranges are
-//! granted in a separate sequence, which also advances with time.
+//! Ranges are granted in sequence, and the sequence advances with time. If the clock was once years
+//! ahead, few ranges remain after the last granted one, and millions are unused before it. Those
+//! unused ranges are granted in a separate sequence, which also advances with time.
 //!
 //! See `docs/decisions/0376-id-ranges-follow-the-clock.md`.
 
@@ -14,11 +14,11 @@ use larder_store::catalog::{RawTable, records};
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-/// Minimum number of consecutive unused ranges that counts as a gap, which is two years' worth. One user's
-/// devices receive at most 64 ranges per hour.
+/// Minimum number of consecutive unused ranges that counts as a gap, which is two years' worth. One
+/// user's devices receive at most 64 ranges per hour.
 const MIN_GAP_RANGES: u32 = 1 << 20;
-/// Number of unused ranges next to a used one that are never granted, which is 48 days' worth. A device may
-/// have been granted one of them without having sent anything yet.
+/// Number of unused ranges next to a used one that are never granted, which is 48 days' worth. A
+/// device may have been granted one of them without having sent anything yet.
 const MARGIN_RANGES: u32 = 1 << 16;
 /// Maximum number of used ranges to examine.
 const MAX_EXAMINED_RANGES: usize = 1 << 16;
@@ -33,10 +33,11 @@ pub(crate) struct Gap {
 }
 
 impl Gap {
-    /// Returns the gap from which the next range should be granted, or `None` if no ranges were skipped.
+    /// Returns the gap from which the next range should be granted, or `None` if no ranges were
+    /// skipped.
     ///
-    /// `unused` runs from the lowest range that may be granted now to the last range granted by the regular
-    /// sequence. `record` is the stored gap.
+    /// `unused` runs from the lowest range that may be granted now to the last range granted by the
+    /// regular sequence. `record` is the stored gap.
     ///
     /// # Errors
     /// `Corrupt` if the record is damaged, and catalog errors.
@@ -61,7 +62,8 @@ impl Gap {
             if next < stored.end {
                 return Ok(Some(Self { next, ..stored }));
             }
-            // Never search the old gap again, because nothing else records which of its ranges were granted.
+            // Never search the old gap again, because nothing else records which of its ranges were
+            // granted.
             from = from.max(stored.end);
         }
         Ok(in_use(drive, from..last)?.and_then(|in_use| first_gap(from, in_use)))
@@ -98,8 +100,8 @@ fn first_gap(from: u32, in_use: BTreeSet<u32>) -> Option<Gap> {
     None
 }
 
-/// Returns the ranges in `span`, including its end, that are used by a node or a device. Returns `None` if
-/// there are too many to examine.
+/// Returns the ranges in `span`, including its end, that are used by a node or a device. Returns
+/// `None` if there are too many to examine.
 fn in_use(drive: &Drive, span: Range<u32>) -> Result<Option<BTreeSet<u32>>> {
     let Range {
         start: from,

@@ -1,7 +1,7 @@
 //! Grants ranges of node IDs to devices, so that they can create nodes while offline.
 //!
-//! Each range is granted to only one device. The number of ranges is finite, so each user receives a limited
-//! number per hour.
+//! Each range is granted to only one device. The number of ranges is finite, so each user receives
+//! a limited number per hour.
 
 mod gap;
 
@@ -27,22 +27,24 @@ const RANGE_COUNT: u32 = 1 << (u64::BITS - RANGE_BITS);
 /// Seconds per range. The next range granted is never lower than the number of these periods since
 /// [`EPOCH_SECS`].
 ///
-/// A server restored from a backup has forgotten the ranges that it granted after the backup, and this rule
-/// stops it from granting them again. The exception is a range that was granted ahead of time because several
-/// were requested within a minute. At this rate, the ranges last for 34 years.
+/// A server restored from a backup has forgotten the ranges that it granted after the backup, and
+/// this rule stops it from granting them again. The exception is a range that was granted ahead of
+/// time because several were requested within a minute. At this rate, the ranges last for 34 years.
 const SECS_PER_RANGE: i64 = 64;
-/// IDs are also accepted from this many ranges after the last known one, which is 36 hours' worth. Those
-/// ranges may have been granted ahead of time by a server that was then restored from a backup.
+/// IDs are also accepted from this many ranges after the last known one, which is 36 hours' worth.
+/// Those ranges may have been granted ahead of time by a server that was then restored from a
+/// backup.
 const MAX_FORGOTTEN_RANGES: u32 = 2048;
 /// How far the clock may be ahead of known time and still determine which ranges are granted.
 ///
-/// Known time lags behind after an old backup is restored. A clock that is wrong by this much skips fewer
-/// ranges than the minimum size of a gap, so those ranges are granted in sequence and none is lost.
+/// Known time lags behind after an old backup is restored. A clock that is wrong by this much skips
+/// fewer ranges than the minimum size of a gap, so those ranges are granted in sequence and none is
+/// lost.
 const MAX_CLOCK_LEAD_NS: i64 = 2 * 365 * DAY_NS;
 /// 2026-01-01T00:00:00Z, in seconds of Unix time.
 const EPOCH_SECS: i64 = 1_767_225_600;
-/// Number of ranges that one user's devices can receive per hour of uptime. At that rate, exhausting all
-/// ranges takes at least 30 years. A device requests a range each time it starts.
+/// Number of ranges that one user's devices can receive per hour of uptime. At that rate,
+/// exhausting all ranges takes at least 30 years. A device requests a range each time it starts.
 const RANGES_PER_HOUR: u32 = 64;
 const HOUR: Duration = Duration::from_secs(3600);
 /// Expired quota windows are pruned once this many users are being tracked.
@@ -126,8 +128,8 @@ impl RangeQuotas {
     }
 }
 
-/// Returns the device's previous range if it is still unused and recent enough, and otherwise grants a new
-/// one.
+/// Returns the device's previous range if it is still unused and recent enough, and otherwise
+/// grants a new one.
 fn reuse_or_grant(service: &Service, quotas: &RangeQuotas, caller: &Caller) -> Result<u32> {
     let drive = &service.drive;
     if let Some(device) = caller.token() {
@@ -143,8 +145,8 @@ fn reuse_or_grant(service: &Service, quotas: &RangeQuotas, caller: &Caller) -> R
         }
     }
     quotas.charge(service.number, &caller.user, drive.clock().monotonic())?;
-    // Refund failed grants. A device keeps retrying while the disk is full, and must get a range as soon as
-    // there is space.
+    // Refund failed grants. A device keeps retrying while the disk is full, and must get a range as
+    // soon as there is space.
     next(drive, caller).inspect_err(|_| quotas.refund(service.number, &caller.user))
 }
 
@@ -195,8 +197,8 @@ fn parse_range(record: Option<&[u8]>) -> Result<u32> {
     number.ok_or_else(|| Error::corrupt("damaged record of granted id ranges"))
 }
 
-/// A free range, and the update to the record that grants it. The record must still have its old value when
-/// the update is committed.
+/// A free range, and the update to the record that grants it. The record must still have its old
+/// value when the update is committed.
 struct Grant {
     range: u32,
     key: &'static [u8],
@@ -266,7 +268,8 @@ impl GrantedRanges {
     /// # Errors
     /// `Corrupt` if the record is damaged; errors from the catalog.
     pub(crate) fn load(drive: &Drive) -> Result<Self> {
-        // A server restored from a backup does not remember the ranges that it granted after the backup.
+        // A server restored from a backup does not remember the ranges that it granted after the
+        // backup.
         let last = parse_range(
             drive
                 .catalog()
@@ -276,9 +279,9 @@ impl GrantedRanges {
         Ok(GrantedRanges(last.max(min_range_now(drive))))
     }
 
-    /// Returns true if a node could have been created with this ID. In the server's own range, that is true
-    /// of every ID that it has ever assigned, because a device may still have a node that the server no
-    /// longer remembers.
+    /// Returns true if a node could have been created with this ID. In the server's own range, that
+    /// is true of every ID that it has ever assigned, because a device may still have a node that
+    /// the server no longer remembers.
     ///
     /// # Errors
     /// `Corrupt` for damaged data, and catalog errors.

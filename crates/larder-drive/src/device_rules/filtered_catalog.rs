@@ -1,8 +1,9 @@
 //! Filters a catalog by a device's selective sync rules.
 //!
-//! Excluded nodes do not appear in lookups or listings. Creating, renaming or linking to an excluded name
-//! fails, so hidden nodes are never replaced or mixed with visible nodes. A folder with hidden contents
-//! cannot be deleted. Lookup by id still works, so files that are already open remain usable.
+//! Excluded nodes do not appear in lookups or listings. Creating, renaming or linking to an
+//! excluded name fails, so hidden nodes are never replaced or mixed with visible nodes. A folder
+//! with hidden contents cannot be deleted. Lookup by id still works, so files that are already open
+//! remain usable.
 
 use super::match_cache::MatchCache;
 use super::name_check::NameCheck;
@@ -38,8 +39,8 @@ impl FilteredCatalog {
         }
     }
 
-    /// Like [`FilteredCatalog::new`], but scoped to one request. Rule matches are cached on the assumption
-    /// that folders do not move during the request. Commits recheck the rules.
+    /// Like [`FilteredCatalog::new`], but scoped to one request. Rule matches are cached on the
+    /// assumption that folders do not move during the request. Commits recheck the rules.
     pub(crate) fn for_request(inner: Arc<dyn Catalog>, placements: Arc<Placements>) -> Self {
         let match_cache = Some(Mutex::new(MatchCache::new(placements.current())));
         Self {
@@ -86,7 +87,8 @@ impl FilteredCatalog {
         }
     }
 
-    /// Lists the entries that are visible under the current rules. `list` returns a page of all entries.
+    /// Lists the entries that are visible under the current rules. `list` returns a page of all
+    /// entries.
     fn list_visible(
         &self,
         parent: NodeId,
@@ -142,9 +144,9 @@ impl Catalog for FilteredCatalog {
             let visible = self.list_visible(parent, after, limit, |after, limit| {
                 self.inner.list(parent, after, limit)
             })?;
-            // The rules may have changed while the listing was waiting for the server. A rule change only
-            // notifies clients about names that the device already knew, so it may have missed the names
-            // listed here. List again unless the rules are still the same.
+            // The rules may have changed while the listing was waiting for the server. A rule
+            // change only notifies clients about names that the device already knew, so it may have
+            // missed the names listed here. List again unless the rules are still the same.
             if Arc::ptr_eq(&device_rules, &self.placements.current()) {
                 return Ok(visible);
             }

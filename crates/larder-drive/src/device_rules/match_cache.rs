@@ -1,8 +1,8 @@
 //! Caches the rule match state of the folders that a request visits.
 //!
-//! Each folder is matched once, starting from its parent's state, so a path costs O(components × rules).
-//! Ancestors at regular depth intervals, called landmarks, stay cached. Moving back up the tree therefore
-//! rematches only a few components instead of the whole path.
+//! Each folder is matched once, starting from its parent's state, so a path costs O(components ×
+//! rules). Ancestors at regular depth intervals, called landmarks, stay cached. Moving back up the
+//! tree therefore rematches only a few components instead of the whole path.
 
 use super::DeviceRules;
 use larder_core::name::MAX_PATH_DEPTH;
@@ -58,8 +58,8 @@ impl MatchCache {
         self.pending_folders.contains_key(&folder)
     }
 
-    /// Returns the rules as they apply in `folder`. A deleted folder is matched by the part of its path that
-    /// still exists.
+    /// Returns the rules as they apply in `folder`. A deleted folder is matched by the part of its
+    /// path that still exists.
     ///
     /// # Errors
     /// Index errors; `Unavailable` if the request was abandoned.
@@ -109,7 +109,8 @@ impl MatchCache {
         names.into()
     }
 
-    /// Returns the parent of a folder and its name there; `None` for the root and for deleted folders.
+    /// Returns the parent of a folder and its name there; `None` for the root and for deleted
+    /// folders.
     fn location_of(&self, catalog: &dyn Catalog, folder: NodeId) -> Result<Option<Location>> {
         if folder == NodeId::ROOT {
             return Ok(None);

@@ -1,11 +1,12 @@
 //! Selective sync rules, which decide what a device shows, pins and fetches.
 //!
-//! Excluded nodes are hidden at the catalog level ([`FilteredCatalog`]), so no frontend can expose them.
-//! Rules are versioned text. A device stores them in its own catalog, so they also apply offline and after a
-//! restart.
+//! Excluded nodes are hidden at the catalog level ([`FilteredCatalog`]), so no frontend can expose
+//! them. Rules are versioned text. A device stores them in its own catalog, so they also apply
+//! offline and after a restart.
 //!
 //! - `filtered_catalog` filters a catalog, and `match_cache` caches rule matches along a path.
-//! - `path` computes the path of a node, and `rule_changes` finds the names affected by a rule change.
+//! - `path` computes the path of a node, and `rule_changes` finds the names affected by a rule
+//!   change.
 //!
 //! See `docs/design/devices.md`.
 
@@ -32,12 +33,12 @@ use std::sync::Arc;
 /// Maximum number of names in one notification.
 const MAX_NAMES_PER_NOTIFICATION: usize = 1000;
 
-/// Holds the current rules of one device, which may change at any time. The rules give each path a placement:
-/// pinned, on-demand or excluded.
+/// Holds the current rules of one device, which may change at any time. The rules give each path a
+/// placement: pinned, on-demand or excluded.
 pub struct Placements {
     current: RwLock<Arc<DeviceRules>>,
-    /// Rule sets that were replaced since the last [`PlacementsUpdate`] that finished reporting its changes.
-    /// The lock is held for the duration of an update.
+    /// Rule sets that were replaced since the last [`PlacementsUpdate`] that finished reporting its
+    /// changes. The lock is held for the duration of an update.
     unreported: Mutex<Vec<Rules>>,
 }
 
@@ -51,8 +52,8 @@ pub struct DeviceRules {
 }
 
 impl DeviceRules {
-    /// Parses rules. An invalid pattern disables only its own rule. If this release cannot parse the text at
-    /// all, `previous` stays in effect.
+    /// Parses rules. An invalid pattern disables only its own rule. If this release cannot parse
+    /// the text at all, `previous` stays in effect.
     fn parse(record: RulesRecord, previous: &Rules) -> Self {
         let parsed = record.text.parse::<Rules>().or_else(|error| {
             let rules = Rules::parse_stored(&record.text);
@@ -85,8 +86,8 @@ pub struct Subtree<'a> {
 }
 
 impl Subtree<'_> {
-    /// Calls `visit` for every visible non-folder node in the subtree, including the root if it is not a
-    /// folder. Skips folders for which `should_descend` returns false.
+    /// Calls `visit` for every visible non-folder node in the subtree, including the root if it is
+    /// not a folder. Skips folders for which `should_descend` returns false.
     pub fn for_each_file(
         self,
         should_descend: impl Fn(&DrivePath) -> bool,
@@ -157,7 +158,8 @@ impl Placements {
         )
     }
 
-    /// Returns the files in the catalog `local_catalog` that are pinned under at least one of their names.
+    /// Returns the files in the catalog `local_catalog` that are pinned under at least one of their
+    /// names.
     pub fn pinned(&self, local_catalog: &dyn Catalog) -> Result<HashSet<NodeId>> {
         let device_rules = self.current();
         let mut pinned = HashSet::new();
@@ -212,9 +214,9 @@ impl PlacementsUpdate<'_> {
         self.unreported.push(previous.rules.clone());
     }
 
-    /// Calls `report` with the names that became visible or hidden. Only `local_catalog`, the catalog of
-    /// names that the device already has, is searched, because clients cannot have seen any other names.
-    /// Returns false if the rules have not changed.
+    /// Calls `report` with the names that became visible or hidden. Only `local_catalog`, the
+    /// catalog of names that the device already has, is searched, because clients cannot have seen
+    /// any other names. Returns false if the rules have not changed.
     ///
     /// # Errors
     /// Catalog errors. After an error, the next update reports the names.

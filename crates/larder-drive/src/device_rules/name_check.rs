@@ -9,8 +9,8 @@ use larder_store::catalog::{Catalog, DirEntry, entries};
 pub(super) struct NameCheck<'a> {
     pub(super) catalog: &'a dyn Catalog,
     pub(super) match_cache: MatchCache,
-    /// True while the commit is being applied. Other commits are blocked then, so lookups stay local.
-    /// [`Catalog::prepare`] has already queried the server.
+    /// True while the commit is being applied. Other commits are blocked then, so lookups stay
+    /// local. [`Catalog::prepare`] has already queried the server.
     pub(super) is_applying: bool,
 }
 
@@ -23,8 +23,8 @@ impl NameCheck<'_> {
         }
     }
 
-    /// Rejects `name` if the rules would hide a new node of this `kind` there, or if they hide the node that
-    /// already has the name.
+    /// Rejects `name` if the rules would hide a new node of this `kind` there, or if they hide the
+    /// node that already has the name.
     fn check_name(&mut self, parent: NodeId, name: &Name, kind: NodeKind) -> Result<()> {
         let folder_rules = self.match_cache.rules_in(self.catalog, parent)?;
         if !folder_rules.may_hide() {
@@ -32,8 +32,8 @@ impl NameCheck<'_> {
         }
         let existing_kind = match self.lookup(parent, name) {
             Ok(node) => Some(node.kind),
-            // Leave it to the operation itself, which reports a more specific error if it needs the name or
-            // the parent to exist.
+            // Leave it to the operation itself, which reports a more specific error if it needs the
+            // name or the parent to exist.
             Err(error)
                 if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
             {
@@ -117,14 +117,15 @@ impl NameCheck<'_> {
             Op::Unlink { parent, name, .. } => {
                 self.check_name(*parent, name, self.kind_of(*parent, name))
             }
-            // Other operations are not checked. That includes `Op::Revive`, because writes to a file that the
-            // server deleted must be saved even if the rules hide every name that the file could get.
+            // Other operations are not checked. That includes `Op::Revive`, because writes to a
+            // file that the server deleted must be saved even if the rules hide every name that the
+            // file could get.
             _ => Ok(()),
         }
     }
 
-    /// Checks the operations in order. A newly created folder cannot have hidden contents, so names inside it
-    /// are not rechecked when the commit is applied.
+    /// Checks the operations in order. A newly created folder cannot have hidden contents, so names
+    /// inside it are not rechecked when the commit is applied.
     pub(super) fn check_all(&mut self, ops: &[Op]) -> Result<()> {
         for op in ops {
             let Op::Create { parent, name, node } = op else {

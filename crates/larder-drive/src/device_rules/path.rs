@@ -8,7 +8,8 @@ use larder_store::Catalog;
 pub struct NodePath(Vec<Name>);
 
 impl NodePath {
-    /// Returns the path of `folder`. For a deleted folder, returns only the components that still exist.
+    /// Returns the path of `folder`. For a deleted folder, returns only the components that still
+    /// exist.
     pub fn for_folder(catalog: &dyn Catalog, folder: NodeId) -> Result<Self> {
         Ok(Self(
             Self::folders(catalog, folder)?

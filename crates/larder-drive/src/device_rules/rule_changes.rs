@@ -1,13 +1,13 @@
-//! Finds the names that appear and disappear when rules change. Skips folders that no changed rule can
-//! affect.
+//! Finds the names that appear and disappear when rules change. Skips folders that no changed rule
+//! can affect.
 
 use larder_core::{DrivePath, NodeId, Result};
 use larder_policy::selective_sync::Rules;
 use larder_store::catalog::entries;
 use larder_store::{Catalog, CatalogChange};
 
-/// Calls `report` for each name that is visible under exactly one of the two rule sets. Descendants of a
-/// reported folder are implied and not reported separately.
+/// Calls `report` for each name that is visible under exactly one of the two rule sets. Descendants
+/// of a reported folder are implied and not reported separately.
 pub(super) fn report_changes(
     local_catalog: &dyn Catalog,
     old: &Rules,

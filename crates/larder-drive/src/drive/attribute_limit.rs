@@ -1,7 +1,7 @@
 //! Limits the number and total size of a node's extended attributes.
 //!
-//! Listings, copies and responses to devices read all attributes of a node at once. Without a limit, a client
-//! could create a node that takes gigabytes of memory to list.
+//! Listings, copies and responses to devices read all attributes of a node at once. Without a
+//! limit, a client could create a node that takes gigabytes of memory to list.
 
 use crate::{Actor, Frontend};
 use larder_core::{Error, ErrorKind, NodeId, Result, existing};
@@ -10,8 +10,8 @@ use larder_store::catalog::{MAX_CREATE_XATTRS_BYTES, MAX_XATTR_BYTES, MAX_XATTR_
 use larder_store::{Catalog, Op};
 use std::collections::{BTreeMap, HashSet};
 
-/// Maximum total size of a node's attribute names and values. Equals the amount that a device can send with a
-/// new node, or receive.
+/// Maximum total size of a node's attribute names and values. Equals the amount that a device can
+/// send with a new node, or receive.
 const MAX_BYTES_PER_NODE: usize = MAX_CREATE_XATTRS_BYTES;
 /// This many attributes always fit in [`MAX_BYTES_PER_NODE`], regardless of their lengths.
 const ALWAYS_FITTING_COUNT: usize = MAX_BYTES_PER_NODE / (MAX_XATTR_NAME_BYTES + MAX_XATTR_BYTES);
@@ -19,16 +19,17 @@ const ALWAYS_FITTING_COUNT: usize = MAX_BYTES_PER_NODE / (MAX_XATTR_NAME_BYTES +
 /// Maps each changed attribute to the length of its new value, or to `None` if it is being removed.
 type AttributeChanges<'a> = BTreeMap<&'a [u8], Option<usize>>;
 
-/// Checks that `ops` keep every node within the attribute limits. An earlier release had no limits, so a node
-/// may already exceed them. Changes that do not make such a node's attributes any larger are allowed.
+/// Checks that `ops` keep every node within the attribute limits. An earlier release had no limits,
+/// so a node may already exceed them. Changes that do not make such a node's attributes any larger
+/// are allowed.
 ///
-/// Nodes created by `ops` are not checked, because a copy has no more attributes than its source and request
-/// sizes are bounded. Concurrent commits do not see each other, so together they can overshoot the limit
-/// once.
+/// Nodes created by `ops` are not checked, because a copy has no more attributes than its source
+/// and request sizes are bounded. Concurrent commits do not see each other, so together they can
+/// overshoot the limit once.
 ///
 /// # Errors
-/// `NoSpace` if a limit would be exceeded. A device gets `Invalid` instead, because it would treat `NoSpace`
-/// as a full disk and wait. Catalog errors.
+/// `NoSpace` if a limit would be exceeded. A device gets `Invalid` instead, because it would treat
+/// `NoSpace` as a full disk and wait. Catalog errors.
 pub(super) fn check(catalog: &dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<()> {
     let mut created = HashSet::new();
     let mut changed: BTreeMap<NodeId, AttributeChanges<'_>> = BTreeMap::new();
@@ -65,7 +66,8 @@ pub(super) fn check(catalog: &dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<
     Ok(())
 }
 
-/// Returns true if the change leaves the attributes of `node` within the limits, or no larger than before.
+/// Returns true if the change leaves the attributes of `node` within the limits, or no larger than
+/// before.
 fn fits(catalog: &dyn Catalog, node: NodeId, changed: &AttributeChanges<'_>) -> Result<bool> {
     let names = catalog.xattrs(node)?;
     if names.len() + changed.len() <= ALWAYS_FITTING_COUNT {

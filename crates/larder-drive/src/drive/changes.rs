@@ -31,8 +31,9 @@ impl From<Location> for Destination {
 }
 
 impl Drive {
-    /// Returns a change token for each folder. Clients compare tokens to detect whether anything below a
-    /// folder has changed since they listed it. Get the token before listing, or a change can be missed.
+    /// Returns a change token for each folder. Clients compare tokens to detect whether anything
+    /// below a folder has changed since they listed it. Get the token before listing, or a change
+    /// can be missed.
     ///
     /// # Errors
     /// `Unsupported` on a device; catalog errors.
@@ -61,12 +62,12 @@ impl Drive {
         self.node(self.make_folder_at(actor, target)?)
     }
 
-    /// Creates a folder if the preconditions of `target` hold, and returns its id. If the parent has a
-    /// default ACL, that ACL determines the permissions.
+    /// Creates a folder if the preconditions of `target` hold, and returns its id. If the parent
+    /// has a default ACL, that ACL determines the permissions.
     ///
     /// # Errors
-    /// `Exists`; `NotFound` if the parent does not exist; `NotADirectory` if the parent is not a folder;
-    /// `Conflict` if a precondition fails; `Locked`.
+    /// `Exists`; `NotFound` if the parent does not exist; `NotADirectory` if the parent is not a
+    /// folder; `Conflict` if a precondition fails; `Locked`.
     pub fn make_folder_at(&self, actor: &Actor, target: WriteTarget) -> Result<NodeId> {
         let id = self.catalog().new_id()?;
         let node = NewNode {
@@ -111,8 +112,8 @@ impl Drive {
         Ok(())
     }
 
-    /// Removes a name. [`Unlink::Tree`] removes a folder and its contents in one commit, regardless of size.
-    /// Retries if the name is concurrently changed to refer to another node.
+    /// Removes a name. [`Unlink::Tree`] removes a folder and its contents in one commit, regardless
+    /// of size. Retries if the name is concurrently changed to refer to another node.
     ///
     /// # Errors
     /// Same as [`Op::Unlink`]; `Locked`.
@@ -133,8 +134,8 @@ impl Drive {
     /// Renames a node, atomically replacing an existing target, if the preconditions of `to` hold.
     ///
     /// # Errors
-    /// Same as [`Op::Rename`]; `Conflict` if a precondition fails or either name now refers to another node;
-    /// `Locked`.
+    /// Same as [`Op::Rename`]; `Conflict` if a precondition fails or either name now refers to
+    /// another node; `Locked`.
     pub fn rename(&self, actor: &Actor, from: Location, to: impl Into<Destination>) -> Result<()> {
         let node = self.lookup(from.0, &from.1)?.id;
         self.rename_node(actor, node, from, to.into())
@@ -157,14 +158,15 @@ impl Drive {
             mut expect,
         } = to;
         let replaced = self.catalog().lookup(to.0, &to.1).ok();
-        // A rename that replaces nothing is cheaper to check and can run concurrently with other commits.
+        // A rename that replaces nothing is cheaper to check and can run concurrently with other
+        // commits.
         let replace = if replaced.is_some() {
             replace
         } else {
             Replace::Nothing
         };
-        // Require both names to be unchanged. Otherwise the rename could replace a draft that is created
-        // after this point, and the draft would be lost permanently.
+        // Require both names to be unchanged. Otherwise the rename could replace a draft that is
+        // created after this point, and the draft would be lost permanently.
         expect.push(Expect::Name(from.0, from.1.clone(), Some(node)));
         expect.push(Expect::Name(
             to.0,
@@ -180,13 +182,13 @@ impl Drive {
         .map(drop)
     }
 
-    /// Moves one hard link of `file` onto another hard link of the same file, if the preconditions of `to`
-    /// hold. [`Destination::replace`] is ignored. Unlike rename(2), which keeps both names in this case, this
-    /// removes `from` (RFC 4918 § 9.9).
+    /// Moves one hard link of `file` onto another hard link of the same file, if the preconditions
+    /// of `to` hold. [`Destination::replace`] is ignored. Unlike rename(2), which keeps both names
+    /// in this case, this removes `from` (RFC 4918 § 9.9).
     ///
     /// # Errors
-    /// `NotFound`; `IsADirectory`; `Conflict` if a precondition fails or either name now refers to another
-    /// file; `Locked`.
+    /// `NotFound`; `IsADirectory`; `Conflict` if a precondition fails or either name now refers to
+    /// another file; `Locked`.
     pub fn rename_onto_hard_link(
         &self,
         actor: &Actor,

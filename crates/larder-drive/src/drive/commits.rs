@@ -1,5 +1,5 @@
-//! The commit path, through which every file change goes. It enforces locks, privileges and quotas, and
-//! notifies subscribers.
+//! The commit path, through which every file change goes. It enforces locks, privileges and quotas,
+//! and notifies subscribers.
 
 use super::attribute_limit;
 use super::losses::{LossObserver, Losses};
@@ -79,8 +79,8 @@ impl Commits {
         }
     }
 
-    /// Returns the commit path of a view of the past, whose catalog rejects every commit. The view has its
-    /// own `locks`, and its subscribers hear nothing about the present.
+    /// Returns the commit path of a view of the past, whose catalog rejects every commit. The view
+    /// has its own `locks`, and its subscribers hear nothing about the present.
     pub(super) fn for_past(&self, catalog: Arc<dyn Catalog>, locks: Locks) -> Self {
         let subscribers = Subscribers::default();
         Self {
@@ -92,9 +92,9 @@ impl Commits {
         }
     }
 
-    /// Returns a clone whose commits fail with `Conflict` unless `folder` still has this change token. The
-    /// check is atomic only for a commit that removes a folder recursively, because such a commit runs
-    /// exclusively.
+    /// Returns a clone whose commits fail with `Conflict` unless `folder` still has this change
+    /// token. The check is atomic only for a commit that removes a folder recursively, because such
+    /// a commit runs exclusively.
     pub(crate) fn if_unchanged(&self, folder: NodeId, token: Vec<u64>) -> Self {
         Self {
             expected_token: Some((folder, token)),
@@ -114,8 +114,8 @@ impl Commits {
         &self.subscribers
     }
 
-    /// Calls `observer` after each commit that changes the tree, except for restores and undos. Only the
-    /// first call takes effect.
+    /// Calls `observer` after each commit that changes the tree, except for restores and undos.
+    /// Only the first call takes effect.
     pub fn observe_losses(&self, observer: LossObserver) {
         let _ = self.loss_observer.set(observer);
     }
@@ -130,7 +130,8 @@ impl Commits {
         self.clock.now()
     }
 
-    /// Checks that `actor` could commit `ops` now, so that a restore of many files can skip a locked file.
+    /// Checks that `actor` could commit `ops` now, so that a restore of many files can skip a
+    /// locked file.
     ///
     /// # Errors
     /// `Locked`; catalog errors.
@@ -138,8 +139,8 @@ impl Commits {
         self.locks.check_early(actor, ops)
     }
 
-    /// Returns true if only the device that published `state` could supply its content. Such a device keeps
-    /// no earlier versions.
+    /// Returns true if only the device that published `state` could supply its content. Such a
+    /// device keeps no earlier versions.
     pub(crate) fn needs_host(&self, state: &Node) -> Result<bool> {
         match (state.manifest_root(), self.hosted.record(state)?) {
             (Some(root), Some(_)) => self.hosted.needs_host(root),
@@ -147,14 +148,14 @@ impl Commits {
         }
     }
 
-    /// Commits `ops` as `actor` and notifies subscribers. [`crate::privileges`] first strips any privileges
-    /// that the actor may not set. Unless the commit comes from a mount, the call returns only after the
-    /// change is visible in every mount whose kernel is responsive.
+    /// Commits `ops` as `actor` and notifies subscribers. [`crate::privileges`] first strips any
+    /// privileges that the actor may not set. Unless the commit comes from a mount, the call
+    /// returns only after the change is visible in every mount whose kernel is responsive.
     ///
     /// # Errors
-    /// `Locked` if a lock or an open file blocks the change; `Conflict` if a precondition fails; `NoSpace` if
-    /// a node would exceed the extended attribute limits (a device gets `Invalid` instead); the errors
-    /// documented on each [`Op`].
+    /// `Locked` if a lock or an open file blocks the change; `Conflict` if a precondition fails;
+    /// `NoSpace` if a node would exceed the extended attribute limits (a device gets `Invalid`
+    /// instead); the errors documented on each [`Op`].
     pub fn commit(
         &self,
         actor: &Actor,
@@ -171,16 +172,18 @@ impl Commits {
         if durability == Durability::Power {
             self.chunks.sync_to(committed.position)?;
         }
-        // A mount must not wait for its kernel, because the kernel may be blocked on this very request.
+        // A mount must not wait for its kernel, because the kernel may be blocked on this very
+        // request.
         if actor.frontend != Frontend::Mount && !committed.changes.is_empty() {
             self.subscribers.flush();
         }
         Ok(committed)
     }
 
-    /// Like [`Commits::commit`], but applies at most once per idempotency key `op_id`. A repeated call
-    /// succeeds without changing anything, even if a lock would now block the change. The commit survives a
-    /// process crash. Call [`Commits::wait_durable`] to make a batch of such commits durable.
+    /// Like [`Commits::commit`], but applies at most once per idempotency key `op_id`. A repeated
+    /// call succeeds without changing anything, even if a lock would now block the change. The
+    /// commit survives a process crash. Call [`Commits::wait_durable`] to make a batch of such
+    /// commits durable.
     pub fn commit_once(
         &self,
         actor: &Actor,
@@ -197,14 +200,16 @@ impl Commits {
         }
     }
 
-    /// Returns once all earlier commits are durable, and visible in every mount whose kernel responds.
+    /// Returns once all earlier commits are durable, and visible in every mount whose kernel
+    /// responds.
     pub fn wait_durable(&self) -> Result<()> {
         self.chunks.sync()?;
         self.subscribers.flush();
         Ok(())
     }
 
-    /// Commits one batch of a copy or restore, which refers only to content that this server has or once had.
+    /// Commits one batch of a copy or restore, which refers only to content that this server has or
+    /// once had.
     pub(super) fn commit_copies(&self, actor: &Actor, ops: Vec<Op>) -> Result<Committed> {
         self.hosted
             .with_host_records_for_copies(ops, |expect, ops| {
@@ -227,8 +232,8 @@ impl Commits {
         attribute_limit::check(&*self.catalog, actor, &ops)?;
         let restored = RestoredPrivileges::find(&*self.catalog, actor, &ops)?;
         let losses = self.find_overwrites(actor, &ops);
-        // The permit blocks lock requests until the commit is applied. It is released before the commit
-        // becomes durable.
+        // The permit blocks lock requests until the commit is applied. It is released before the
+        // commit becomes durable.
         let permit = self.locks.permit(actor, &ops)?;
         if let Some((folder, token)) = &self.expected_token
             && self.catalog.change_tokens(&[*folder], self.now())? != *token
@@ -254,8 +259,8 @@ impl Commits {
         Ok(committed)
     }
 
-    /// Lets a mirror apply state from its server, which has already done all checks. The callback `commit`
-    /// receives the commit time and returns the changes to announce to subscribers.
+    /// Lets a mirror apply state from its server, which has already done all checks. The callback
+    /// `commit` receives the commit time and returns the changes to announce to subscribers.
     pub fn store_server_state(
         &self,
         commit: impl FnOnce(Timestamp) -> Result<Vec<CatalogChange>>,
@@ -265,8 +270,8 @@ impl Commits {
         commit(pending.at()).inspect(|changes| self.subscribers.notify(changes))
     }
 
-    /// Like [`Commits::store_server_state`], but waits until the changes are visible in every mount, as
-    /// [`Commits::commit`] does. Must not be called while handling a mount request.
+    /// Like [`Commits::store_server_state`], but waits until the changes are visible in every
+    /// mount, as [`Commits::commit`] does. Must not be called while handling a mount request.
     pub fn store_and_show_server_state(
         &self,
         commit: impl FnOnce(Timestamp) -> Result<Vec<CatalogChange>>,
@@ -305,7 +310,8 @@ impl Commits {
         Ok(committed)
     }
 
-    /// Returns the old files that `ops` are about to overwrite, or `None` if the commit is not observed.
+    /// Returns the old files that `ops` are about to overwrite, or `None` if the commit is not
+    /// observed.
     fn find_overwrites(&self, actor: &Actor, ops: &[Op]) -> Option<Losses> {
         let is_observed = self.loss_observer.get().is_some() && !actor.is_restoring;
         is_observed.then(|| {
@@ -357,8 +363,8 @@ impl Commits {
         self.horizon.pin(|| self.clock.now())
     }
 
-    /// Returns `time`, or the time of the oldest snapshot that a reader may still be using if that is
-    /// earlier.
+    /// Returns `time`, or the time of the oldest snapshot that a reader may still be using if that
+    /// is earlier.
     pub(crate) fn cap_at_oldest_reader(&self, time: Timestamp) -> Timestamp {
         self.horizon.cap(time)
     }
@@ -373,7 +379,8 @@ impl Commits {
         self.copy_locks.lock(&actor.user)
     }
 
-    /// Retries the rollback of failed copies and restores. A partly restored folder returns to the history.
+    /// Retries the rollback of failed copies and restores. A partly restored folder returns to the
+    /// history.
     pub(crate) fn retry_rollbacks(&self) {
         let folders = std::mem::take(&mut *self.pending_rollbacks.lock());
         folders
@@ -385,7 +392,8 @@ impl Commits {
     pub(super) fn discard_hidden(&self, folder: NodeId) {
         let ops = vec![Op::Discard { node: folder }];
         if let Err(error) = self.apply(None, Vec::new(), ops, Durability::Process)
-            // If the folder is already visible, the final commit succeeded and only a later step failed.
+            // If the folder is already visible, the final commit succeeded and only a later step
+            // failed.
             && !matches!(error.kind(), ErrorKind::Invalid | ErrorKind::NotFound)
         {
             tracing::warn!(%error, node = folder.0, "could not roll back a failed copy or restore; it stays hidden until the next purge");

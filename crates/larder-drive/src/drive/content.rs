@@ -19,7 +19,8 @@ const MAX_PAGES_PER_REQUEST: usize = 64;
 /// The errno of a failed disk read. See errno(3).
 const EIO: i32 = 5;
 
-/// Zeros returned for holes. Allocated lazily, because a static array would add 1 MiB to the binary.
+/// Zeros returned for holes. Allocated lazily, because a static array would add 1 MiB to the
+/// binary.
 pub(crate) static ZEROS: LazyLock<Bytes> = LazyLock::new(|| vec![0; chunker::MAX_BYTES].into());
 
 /// How a reader intends to use a chunk.
@@ -62,8 +63,8 @@ impl Contents {
         }
     }
 
-    /// Looks up a chunk in the cache. The cache is shared between projects, so a chunk is returned only if
-    /// this project possesses it.
+    /// Looks up a chunk in the cache. The cache is shared between projects, so a chunk is returned
+    /// only if this project possesses it.
     fn cached(&self, id: &ChunkId) -> Option<Bytes> {
         if self.hosted.possesses(id) {
             self.caches.peek(id)
@@ -72,17 +73,18 @@ impl Contents {
         }
     }
 
-    /// Returns the fetcher to fall back to after reading a chunk of `file` from the store failed with
-    /// `error`.
+    /// Returns the fetcher to fall back to after reading a chunk of `file` from the store failed
+    /// with `error`.
     fn fallback_fetcher(&self, error: &Error, file: NodeId) -> Option<&Fetcher> {
-        // The remote source may still have an intact copy of a chunk that is missing or damaged locally.
+        // The remote source may still have an intact copy of a chunk that is missing or damaged
+        // locally.
         let is_recoverable = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt);
         self.fetcher()
             .filter(|fetcher| is_recoverable && fetcher.source().may_have(file))
     }
 
-    /// Reads a chunk or page of `file` from the store. On a server, tries to recover a lost chunk from a
-    /// device.
+    /// Reads a chunk or page of `file` from the store. On a server, tries to recover a lost chunk
+    /// from a device.
     ///
     /// # Errors
     /// Errors from [`larder_store::ChunkStore::get`].
@@ -134,13 +136,14 @@ impl Contents {
     /// Returns a verified chunk of file `file` from the cache, the store or the remote source.
     ///
     /// # Errors
-    /// Errors from [`larder_store::ChunkStore::get`]; `Unavailable` if fetching the chunk times out.
+    /// Errors from [`larder_store::ChunkStore::get`]; `Unavailable` if fetching the chunk times
+    /// out.
     pub fn chunk(&self, file: NodeId, id: &ChunkId) -> Result<Bytes> {
         if self.fetcher().is_none() {
             return self.caches.chunk(id, || self.load(file, id));
         }
-        // Do not coalesce loads here. A reader should not have to wait for another reader's fetch to fail
-        // before starting its own.
+        // Do not coalesce loads here. A reader should not have to wait for another reader's fetch
+        // to fail before starting its own.
         let cached = self.cached(id).map(Ok);
         cached.unwrap_or_else(|| {
             self.load(file, id)
@@ -148,8 +151,8 @@ impl Contents {
         })
     }
 
-    /// Takes a just-fetched chunk from memory, for a caller that consumes or caches all of it. Reading it
-    /// from the store would be slower, and it may not have been stored yet.
+    /// Takes a just-fetched chunk from memory, for a caller that consumes or caches all of it.
+    /// Reading it from the store would be slower, and it may not have been stored yet.
     fn take_fetched(&self, id: &ChunkId) -> Option<Bytes> {
         self.fetcher()?.take_fetched(id, usize::MAX)
     }
@@ -201,8 +204,8 @@ impl Contents {
         })
     }
 
-    /// Returns the content of a single-chunk file if that is possible without blocking. This fast path avoids
-    /// creating a [`FileReader`](crate::FileReader).
+    /// Returns the content of a single-chunk file if that is possible without blocking. This fast
+    /// path avoids creating a [`FileReader`](crate::FileReader).
     pub fn try_content(&self, file: &Node) -> Option<Bytes> {
         let root = file.manifest_root().filter(|root| root.depth == 0)?;
         let [Extent { id, .. }] = &root.extents[..] else {
@@ -217,7 +220,8 @@ impl Contents {
         chunk.filter(|chunk| chunk.len() as u64 == root.size_bytes)
     }
 
-    /// Like [`Contents::chunk`], but does not cache the chunk. For readers that consume the whole chunk once.
+    /// Like [`Contents::chunk`], but does not cache the chunk. For readers that consume the whole
+    /// chunk once.
     pub fn chunk_uncached(&self, file: NodeId, id: &ChunkId) -> Result<Bytes> {
         self.cached(id).map_or_else(|| self.load(file, id), Ok)
     }
@@ -232,8 +236,8 @@ impl Contents {
         self.caches.counts()
     }
 
-    /// Returns the next manifest pages of `file` that are needed to resolve `range`. Missing pages are
-    /// fetched in one batch.
+    /// Returns the next manifest pages of `file` that are needed to resolve `range`. Missing pages
+    /// are fetched in one batch.
     ///
     /// # Errors
     /// Same as [`Contents::chunk`]; `Denied` if the reader is a file indexer, which may not trigger
@@ -246,8 +250,8 @@ impl Contents {
         context: ReadContext,
     ) -> Result<HashMap<ChunkId, Bytes>> {
         let ids = lazy_manifest.unread_pages(range, MAX_PAGES_PER_REQUEST);
-        // Cache the pages of files up to a few GB, since they are likely to be needed again. The pages of a
-        // larger file would evict everything else.
+        // Cache the pages of files up to a few GB, since they are likely to be needed again. The
+        // pages of a larger file would evict everything else.
         let usage = ChunkUse {
             bytes: usize::MAX,
             should_cache: ids.len() < MAX_PAGES_PER_REQUEST,
@@ -283,8 +287,8 @@ impl Contents {
         }
     }
 
-    /// Calls `visit` with the chunk ids of each manifest page. Pages that are not available locally are
-    /// skipped.
+    /// Calls `visit` with the chunk ids of each manifest page. Pages that are not available locally
+    /// are skipped.
     pub fn for_each_chunk(
         &self,
         root: &ManifestRoot,
@@ -318,8 +322,8 @@ impl Contents {
     }
 }
 
-/// Reads up to `max_bytes` at `offset` from one chunk or hole. The callback `chunk` loads the chunk, given
-/// its id and whether the entire chunk is needed.
+/// Reads up to `max_bytes` at `offset` from one chunk or hole. The callback `chunk` loads the
+/// chunk, given its id and whether the entire chunk is needed.
 ///
 /// # Errors
 /// `Corrupt` if the chunk's length differs from its extent's; errors from the callback.

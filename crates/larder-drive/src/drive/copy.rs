@@ -1,4 +1,5 @@
-//! Copies files and folders by creating new nodes that reference the same chunks. No content is duplicated.
+//! Copies files and folders by creating new nodes that reference the same chunks. No content is
+//! duplicated.
 
 use super::cross_project::SharedChunks;
 use super::draft_folder::DraftFolder;
@@ -19,9 +20,9 @@ pub enum CopyDepth {
     Infinity,
 }
 
-/// Performs one copy, which the caller can retry if concurrent commits interfere. A large folder is copied
-/// only once, into a hidden draft, so a retry only has to publish that draft under its name. Dropping the
-/// copier removes an unpublished copy.
+/// Performs one copy, which the caller can retry if concurrent commits interfere. A large folder is
+/// copied only once, into a hidden draft, so a retry only has to publish that draft under its name.
+/// Dropping the copier removes an unpublished copy.
 pub struct Copier<'a> {
     tree: &'a Tree,
     commits: &'a Commits,
@@ -50,7 +51,8 @@ struct CopyJob<'a> {
     ids_without_xattrs: Range<u64>,
     /// Chunks taken from the source project. `None` for a copy within a project.
     shared_chunks: Option<SharedChunks<'a>>,
-    /// The user's large-copy lock, held from the first commit until the copy completes or is removed.
+    /// The user's large-copy lock, held from the first commit until the copy completes or is
+    /// removed.
     lock: Option<KeyedLock<'a>>,
 }
 
@@ -60,8 +62,8 @@ impl Drive {
         self.copier_from(self, actor)
     }
 
-    /// Like [`Drive::copier`], for a source in `from`, which may be another project on the same server. The
-    /// actor must have read access to `from`.
+    /// Like [`Drive::copier`], for a source in `from`, which may be another project on the same
+    /// server. The actor must have read access to `from`.
     pub fn copier_from<'a>(&'a self, from: &'a Drive, actor: &'a Actor) -> Copier<'a> {
         let cross_project = (!self.is_same_project(from)).then(|| (from, self.chunks()));
         Copier {
@@ -71,13 +73,13 @@ impl Drive {
         }
     }
 
-    /// Durably copies `folder` in `from` onto the root of this drive, as part of a move. Owners, modes,
-    /// times, ACLs, extended attributes and hard links within the folder are kept. The copy is not atomic, so
-    /// the project must be new and still hidden.
+    /// Durably copies `folder` in `from` onto the root of this drive, as part of a move. Owners,
+    /// modes, times, ACLs, extended attributes and hard links within the folder are kept. The copy
+    /// is not atomic, so the project must be new and still hidden.
     ///
     /// # Errors
-    /// `Unsupported` for device-hosted content, because its device serves only the original project; store
-    /// errors.
+    /// `Unsupported` for device-hosted content, because its device serves only the original
+    /// project; store errors.
     pub fn fill_from(&self, actor: &Actor, from: &Drive, folder: NodeId) -> Result<()> {
         let _pin = from.commits().pin_snapshot();
         // Content and owners stay the same, so nobody gains a privilege.
@@ -146,8 +148,8 @@ impl CopyJob<'_> {
         Ok(())
     }
 
-    /// Returns the names of a source's extended attributes. Most nodes have none, so the lookup also finds
-    /// the next node that has any, which saves the lookups for all ids in between.
+    /// Returns the names of a source's extended attributes. Most nodes have none, so the lookup
+    /// also finds the next node that has any, which saves the lookups for all ids in between.
     fn xattr_names(&mut self, source: NodeId, catalog: &dyn Catalog) -> Result<Vec<Vec<u8>>> {
         if self.ids_without_xattrs.contains(&source.0) {
             return Ok(Vec::new());
@@ -160,7 +162,8 @@ impl CopyJob<'_> {
         Ok(Vec::new())
     }
 
-    /// Records possession of the source project's chunks, so that the next commit may reference them.
+    /// Records possession of the source project's chunks, so that the next commit may reference
+    /// them.
     fn record_possession(&mut self) -> Result<()> {
         self.shared_chunks
             .as_mut()
@@ -183,7 +186,8 @@ impl<'a> Copier<'a> {
         }
     }
 
-    /// Calls `permission_check` before each commit. An error aborts the copy and leaves nothing behind.
+    /// Calls `permission_check` before each commit. An error aborts the copy and leaves nothing
+    /// behind.
     pub fn with_permission_check(self, permission_check: &'a dyn Fn() -> Result<()>) -> Self {
         Self {
             permission_check: Some(permission_check),
@@ -196,18 +200,19 @@ impl<'a> Copier<'a> {
             .map_or(Ok(()), |permission_check| permission_check())
     }
 
-    /// Copies `source` to `to`, provided that the preconditions of `to` hold at the final commit. That commit
-    /// makes the whole copy visible atomically, and moves any replaced node to the history.
+    /// Copies `source` to `to`, provided that the preconditions of `to` hold at the final commit.
+    /// That commit makes the whole copy visible atomically, and moves any replaced node to the
+    /// history.
     ///
-    /// The copy keeps modification times, permissions and extended attributes, but not privileges (see
-    /// [`crate::privileges`]). The actor becomes the owner. ACLs are inherited from the destination folder's
-    /// default ACL, as with cp(1).
+    /// The copy keeps modification times, permissions and extended attributes, but not privileges
+    /// (see [`crate::privileges`]). The actor becomes the owner. ACLs are inherited from the
+    /// destination folder's default ACL, as with cp(1).
     ///
     /// # Errors
-    /// `Exists` if [`Destination::replace`] forbids replacing the target; `Invalid` for a copy into itself or
-    /// over a folder that contains the source; `NotFound` for a missing parent; `Conflict` if a precondition
-    /// fails, in which case a retry may succeed; `Locked`; `QuotaExceeded`; errors from the callback passed
-    /// to [`Copier::with_permission_check`].
+    /// `Exists` if [`Destination::replace`] forbids replacing the target; `Invalid` for a copy into
+    /// itself or over a folder that contains the source; `NotFound` for a missing parent;
+    /// `Conflict` if a precondition fails, in which case a retry may succeed; `Locked`;
+    /// `QuotaExceeded`; errors from the callback passed to [`Copier::with_permission_check`].
     pub fn copy(
         &mut self,
         source: NodeId,
@@ -247,7 +252,8 @@ impl<'a> Copier<'a> {
             replaced.map(|node| node.id),
         ));
         let request = (source.id, to.clone(), depth);
-        // Drop an unfinished copy from a different request first, or the new copy could block on its lock.
+        // Drop an unfinished copy from a different request first, or the new copy could block on
+        // its lock.
         let unfinished = self
             .unfinished
             .take()
@@ -422,8 +428,8 @@ impl<'a> Copier<'a> {
                 mode: XattrMode::Any,
             });
         }
-        // Within a project the stored content hash is already shared, so only cross-project copies need it
-        // stored.
+        // Within a project the stored content hash is already shared, so only cross-project copies
+        // need it stored.
         if let Some((source_tree, _)) = self.cross_project
             && let Some(root) = source.manifest_root()
             && let Some(hash) = source_tree.hashes().verified(root)?

@@ -29,8 +29,8 @@ impl<'a> SharedChunks<'a> {
         }
     }
 
-    /// Adds the chunks and manifest pages of a node's content. The caller must hold a snapshot pin on the
-    /// source, so that none of them is purged.
+    /// Adds the chunks and manifest pages of a node's content. The caller must hold a snapshot pin
+    /// on the source, so that none of them is purged.
     ///
     /// # Errors
     /// Errors from reading the pages and from [`SharedChunks::record_possession`].
@@ -52,7 +52,8 @@ impl<'a> SharedChunks<'a> {
         })
     }
 
-    /// Leases the chunks or pages of `extents`, and adds them to the batch whose possession is recorded next.
+    /// Leases the chunks or pages of `extents`, and adds them to the batch whose possession is
+    /// recorded next.
     fn add_extents(&mut self, extents: &[Extent]) -> Result<()> {
         for extent in extents.iter().filter(|extent| !extent.id.is_hole()) {
             self.lease.protect(&extent.id);
@@ -64,8 +65,8 @@ impl<'a> SharedChunks<'a> {
         Ok(())
     }
 
-    /// Records that the destination project possesses the chunks added so far. Commits may reference them
-    /// after this call.
+    /// Records that the destination project possesses the chunks added so far. Commits may
+    /// reference them after this call.
     ///
     /// # Errors
     /// Errors from [`larder_store::ChunkStore::possess`].
@@ -80,8 +81,8 @@ impl<'a> SharedChunks<'a> {
         Ok(())
     }
 
-    /// Fetches and stores the device-hosted chunks that the source project does not itself possess. Merely
-    /// listing a chunk in a manifest must not grant another project access to it.
+    /// Fetches and stores the device-hosted chunks that the source project does not itself possess.
+    /// Merely listing a chunk in a manifest must not grant another project access to it.
     fn store_hosted_chunks(&mut self) -> Result<()> {
         for id in self.from.chunks().missing(&self.pending_ids)? {
             stop::check()?;
@@ -99,8 +100,8 @@ impl<'a> SharedChunks<'a> {
 }
 
 impl FileUpload {
-    /// Like [`FileUpload::append`], for content in the project of `from`, where a record keeps it from being
-    /// garbage collected. The caller must check afterward that the record still exists.
+    /// Like [`FileUpload::append`], for content in the project of `from`, where a record keeps it
+    /// from being garbage collected. The caller must check afterward that the record still exists.
     ///
     /// # Errors
     /// Errors from [`FileUpload::append`] and [`larder_store::ChunkStore::possess`].

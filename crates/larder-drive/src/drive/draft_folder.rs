@@ -1,5 +1,5 @@
-//! Builds a large folder over several commits, so that no single commit blocks others for long. The folder
-//! stays hidden from all frontends until the final commit.
+//! Builds a large folder over several commits, so that no single commit blocks others for long. The
+//! folder stays hidden from all frontends until the final commit.
 
 use crate::{Actor, Commits};
 use larder_core::{Location, NodeId, Result};
@@ -8,8 +8,9 @@ use larder_store::{Durability, Expect, Op};
 /// Maximum number of operations per commit. Bounds how long other commits are blocked.
 const MAX_BATCH_OPS: usize = 1000;
 
-/// A folder that is being created or restored together with its contents. A small folder needs only one
-/// commit. Dropping this value without calling [`DraftFolder::publish`] rolls back all its commits.
+/// A folder that is being created or restored together with its contents. A small folder needs only
+/// one commit. Dropping this value without calling [`DraftFolder::publish`] rolls back all its
+/// commits.
 pub(crate) struct DraftFolder<'a> {
     commits: &'a Commits,
     actor: &'a Actor,
@@ -48,14 +49,15 @@ impl<'a> DraftFolder<'a> {
         self.ops.push(op);
     }
 
-    /// Returns true if the pending operations should be committed before more are added. A device always uses
-    /// a single commit, because it queues its changes for the server, which does not see its drafts.
+    /// Returns true if the pending operations should be committed before more are added. A device
+    /// always uses a single commit, because it queues its changes for the server, which does not
+    /// see its drafts.
     pub(crate) fn is_full(&self) -> bool {
         self.ops.len() >= MAX_BATCH_OPS && !self.commits.has_outbox()
     }
 
-    /// Commits the pending operations while keeping the folder hidden. On failure, rolls back all earlier
-    /// commits.
+    /// Commits the pending operations while keeping the folder hidden. On failure, rolls back all
+    /// earlier commits.
     ///
     /// # Errors
     /// Errors from the operations; `Locked`.
@@ -90,9 +92,9 @@ impl<'a> DraftFolder<'a> {
         }
     }
 
-    /// If the preconditions in `expect` hold, commits the operations in `leading_ops` and then the remaining
-    /// operations, which makes the folder visible at `to`. After a failure, the call can be retried if the
-    /// folder is still hidden.
+    /// If the preconditions in `expect` hold, commits the operations in `leading_ops` and then the
+    /// remaining operations, which makes the folder visible at `to`. After a failure, the call can
+    /// be retried if the folder is still hidden.
     ///
     /// # Errors
     /// `Exists` if the name is taken; `Conflict` if a precondition fails; errors from

@@ -1,5 +1,5 @@
-//! Per-user favorite files and folders. Marking a favorite does not modify the node and is invisible to other
-//! users.
+//! Per-user favorite files and folders. Marking a favorite does not modify the node and is
+//! invisible to other users.
 //!
 //! Keys in [`RawTable::Favorites`] consist of the user name, a zero byte and the id of the
 //! [document](documents), so that a favorite survives saving.
@@ -20,8 +20,8 @@ pub struct Favorites<'a> {
 }
 
 impl Favorites<'_> {
-    /// Returns the ids of the favorites of `user` in ascending order, at most 1,000. Some of the nodes may
-    /// have been deleted.
+    /// Returns the ids of the favorites of `user` in ascending order, at most 1,000. Some of the
+    /// nodes may have been deleted.
     pub fn list(&self, user: &str) -> Result<Vec<NodeId>> {
         let mut nodes = Vec::new();
         for document in self.document_ids(user)? {

@@ -1,5 +1,6 @@
-//! Computes a project's exact usage in the background, so that readers never wait for it. `quota` schedules a
-//! count when only an upper bound is known. A write that needs the exact number counts synchronously.
+//! Computes a project's exact usage in the background, so that readers never wait for it. `quota`
+//! schedules a count when only an upper bound is known. A write that needs the exact number counts
+//! synchronously.
 
 use crate::{Stoppable, Worker};
 use larder_core::Stop;
@@ -72,7 +73,8 @@ impl CountQueue {
 
 impl Stoppable for CountQueue {
     fn stop(&self) {
-        // Hold the lock so that the thread cannot miss the wakeup between checking the flag and waiting.
+        // Hold the lock so that the thread cannot miss the wakeup between checking the flag and
+        // waiting.
         let _catalogs = self.catalogs.lock();
         self.stop.set();
         self.changed.notify_all();

@@ -5,8 +5,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
-/// How long a hold keeps history that has expired. Without a limit, one forgotten mount would stop the purge
-/// until the disk is full.
+/// How long a hold keeps history that has expired. Without a limit, one forgotten mount would stop
+/// the purge until the disk is full.
 const MAX_PURGE_DELAY_NS: i64 = 7 * DAY_NS;
 
 /// Keeps a project's history complete from `time` on, until it is dropped.
@@ -26,7 +26,8 @@ struct HoldTable {
 }
 
 impl HistoryHolds {
-    /// Holds the history from `time` on. A concurrent purge either sees the hold, or makes this call fail.
+    /// Holds the history from `time` on. A concurrent purge either sees the hold, or makes this
+    /// call fail.
     ///
     /// # Errors
     /// `Invalid` if a purge has begun to remove that history.
@@ -42,8 +43,8 @@ impl HistoryHolds {
         Ok(hold)
     }
 
-    /// Returns the cutoff for a purge of the history that ended before `wanted`, which is earlier if that
-    /// history is held. From now on, views of times before the cutoff fail.
+    /// Returns the cutoff for a purge of the history that ended before `wanted`, which is earlier
+    /// if that history is held. From now on, views of times before the cutoff fail.
     pub(super) fn begin_purge(&self, wanted: Timestamp) -> Timestamp {
         let mut table = self.0.lock();
         table.holds.retain(|_, hold| hold.strong_count() > 0);
@@ -67,8 +68,8 @@ impl HistoryHolds {
     }
 }
 
-/// Returns the error for a time whose history has expired. It must not be `NotFound`, which callers would
-/// take to mean that a file did not exist.
+/// Returns the error for a time whose history has expired. It must not be `NotFound`, which callers
+/// would take to mean that a file did not exist.
 pub(crate) fn expired_history_error() -> Error {
     Error::invalid("the history does not reach back to that time").with_hint("choose a later time")
 }

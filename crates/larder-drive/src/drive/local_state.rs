@@ -1,4 +1,5 @@
-//! Reports the local state of a file to tools, without using the network or reading the file's content.
+//! Reports the local state of a file to tools, without using the network or reading the file's
+//! content.
 
 use crate::{Drive, LocalState};
 use larder_core::{Error, ErrorKind, Node, NodeId, Result};
@@ -11,7 +12,8 @@ impl Drive {
             .map_or(Ok(false), |outbox| outbox.is_queued(id))
     }
 
-    /// Checks that files may be modified. On a device, the user may have read-only access to the project.
+    /// Checks that files may be modified. On a device, the user may have read-only access to the
+    /// project.
     ///
     /// # Errors
     /// Errors from [`Outbox::check_writable`](larder_store::catalog::Outbox::check_writable).
@@ -60,9 +62,9 @@ impl Drive {
 
     /// Returns the names of the devices that published a file, omitting removed devices.
     ///
-    /// On a device, the result is empty unless the file is partly or entirely missing locally. For such a
-    /// file, this queries the server, which may take a few seconds. The result is also empty if the server
-    /// does not respond.
+    /// On a device, the result is empty unless the file is partly or entirely missing locally. For
+    /// such a file, this queries the server, which may take a few seconds. The result is also empty
+    /// if the server does not respond.
     pub fn host_names(&self, file: &Node) -> Result<Vec<String>> {
         let Some(fetcher) = self.fetcher() else {
             return self.hosted().device_names(file);

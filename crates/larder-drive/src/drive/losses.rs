@@ -1,5 +1,5 @@
-//! Finds the old files that a commit replaces or deletes, so that a server can notice ransomware. Every
-//! frontend commits through the same path, so this sees all of them.
+//! Finds the old files that a commit replaces or deletes, so that a server can notice ransomware.
+//! Every frontend commits through the same path, so this sees all of them.
 //!
 //! Read errors are ignored here, because a commit must not fail for the sake of a notification.
 
@@ -10,7 +10,8 @@ use larder_store::{Catalog, CatalogChange, Op};
 
 /// The search stops after this many old files, which is more than enough for a burst.
 const MAX_LOST_FILES: usize = 2 * BURST_FILES;
-/// Maximum number of entries in deleted folders to examine per commit. The request waits for this search.
+/// Maximum number of entries in deleted folders to examine per commit. The request waits for this
+/// search.
 const MAX_EXAMINED_ENTRIES: usize = 20_000;
 
 /// A commit that changed the tree, and the old files that it replaced or deleted.
@@ -28,7 +29,8 @@ pub struct Losses {
 pub type LossObserver = Box<dyn Fn(Losses) + Send + Sync>;
 
 impl Losses {
-    /// Finds the old files that `ops` are about to overwrite. Afterward, those files are no longer old.
+    /// Finds the old files that `ops` are about to overwrite. Afterward, those files are no longer
+    /// old.
     pub(super) fn before_commit(
         catalog: &dyn Catalog,
         author: Author,

@@ -1,4 +1,5 @@
-//! The drive and the services that it exposes. `services` constructs them and wires up their dependencies.
+//! The drive and the services that it exposes. `services` constructs them and wires up their
+//! dependencies.
 //!
 //! This layer deals only with committed versions. Uncommitted changes to open files live in
 //! [`mount`](crate::mount). Access to the drive is authorized earlier, in `larder-services`.

@@ -1,8 +1,8 @@
 //! Purges expired history, with safeguards against a wrong clock.
 //!
-//! Purging is irreversible, so age is measured in [known time](larder_policy::known_time). A deletion
-//! committed while the clock was far behind looks older than it is. After such a commit, purging is suspended
-//! for a full retention period.
+//! Purging is irreversible, so age is measured in [known time](larder_policy::known_time). A
+//! deletion committed while the clock was far behind looks older than it is. After such a commit,
+//! purging is suspended for a full retention period.
 
 use super::holds::HistoryHolds;
 use super::shared_time::SharedTime;
@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// Maximum number of nodes and versions to purge per commit. Bounds how long other commits are blocked.
+/// Maximum number of nodes and versions to purge per commit. Bounds how long other commits are
+/// blocked.
 const PURGE_BATCH_SIZE: usize = 1000;
 
 /// The result of a purge.
@@ -23,11 +24,11 @@ const PURGE_BATCH_SIZE: usize = 1000;
 pub struct Purged {
     /// Number of nodes, versions and former names that were dropped.
     pub count: usize,
-    /// How far the clock is ahead of known time, if that exceeds the tolerance. History that has expired only
-    /// according to this clock was kept.
+    /// How far the clock is ahead of known time, if that exceeds the tolerance. History that has
+    /// expired only according to this clock was kept.
     pub clock_ahead: Option<Duration>,
-    /// Set if the clock was behind during a deletion or replacement. Nothing is purged until the time given
-    /// here.
+    /// Set if the clock was behind during a deletion or replacement. Nothing is purged until the
+    /// time given here.
     pub postponed_until: Option<Timestamp>,
 }
 
@@ -42,8 +43,8 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Drops history that is older than [`Retention::history_ns`] and that no reader or view of the past
-    /// uses. The next garbage collection removes its chunks.
+    /// Drops history that is older than [`Retention::history_ns`] and that no reader or view of the
+    /// past uses. The next garbage collection removes its chunks.
     pub fn purge_history(&self) -> Result<Purged> {
         self.purge_history_older_than(self.history_ns())
     }
@@ -60,7 +61,8 @@ impl Retention {
             );
         }
         self.known_time.store()?;
-        // Add an hour, because commits made while the clock is behind are recorded at most once an hour.
+        // Add an hour, because commits made while the clock is behind are recorded at most once an
+        // hour.
         let postponed_until = Timestamp(
             self.known_time
                 .last_slow_commit()
@@ -97,8 +99,8 @@ impl Retention {
                 interim_before,
                 limit: PURGE_BATCH_SIZE,
             }];
-            // Idempotency keys expire based on the commit time, so use the accepted time even for an age of
-            // 0.
+            // Idempotency keys expire based on the commit time, so use the accepted time even for
+            // an age of 0.
             match self.commit_purge(accepted_time, ops)? {
                 0 => {
                     return Ok(Purged {
@@ -117,7 +119,8 @@ impl Retention {
         }
     }
 
-    /// Records that history before `cutoff` is gone, which matters if the retention period is extended later.
+    /// Records that history before `cutoff` is gone, which matters if the retention period is
+    /// extended later.
     fn record_cutoff(&self, at: Timestamp, cutoff: Timestamp) -> Result<()> {
         // Only a server opens views of the past.
         if self.commits.has_outbox() || self.recorded_cutoff()? >= cutoff {
@@ -130,7 +133,8 @@ impl Retention {
             value,
         };
         match self.commit_purge(at, vec![op]) {
-            // A full disk must not stop the purge, which frees space. The next purge records a later cutoff.
+            // A full disk must not stop the purge, which frees space. The next purge records a
+            // later cutoff.
             Err(error) if error.kind().is_full() => Ok(()),
             result => result.map(drop),
         }
@@ -160,25 +164,27 @@ impl Retention {
         &self.holds
     }
 
-    /// Trusts the clock, however far it is from known time. Call this only at the request of a user who has
-    /// verified the clock.
+    /// Trusts the clock, however far it is from known time. Call this only at the request of a user
+    /// who has verified the clock.
     pub fn accept_clock(&self) -> Result<()> {
         self.known_time.accept_clock()
     }
 
-    /// Returns the accepted time: the current time, to the extent that the clock is trusted. Use this for
-    /// irreversible decisions, which a temporarily wrong clock must not trigger.
+    /// Returns the accepted time: the current time, to the extent that the clock is trusted. Use
+    /// this for irreversible decisions, which a temporarily wrong clock must not trigger.
     pub fn accepted_now(&self) -> Timestamp {
         self.check_clock().0
     }
 
-    /// Like [`Retention::accepted_now`], for something that has its own retention period of `retention_ns`.
+    /// Like [`Retention::accepted_now`], for something that has its own retention period of
+    /// `retention_ns`.
     pub fn accepted_now_for(&self, retention_ns: i64) -> Timestamp {
         self.known_time.compare(retention_ns).0
     }
 
-    /// Returns the accepted time, or known time if the clock is behind. Base expiry times on this value,
-    /// because an expiry computed from a clock that is behind would pass as soon as the clock is corrected.
+    /// Returns the accepted time, or known time if the clock is behind. Base expiry times on this
+    /// value, because an expiry computed from a clock that is behind would pass as soon as the
+    /// clock is corrected.
     pub fn known_now(&self) -> Timestamp {
         self.check_clock();
         self.known_time.known_time()
@@ -194,15 +200,16 @@ impl Retention {
         self.history_ns.store(history_ns, Ordering::Relaxed);
     }
 
-    /// Persists known time for the next time the drive is opened. Call this on open, because nothing else
-    /// records the passage of time while a drive is closed.
+    /// Persists known time for the next time the drive is opened. Call this on open, because
+    /// nothing else records the passage of time while a drive is closed.
     pub fn record_time(&self) -> Result<()> {
         self.check_clock();
         self.known_time.store_if_stale()
     }
 
-    /// Like [`Retention::record_time`], for hourly calls while the drive is open. Writes only after the clock
-    /// was corrected, or if the record is old compared with the retention period, so an idle disk can sleep.
+    /// Like [`Retention::record_time`], for hourly calls while the drive is open. Writes only after
+    /// the clock was corrected, or if the record is old compared with the retention period, so an
+    /// idle disk can sleep.
     pub fn record_time_if_needed(&self) -> Result<()> {
         self.check_clock();
         self.known_time.store_if_needed()

@@ -1,8 +1,8 @@
 //! Project quotas: reports the remaining space and rejects changes that would exceed it.
 //!
 //! Only live files count. Deleted files and old versions do not, so deleting files frees up quota
-//! immediately. Excluding them may require a scan of all files. Only writes wait for that scan, and only if
-//! they would otherwise be rejected.
+//! immediately. Excluding them may require a scan of all files. Only writes wait for that scan, and
+//! only if they would otherwise be rejected.
 
 mod reservations;
 
@@ -27,13 +27,14 @@ const MEMORY_STORE_CAPACITY: u64 = 1 << 40;
 /// Used and available space of a drive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Allocated bytes of all files. Excludes holes, and also excludes deleted files if there is a quota.
+    /// Allocated bytes of all files. Excludes holes, and also excludes deleted files if there is a
+    /// quota.
     pub used_bytes: u64,
-    /// Approximate number of bytes that can still be stored within the quota, excluding the store's own
-    /// reserve. See `f_bavail` in statvfs(3), and RFC 4331 § 3.
+    /// Approximate number of bytes that can still be stored within the quota, excluding the store's
+    /// own reserve. See `f_bavail` in statvfs(3), and RFC 4331 § 3.
     pub available_bytes: u64,
-    /// Number of files, folders, symlinks and special files, including deleted nodes that are still in the
-    /// history.
+    /// Number of files, folders, symlinks and special files, including deleted nodes that are still
+    /// in the history.
     pub nodes: u64,
 }
 
@@ -51,15 +52,15 @@ pub struct QuotaExcess {
 pub enum Audience {
     /// Project members, who see only the effect of the project's own quota.
     Member,
-    /// The payer, whose quota the project's files count against, and admins. They also see the effect of the
-    /// [`SharedQuota`], which depends on other projects.
+    /// The payer, whose quota the project's files count against, and admins. They also see the
+    /// effect of the [`SharedQuota`], which depends on other projects.
     Payer,
 }
 
 /// A quota shared between several projects.
 pub trait SharedQuota: Send + Sync {
-    /// Returns true if a limit may apply. Reads at most a few records, so it is cheap enough to call
-    /// anywhere.
+    /// Returns true if a limit may apply. Reads at most a few records, so it is cheap enough to
+    /// call anywhere.
     fn may_limit(&self) -> bool {
         true
     }
@@ -75,8 +76,8 @@ pub trait SharedQuota: Send + Sync {
     /// Returns a lower bound for this project's size limit, or [`NO_QUOTA`]. Does not scan files.
     fn limit_lower_bound(&self) -> Result<u64>;
 
-    /// Returns this project's size limit in bytes, or [`NO_QUOTA`]. Can take minutes if the files of other
-    /// projects have to be counted.
+    /// Returns this project's size limit in bytes, or [`NO_QUOTA`]. Can take minutes if the files
+    /// of other projects have to be counted.
     fn limit(&self) -> Result<u64>;
 }
 
@@ -129,8 +130,8 @@ impl Quota {
                 .is_some_and(|shared| shared.may_limit())
     }
 
-    /// Returns true if [`Usage::used_bytes`] includes deleted files that are still in the history. Excluding
-    /// them requires a full scan, which is only worthwhile if there is a quota.
+    /// Returns true if [`Usage::used_bytes`] includes deleted files that are still in the history.
+    /// Excluding them requires a full scan, which is only worthwhile if there is a quota.
     pub fn counts_deleted(&self) -> bool {
         self.server_space.lock().is_none() && !self.may_limit()
     }
@@ -145,16 +146,16 @@ impl Quota {
         Ok(shared.min(self.own_limit()))
     }
 
-    /// Returns a size limit without counting files. For [`Audience::Payer`], the result is a lower bound for
-    /// [`Quota::size_limit`]. Members get only the project's own quota.
+    /// Returns a size limit without counting files. For [`Audience::Payer`], the result is a lower
+    /// bound for [`Quota::size_limit`]. Members get only the project's own quota.
     fn size_limit_lower_bound(&self, audience: Audience) -> Result<u64> {
         let shared = self.shared.as_ref().filter(|_| audience == Audience::Payer);
         let shared = shared.map_or(Ok(NO_QUOTA), |shared| shared.limit_lower_bound())?;
         Ok(shared.min(self.own_limit()))
     }
 
-    /// Returns the total size of all files without blocking. If the total may still include deleted files,
-    /// schedules a background count to exclude them.
+    /// Returns the total size of all files without blocking. If the total may still include deleted
+    /// files, schedules a background count to exclude them.
     pub fn estimated_used_bytes(&self) -> Result<u64> {
         let SizeEstimate {
             used_bytes,
@@ -166,14 +167,15 @@ impl Quota {
         Ok(used_bytes)
     }
 
-    /// Sets the quota usage that the server reported for the mirrored project. `None` means no quota.
+    /// Sets the quota usage that the server reported for the mirrored project. `None` means no
+    /// quota.
     pub fn set_server_space(&self, space: Option<QuotaSpace>) {
         *self.server_space.lock() = space;
     }
 
-    /// Returns the used and available space under the quotas that `audience` may see, or `None` if no such
-    /// quota applies. On a device, these are the numbers from the server. Deleted files count as used until
-    /// the background count has finished: see [`Quota::estimated_used_bytes`].
+    /// Returns the used and available space under the quotas that `audience` may see, or `None` if
+    /// no such quota applies. On a device, these are the numbers from the server. Deleted files
+    /// count as used until the background count has finished: see [`Quota::estimated_used_bytes`].
     pub fn space(&self, audience: Audience) -> Result<Option<QuotaSpace>> {
         if let Some(space) = *self.server_space.lock() {
             return Ok(Some(space));
@@ -222,8 +224,8 @@ impl Quota {
         self.chunks.available_bytes().map(drop)
     }
 
-    /// Returns the approximate number of bytes of content that still fit on the disk, regardless of the
-    /// quota.
+    /// Returns the approximate number of bytes of content that still fit on the disk, regardless of
+    /// the quota.
     pub fn free_bytes(&self) -> Result<u64> {
         match self.chunks.available_bytes()? {
             Some(available_bytes) => Ok(available_bytes),
@@ -233,8 +235,8 @@ impl Quota {
         }
     }
 
-    /// Checks that the quota has room for `len` more bytes. Call this before receiving content. The commit
-    /// checks again, because others may have written in the meantime.
+    /// Checks that the quota has room for `len` more bytes. Call this before receiving content. The
+    /// commit checks again, because others may have written in the meantime.
     ///
     /// # Errors
     /// `QuotaExceeded`; store errors.
@@ -266,8 +268,8 @@ impl Quota {
         }))
     }
 
-    /// Checks that a chunk of `len` bytes could fit in the quota if its file replaced other files. No
-    /// stricter check is possible, because chunks arrive before the commit that references them.
+    /// Checks that a chunk of `len` bytes could fit in the quota if its file replaced other files.
+    /// No stricter check is possible, because chunks arrive before the commit that references them.
     ///
     /// # Errors
     /// `QuotaExceeded`; store errors.
@@ -286,7 +288,8 @@ impl Quota {
         Err(self.redact_shared_limit(limit, Error::new(ErrorKind::QuotaExceeded, message)))
     }
 
-    /// Applies a commit. If it exceeds a shared quota, the error reveals nothing about other projects.
+    /// Applies a commit. If it exceeds a shared quota, the error reveals nothing about other
+    /// projects.
     pub(super) fn commit_within_quota(
         &self,
         catalog: &dyn Catalog,
@@ -302,8 +305,8 @@ impl Quota {
         })
     }
 
-    /// Removes the numbers from an error about `limit`, unless that is the project's own quota. The numbers
-    /// of a shared quota would reveal how much the payer has in other projects.
+    /// Removes the numbers from an error about `limit`, unless that is the project's own quota. The
+    /// numbers of a shared quota would reveal how much the payer has in other projects.
     fn redact_shared_limit(&self, limit: u64, error: Error) -> Error {
         if limit == self.own_limit() {
             return error.with_params(ErrorParams::max(limit));
@@ -321,7 +324,8 @@ impl Quota {
             .map_or(Ok(()), |shared| shared.require_storage())
     }
 
-    /// Returns the quota precondition for committing `ops`. Can take minutes, so callers must not hold locks.
+    /// Returns the quota precondition for committing `ops`. Can take minutes, so callers must not
+    /// hold locks.
     pub(super) fn size_precondition(&self, ops: &[Op]) -> Result<Option<Expect>> {
         if !self.may_limit() {
             return Ok(None);
@@ -352,9 +356,9 @@ impl Quota {
         Ok((limit != NO_QUOTA).then_some(Expect::WithinQuota(limit)))
     }
 
-    /// Returns the limit to enforce for a growth of up to `growth_bytes`. If the growth certainly fits, this
-    /// is the project's own quota. Otherwise the relevant files are counted now, because counting during the
-    /// commit would block other commits.
+    /// Returns the limit to enforce for a growth of up to `growth_bytes`. If the growth certainly
+    /// fits, this is the project's own quota. Otherwise the relevant files are counted now, because
+    /// counting during the commit would block other commits.
     fn limit_for(&self, growth_bytes: u64) -> Result<u64> {
         let lower_bound = self.size_limit_lower_bound(Audience::Payer)?;
         if lower_bound == NO_QUOTA

@@ -1,5 +1,5 @@
-//! Reads one committed version of a file. Chunks that are not stored locally are fetched by the `fetch`
-//! module.
+//! Reads one committed version of a file. Chunks that are not stored locally are fetched by the
+//! `fetch` module.
 
 use super::content::read_extent;
 use crate::fetch::{Chunks, PAGE_BYTES, ReadContext};
@@ -14,23 +14,24 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// Reads the version of a file that was current when the reader was created, even if the file changes
-/// afterwards.
+/// Reads the version of a file that was current when the reader was created, even if the file
+/// changes afterwards.
 pub struct FileReader {
     drive: Arc<Drive>,
     node: Node,
     size_bytes: u64,
     /// For large files, caches the manifest pages leading to the most recently read offset.
     cursor: Mutex<ManifestCursor>,
-    /// Offloaded chunks that were charged to the drive's meter when they were prefetched, oldest first.
+    /// Offloaded chunks that were charged to the drive's meter when they were prefetched, oldest
+    /// first.
     prepaid: Mutex<VecDeque<ChunkId>>,
     _pin: SnapshotPin,
 }
 
 /// Maximum number of chunks per prefetch (8 MiB at the minimum chunk size).
 const MAX_PREFETCH_CHUNKS: usize = 128;
-/// The number of bytes that must arrive from a device before the reader is woken. Equals the amount that a
-/// frontend sends to its client at once.
+/// The number of bytes that must arrive from a device before the reader is woken. Equals the amount
+/// that a frontend sends to its client at once.
 const WAKE_BYTES: u64 = 1 << 20;
 /// The number of prefetched chunks that a reader remembers, so that it does not pay for them twice.
 const MAX_PREPAID_CHUNKS: usize = 2 * MAX_PREFETCH_CHUNKS;
@@ -39,7 +40,8 @@ impl Drive {
     /// Creates a reader for the version that `node` describes. Reads nothing yet.
     ///
     /// # Errors
-    /// `IsADirectory` or `Invalid` if the node is not a file; `Corrupt` if its manifest root is inconsistent.
+    /// `IsADirectory` or `Invalid` if the node is not a file; `Corrupt` if its manifest root is
+    /// inconsistent.
     pub fn reader(self: &Arc<Self>, node: &Node) -> Result<FileReader> {
         // Pin before the manifest is read, so that none of it can be purged from here on.
         let pin = self.commits().pin_snapshot();
@@ -74,8 +76,8 @@ impl FileReader {
         &self.node
     }
 
-    /// Returns the extent that holds byte `offset`, reading any manifest pages that are needed to find it.
-    /// Returns `None` at or after the end of the file.
+    /// Returns the extent that holds byte `offset`, reading any manifest pages that are needed to
+    /// find it. Returns `None` at or after the end of the file.
     pub fn extent(&self, offset: u64) -> Result<Option<LocatedExtent>> {
         let load_page = |id: &ChunkId| {
             self.charge_read(Extent {
@@ -119,8 +121,8 @@ impl FileReader {
         )
     }
 
-    /// Reads between 1 and `max_bytes` bytes at `offset` without copying, stopping at a chunk boundary. The
-    /// result is empty only at the end of the file.
+    /// Reads between 1 and `max_bytes` bytes at `offset` without copying, stopping at a chunk
+    /// boundary. The result is empty only at the end of the file.
     ///
     /// # Errors
     /// `Corrupt` if the stored data is damaged; errors from the [meter](Drive::metered).
@@ -147,8 +149,9 @@ impl FileReader {
         .ok()?
     }
 
-    /// Like [`FileReader::read`], for a caller that reads sequentially up to `end`. Fully consumed chunks
-    /// bypass the cache, so their memory can be reused while it is still hot in the CPU caches.
+    /// Like [`FileReader::read`], for a caller that reads sequentially up to `end`. Fully consumed
+    /// chunks bypass the cache, so their memory can be reused while it is still hot in the CPU
+    /// caches.
     ///
     /// # Errors
     /// Same as [`FileReader::read`].
@@ -194,9 +197,9 @@ impl FileReader {
         .ok()?
     }
 
-    /// Fetches the start of `range` from a device or the backup without blocking a thread, then calls
-    /// `on_done`. Returns false without calling `on_done` if the bytes are already readable, or if a read
-    /// would report an error itself.
+    /// Fetches the start of `range` from a device or the backup without blocking a thread, then
+    /// calls `on_done`. Returns false without calling `on_done` if the bytes are already readable,
+    /// or if a read would report an error itself.
     pub fn fetch_next(
         &self,
         range: Range<u64>,
@@ -234,8 +237,8 @@ impl FileReader {
             .fetch_missing(self.node.id, next, upcoming, on_done)
     }
 
-    /// Loads the chunks of `range` in the background, up to the first manifest page that is not in memory.
-    /// The call itself takes up to a millisecond for 8 MiB.
+    /// Loads the chunks of `range` in the background, up to the first manifest page that is not in
+    /// memory. The call itself takes up to a millisecond for 8 MiB.
     pub fn prefetch(&self, range: Range<u64>) {
         let mut upcoming = Chunks::new();
         let mut offset = range.start;
@@ -273,8 +276,8 @@ impl FileReader {
             .read_ahead(self.node.id, upcoming, ReadContext::default());
     }
 
-    /// Charges an offloaded chunk to the drive's meter, unless the chunk is prepaid. Returns false if there
-    /// is no meter or the chunk is local.
+    /// Charges an offloaded chunk to the drive's meter, unless the chunk is prepaid. Returns false
+    /// if there is no meter or the chunk is local.
     fn charge(&self, Extent { id, len_bytes }: Extent) -> Result<bool> {
         let Some(meter) = self.drive.fetch_meter() else {
             return Ok(false);
@@ -293,8 +296,8 @@ impl FileReader {
         Ok(true)
     }
 
-    /// Charges a chunk that is read now. This uses up the payment, because a chunk that does not fit on the
-    /// disk is fetched again by every read.
+    /// Charges a chunk that is read now. This uses up the payment, because a chunk that does not
+    /// fit on the disk is fetched again by every read.
     fn charge_read(&self, extent: Extent) -> Result<()> {
         if self.charge(extent)? {
             self.prepaid.lock().retain(|id| *id != extent.id);

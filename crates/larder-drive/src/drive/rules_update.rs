@@ -16,13 +16,13 @@ pub struct RulesUpdate<'a> {
 }
 
 impl RulesUpdate<'_> {
-    /// Applies `record`, the rules received from the server. On return, mounts have invalidated every name
-    /// that appeared or disappeared. `local_catalog` is the local catalog of the names that the device has
-    /// already received from the server.
+    /// Applies `record`, the rules received from the server. On return, mounts have invalidated
+    /// every name that appeared or disappeared. `local_catalog` is the local catalog of the names
+    /// that the device has already received from the server.
     ///
     /// # Errors
-    /// Index errors. If reading `local_catalog` fails, the rules still take effect, and the next update
-    /// notifies the mounts.
+    /// Index errors. If reading `local_catalog` fails, the rules still take effect, and the next
+    /// update notifies the mounts.
     pub fn apply(mut self, record: &RulesRecord, local_catalog: &dyn Catalog) -> Result<()> {
         let subscribers = self.subscribers;
         let Some(update) = &mut self.update else {

@@ -1,10 +1,10 @@
-//! Opens a drive, constructs its services and provides accessors for them. The fields of `Drive` are private
-//! to this file.
+//! Opens a drive, constructs its services and provides accessors for them. The fields of `Drive`
+//! are private to this file.
 //!
-//! State has three scopes. `ServerState` is shared by all projects of a server. `ProjectState` is shared by
-//! all views of a project, where a view is the drive filtered by a device's rules. Each view has its own
-//! instances of only those services that read or change names. A view of the past counts as a project of its
-//! own, which shares only the content.
+//! State has three scopes. `ServerState` is shared by all projects of a server. `ProjectState` is
+//! shared by all views of a project, where a view is the drive filtered by a device's rules. Each
+//! view has its own instances of only those services that read or change names. A view of the past
+//! counts as a project of its own, which shares only the content.
 
 use super::commits::CommitDeps;
 use super::file_counter::FileCounter;
@@ -157,8 +157,8 @@ impl Drive {
         )
     }
 
-    /// Opens a drive whose catalog may refer to chunks that its chunk store lacks; `fetcher` fetches those.
-    /// The catalog in `deps` must be a [`FilteredCatalog`] that uses `placements`.
+    /// Opens a drive whose catalog may refer to chunks that its chunk store lacks; `fetcher`
+    /// fetches those. The catalog in `deps` must be a [`FilteredCatalog`] that uses `placements`.
     pub fn open_remote(
         deps: DriveDeps,
         settings: DriveSettings,
@@ -173,12 +173,13 @@ impl Drive {
         )
     }
 
-    /// Opens another project's drive on the same server. Call this on the drive of the server's first
-    /// project.
+    /// Opens another project's drive on the same server. Call this on the drive of the server's
+    /// first project.
     ///
-    /// The drives share the chunk cache, known time, large-copy locks, background hashing, and the memory
-    /// budgets for sorted listings, search and views of the past. Locks, files in use and subscribers are per
-    /// drive, so each project must be opened only once. A second drive would not know which files are in use.
+    /// The drives share the chunk cache, known time, large-copy locks, background hashing, and the
+    /// memory budgets for sorted listings, search and views of the past. Locks, files in use and
+    /// subscribers are per drive, so each project must be opened only once. A second drive would
+    /// not know which files are in use.
     pub fn open_sibling(&self, deps: DriveDeps, settings: ProjectSettings) -> Result<Arc<Self>> {
         let ProjectSettings {
             history_ns,
@@ -305,9 +306,9 @@ impl Drive {
         }))
     }
 
-    /// Returns a view of this drive that shows only the names allowed by a device's rules. The view shares
-    /// locks, commits and content with this drive. Only valid for a drive that stores all its content
-    /// locally.
+    /// Returns a view of this drive that shows only the names allowed by a device's rules. The view
+    /// shares locks, commits and content with this drive. Only valid for a drive that stores all
+    /// its content locally.
     pub fn filtered_by(&self, placements: Arc<Placements>) -> Arc<Self> {
         self.view(
             FilteredCatalog::new(self.shared_catalog(), placements.clone()),
@@ -315,8 +316,8 @@ impl Drive {
         )
     }
 
-    /// Like [`Drive::filtered_by`], for a single request. Each folder is matched against the rules once and
-    /// assumed not to move.
+    /// Like [`Drive::filtered_by`], for a single request. Each folder is matched against the rules
+    /// once and assumed not to move.
     pub fn filtered_for_request(&self, placements: Arc<Placements>) -> Arc<Self> {
         self.view(
             FilteredCatalog::for_request(self.shared_catalog(), placements.clone()),
@@ -324,8 +325,8 @@ impl Drive {
         )
     }
 
-    /// Returns the same view, with [readers](Drive::reader) that ask `meter` before they fetch an offloaded
-    /// chunk. Views that are derived from the result are not metered.
+    /// Returns the same view, with [readers](Drive::reader) that ask `meter` before they fetch an
+    /// offloaded chunk. Views that are derived from the result are not metered.
     pub fn metered(&self, meter: FetchMeter) -> Arc<Self> {
         Arc::new(Self {
             project: self.project.clone(),
@@ -341,8 +342,8 @@ impl Drive {
         self.fetch_meter.as_ref()
     }
 
-    /// Returns true if selective sync rules apply. Creating a name may then require a request to the server,
-    /// which may have a hidden node with that name.
+    /// Returns true if selective sync rules apply. Creating a name may then require a request to
+    /// the server, which may have a hidden node with that name.
     pub fn has_rules(&self) -> bool {
         self.placements()
             .is_some_and(|placements| !placements.current().rules.is_empty())
@@ -350,9 +351,9 @@ impl Drive {
 
     /// Starts an update of this device's rules, waiting for any update in progress to finish.
     ///
-    /// Request the rules from the server only after this call, so that an older response never overwrites a
-    /// newer one. Rule versions cannot be used for ordering, because the server may have been restored from a
-    /// backup.
+    /// Request the rules from the server only after this call, so that an older response never
+    /// overwrites a newer one. Rule versions cannot be used for ordering, because the server may
+    /// have been restored from a backup.
     pub fn begin_rules_update(&self) -> RulesUpdate<'_> {
         let update = self.placements().map(|placements| placements.update());
         RulesUpdate {
@@ -376,7 +377,8 @@ impl Drive {
         })
     }
 
-    /// Returns a drive that serves `catalog`, which shows this project as of `time`. See [`Drive::at`].
+    /// Returns a drive that serves `catalog`, which shows this project as of `time`. See
+    /// [`Drive::at`].
     pub(crate) fn past_view(
         self: &Arc<Self>,
         catalog: Arc<dyn Catalog>,
@@ -561,7 +563,8 @@ impl Drive {
         &self.project.timeline
     }
 
-    /// Returns the fetcher that downloads chunks from the server, or `None` if this drive is not a mirror.
+    /// Returns the fetcher that downloads chunks from the server, or `None` if this drive is not a
+    /// mirror.
     pub fn fetcher(&self) -> Option<&Fetcher> {
         self.project.contents.server_fetcher.as_ref()
     }
@@ -576,8 +579,8 @@ impl Drive {
         &self.project.unsaved
     }
 
-    /// Returns the rules that decide which nodes are shown and pinned; `None` for a drive that shows
-    /// everything.
+    /// Returns the rules that decide which nodes are shown and pinned; `None` for a drive that
+    /// shows everything.
     pub fn placements(&self) -> Option<&Arc<Placements>> {
         self.tree.placements()
     }
@@ -587,8 +590,8 @@ impl Drive {
         &**self.tree.catalog()
     }
 
-    /// Returns a shared handle to the catalog. Use it only for versioned records, which frontends do not
-    /// expose and locks do not cover.
+    /// Returns a shared handle to the catalog. Use it only for versioned records, which frontends
+    /// do not expose and locks do not cover.
     pub fn shared_catalog(&self) -> Arc<dyn Catalog> {
         self.tree.catalog().clone()
     }
@@ -623,7 +626,8 @@ impl Drive {
         self.fetcher().is_some()
     }
 
-    /// Stops fetching, so that readers waiting for a remote machine fail. Call this before unmounting.
+    /// Stops fetching, so that readers waiting for a remote machine fail. Call this before
+    /// unmounting.
     pub fn stop_fetching(&self) {
         if let Some(fetcher) = self.contents().fetcher() {
             fetcher.shut_down();

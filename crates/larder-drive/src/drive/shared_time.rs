@@ -1,5 +1,5 @@
-//! The [known time](larder_policy::known_time) of a server, which the drives of all its projects share. The
-//! first project stores it.
+//! The [known time](larder_policy::known_time) of a server, which the drives of all its projects
+//! share. The first project stores it.
 //!
 //! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
@@ -15,8 +15,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 const NEVER: Timestamp = Timestamp(i64::MIN);
-/// After a power failure, the time since the last record counts as a clock jump. It may use up the jump limit
-/// divided by this, which is 45 hours by default, so that the record of the daily purge is enough.
+/// After a power failure, the time since the last record counts as a clock jump. It may use up the
+/// jump limit divided by this, which is 45 hours by default, so that the record of the daily purge
+/// is enough.
 const UNRECORDED_TIME_DIVISOR: i64 = 8;
 /// An accepted clock jump below this is drift, which is not worth a write.
 const MIN_RECORDED_JUMP_NS: i64 = MINUTE_NS;
@@ -42,8 +43,9 @@ struct TimeRecord {
 }
 
 impl SharedTime {
-    /// Loads known time from the first project, whose retention period is `history_ns`. If no record exists,
-    /// starts from the time of the newest change. An empty drive has nothing to lose, so it trusts the clock.
+    /// Loads known time from the first project, whose retention period is `history_ns`. If no
+    /// record exists, starts from the time of the newest change. An empty drive has nothing to
+    /// lose, so it trusts the clock.
     pub(super) fn load(deps: &DriveDeps, history_ns: i64) -> Result<Self> {
         let DriveDeps { catalog, clock, .. } = deps;
         let state = match TimeRecord::load(&**catalog, clock)? {
@@ -80,15 +82,15 @@ impl SharedTime {
         self.state.lock().last_slow_commit
     }
 
-    /// Compares the clock with known time. Returns the accepted time (the current time, as far as the clock
-    /// is trusted) and, if the clock is far ahead, by how much. A wrong clock can shorten a retention period
-    /// of `history_ns` by at most half.
+    /// Compares the clock with known time. Returns the accepted time (the current time, as far as
+    /// the clock is trusted) and, if the clock is far ahead, by how much. A wrong clock can shorten
+    /// a retention period of `history_ns` by at most half.
     pub(super) fn compare(&self, history_ns: i64) -> (Timestamp, Option<Duration>) {
         let known_time = &mut self.state.lock().known_time;
         let now = self.clock.now();
         let ahead_ns = known_time.advance(now, self.clock.uptime_ns(), self.jump_limit_ns);
-        // The accepted clock jump may be too large for a project whose retention period is shorter than the
-        // first project's.
+        // The accepted clock jump may be too large for a project whose retention period is shorter
+        // than the first project's.
         let unconfirmed_jump_ns = known_time.jumped_ns.min(self.jump_limit_ns)
             - self.confirmed_ns.load(Ordering::Relaxed);
         let excess_ns = unconfirmed_jump_ns
@@ -119,8 +121,8 @@ impl SharedTime {
 
     /// Stores known time, unless the stored value is from this boot and less than an hour old.
     pub(super) fn store_if_stale(&self) -> Result<()> {
-        // The stored value must be from this boot, so that a process that restarts without a reboot sees that
-        // the clock has already been compared.
+        // The stored value must be from this boot, so that a process that restarts without a reboot
+        // sees that the clock has already been compared.
         let is_recent = TimeRecord::load(&*self.catalog, &self.clock)?.is_some_and(|stored| {
             stored.known_time.uptime_ns.is_some()
                 && self.known_time().0.saturating_sub(stored.known_time.at.0) < HOUR_NS
@@ -128,8 +130,8 @@ impl SharedTime {
         if is_recent { Ok(()) } else { self.store() }
     }
 
-    /// Stores known time, unless the stored value is recent enough for a reboot, and uptime alone leads from
-    /// it to the current value.
+    /// Stores known time, unless the stored value is recent enough for a reboot, and uptime alone
+    /// leads from it to the current value.
     pub(super) fn store_if_needed(&self) -> Result<()> {
         let current = self.state.lock().known_time;
         let can_wait = TimeRecord::load(&*self.catalog, &self.clock)?.is_some_and(|record| {
@@ -142,8 +144,8 @@ impl SharedTime {
         if can_wait { Ok(()) } else { self.store() }
     }
 
-    /// Records that the clock is far behind known time, if the commit time `at` shows this. Writes at most
-    /// once an hour.
+    /// Records that the clock is far behind known time, if the commit time `at` shows this. Writes
+    /// at most once an hour.
     pub(super) fn record_commit(&self, at: Timestamp) {
         let is_new = self.state.lock().record_commit(at, self.clock.uptime_ns());
         if is_new && let Err(error) = self.store() {
@@ -190,7 +192,8 @@ impl TimeRecord {
         Ok(Self::decode([time?, uptime?], clock.boot_id()))
     }
 
-    /// Registers a commit made at time `at`. Returns true if the record has changed and has to be stored.
+    /// Registers a commit made at time `at`. Returns true if the record has changed and has to be
+    /// stored.
     fn record_commit(&mut self, at: Timestamp, uptime_ns: i64) -> bool {
         let time = self.known_time.advanced_by_uptime(uptime_ns);
         let is_new = time.0.saturating_sub(at.0) > DAY_NS
@@ -227,7 +230,8 @@ impl TimeRecord {
         ]
     }
 
-    /// Decodes both records. The uptime is used only if it matches the stored time and the current boot.
+    /// Decodes both records. The uptime is used only if it matches the stored time and the current
+    /// boot.
     fn decode([time, uptime]: [Option<Vec<u8>>; 2], boot_id: Option<String>) -> Option<Self> {
         let [at, last_slow_commit] = numbers(&time?)?.map(Timestamp);
         let same_boot = uptime

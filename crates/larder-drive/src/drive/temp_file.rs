@@ -1,5 +1,5 @@
-//! Anonymous temporary files in the staging folder, for data that need not survive a restart. The kernel
-//! deletes such a file when it is closed, even after a crash.
+//! Anonymous temporary files in the staging folder, for data that need not survive a restart. The
+//! kernel deletes such a file when it is closed, even after a crash.
 
 use crate::DriveSettings;
 use larder_core::{Error, Result};
@@ -36,7 +36,8 @@ pub(crate) fn create(staging_dir: &StagingDir) -> Result<File> {
         Some(folder) => {
             let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
             match rustix::fs::open(folder.as_path(), flags, Mode::from_raw_mode(0o600)) {
-                // Some file systems lack O_TMPFILE. Old kernels treat the call as an open of the folder.
+                // Some file systems lack O_TMPFILE. Old kernels treat the call as an open of the
+                // folder.
                 Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::NOENT) => {
                     return create_and_unlink(folder);
                 }

@@ -1,5 +1,5 @@
-//! Reads the committed tree: nodes, paths and listings. It shows no drafts, and nothing that the rules of a
-//! device hide.
+//! Reads the committed tree: nodes, paths and listings. It shows no drafts, and nothing that the
+//! rules of a device hide.
 
 use crate::Placements;
 use crate::reachability::is_reachable;
@@ -14,8 +14,8 @@ const MAX_ATTEMPTS: usize = 100;
 /// Maximum number of entries to scan when searching for a file's name (about a second).
 const MAX_SEARCHED_ENTRIES: usize = 100_000;
 
-/// Optimistic concurrency: runs `attempt`, which reads the drive and then changes it, and repeats it while
-/// `is_concurrent_change` returns true for its error. Gives up after 100 attempts.
+/// Optimistic concurrency: runs `attempt`, which reads the drive and then changes it, and repeats
+/// it while `is_concurrent_change` returns true for its error. Gives up after 100 attempts.
 pub fn retry_on_conflict<T, E>(
     is_concurrent_change: impl Fn(&E) -> bool,
     mut attempt: impl FnMut() -> Result<T, E>,
@@ -29,8 +29,8 @@ pub fn retry_on_conflict<T, E>(
     attempt()
 }
 
-/// Returns true if a concurrent change caused the error, rather than a lock or an open file, so that another
-/// attempt may succeed.
+/// Returns true if a concurrent change caused the error, rather than a lock or an open file, so
+/// that another attempt may succeed.
 pub(crate) fn is_concurrent_change(error: &Error) -> bool {
     error.kind() == ErrorKind::Conflict
 }
@@ -84,7 +84,8 @@ impl Tree {
         self.resolve_below(NodeId::ROOT, path)
     }
 
-    /// Like [`Tree::resolve`], but for a path relative to `root`. The result is never outside `root`.
+    /// Like [`Tree::resolve`], but for a path relative to `root`. The result is never outside
+    /// `root`.
     ///
     /// # Errors
     /// Same as [`Tree::resolve`].
@@ -109,8 +110,8 @@ impl Tree {
     /// Returns a path of the node. A file with several hard links has several paths.
     ///
     /// # Errors
-    /// `NotFound` if the node or an ancestor is deleted, or if the device's rules hide it; `Unavailable` if
-    /// this thread's work was canceled.
+    /// `NotFound` if the node or an ancestor is deleted, or if the device's rules hide it;
+    /// `Unavailable` if this thread's work was canceled.
     pub fn path_of(&self, id: NodeId) -> Result<DrivePath> {
         let mut names = Vec::new();
         let mut current = id;
@@ -161,7 +162,8 @@ impl Tree {
         let mut unreachable = HashSet::new();
         for (folder, name) in names {
             stop::check()?;
-            // A file also keeps its names in deleted folders, so check that the folder is still reachable.
+            // A file also keeps its names in deleted folders, so check that the folder is still
+            // reachable.
             if is_reachable(&*self.catalog, folder, &mut unreachable)?
                 && self
                     .catalog
@@ -171,7 +173,8 @@ impl Tree {
                 return Ok((folder, name));
             }
         }
-        // A device may know only the newest name of a file. In that case, search the tree for another.
+        // A device may know only the newest name of a file. In that case, search the tree for
+        // another.
         if knows_all_names {
             Err(no_name_error(file.id))
         } else {
@@ -198,9 +201,9 @@ impl Tree {
         Err(no_name_error(id))
     }
 
-    /// Returns up to `limit` entries of a folder that follow the name `after`, in byte order of their names
-    /// and without drafts. A page may be shorter than `limit`. Only an empty page marks the end of the
-    /// folder.
+    /// Returns up to `limit` entries of a folder that follow the name `after`, in byte order of
+    /// their names and without drafts. A page may be shorter than `limit`. Only an empty page marks
+    /// the end of the folder.
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`.
@@ -225,8 +228,8 @@ impl Tree {
         }
     }
 
-    /// Returns the recursive size of a folder in bytes, or `None` if it contains more than `max_entries`
-    /// entries. A file is counted once per hard link.
+    /// Returns the recursive size of a folder in bytes, or `None` if it contains more than
+    /// `max_entries` entries. A file is counted once per hard link.
     pub fn total_bytes(&self, folder: NodeId, max_entries: usize) -> Result<Option<u64>> {
         let mut folders = vec![folder];
         let mut remaining = max_entries;

@@ -1,9 +1,9 @@
-//! Whole-file uploads. Bytes are streamed into chunks and published in a single commit. Existing content can
-//! be reused by reference if it belongs to a committed version, or if a catalog record protects it from
-//! garbage collection.
+//! Whole-file uploads. Bytes are streamed into chunks and published in a single commit. Existing
+//! content can be reused by reference if it belongs to a committed version, or if a catalog record
+//! protects it from garbage collection.
 //!
-//! Dropping an upload aborts it. The old file is unchanged, and garbage collection removes the chunks stored
-//! so far.
+//! Dropping an upload aborts it. The old file is unchanged, and garbage collection removes the
+//! chunks stored so far.
 
 use super::content::read_next_block;
 use super::read::append_fragment;
@@ -32,8 +32,9 @@ const MAX_REUSED_EXTENTS: usize = 4096;
 /// Maximum number of bytes read per `append_range` call, from small or partly reused chunks.
 const MAX_REUSE_READ_BYTES: u64 = 8 << 20;
 
-/// Receives the bytes of one file. Holds at most 3 MiB of them and one page of extents in memory, regardless
-/// of the file's size. During other large uploads, it may borrow another 8 MiB from the chunk cache.
+/// Receives the bytes of one file. Holds at most 3 MiB of them and one page of extents in memory,
+/// regardless of the file's size. During other large uploads, it may borrow another 8 MiB from the
+/// chunk cache.
 pub struct FileUpload {
     rechunker: Rechunker<UploadIo>,
     written_bytes: u64,
@@ -45,7 +46,8 @@ struct UploadIo {
     lease: Lease,
     writer: RunWriter,
     manifest: ManifestBuilder,
-    /// The reader of the version whose chunks are being reused. It protects those chunks from being purged.
+    /// The reader of the version whose chunks are being reused. It protects those chunks from being
+    /// purged.
     source_reader: Option<Arc<FileReader>>,
     read_bytes: u64,
 }
@@ -86,7 +88,8 @@ impl ChunkIo for UploadIo {
 pub struct WriteTarget {
     /// The parent folder.
     pub parent: NodeId,
-    /// The name. An upload replaces the content of an existing file, which keeps its id and attributes.
+    /// The name. An upload replaces the content of an existing file, which keeps its id and
+    /// attributes.
     pub name: Name,
     /// Preconditions of the commit.
     pub expect: Vec<Expect>,
@@ -96,8 +99,8 @@ pub struct WriteTarget {
     pub mode: u16,
 }
 
-/// Returns preconditions that require `location` to still refer to `node` with the same content, or to be
-/// vacant if `node` is `None`. The file's other attributes may change.
+/// Returns preconditions that require `location` to still refer to `node` with the same content, or
+/// to be vacant if `node` is `None`. The file's other attributes may change.
 pub fn expect_unchanged(location: Location, node: Option<&Node>) -> Vec<Expect> {
     let (folder, name) = location;
     let content =
@@ -108,9 +111,9 @@ pub fn expect_unchanged(location: Location, node: Option<&Node>) -> Vec<Expect> 
         .collect()
 }
 
-/// Returns the preconditions for publishing a file at `location`, which referred to `original` when the
-/// request started. No preconditions are needed while the client is still connected. After a disconnect, the
-/// user may have stored a newer file there, which must not be overwritten.
+/// Returns the preconditions for publishing a file at `location`, which referred to `original` when
+/// the request started. No preconditions are needed while the client is still connected. After a
+/// disconnect, the user may have stored a newer file there, which must not be overwritten.
 pub fn preconditions_if_disconnected(location: Location, original: Option<&Node>) -> Vec<Expect> {
     if stop::check().is_ok() {
         Vec::new()
@@ -144,16 +147,16 @@ impl FileUpload {
     /// Appends bytes.
     ///
     /// # Errors
-    /// `NoSpace` and other errors of the disk; `Invalid` if the file becomes too long. The upload is unusable
-    /// after an error.
+    /// `NoSpace` and other errors of the disk; `Invalid` if the file becomes too long. The upload
+    /// is unusable after an error.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.written_bytes = self.written_bytes.saturating_add(bytes.len() as u64);
         self.rechunker.add_bytes(bytes)
     }
 
-    /// Appends `range` from a committed version, doing a bounded amount of work. Returns the offset reached,
-    /// from which the caller should continue. Chunks and holes are reused by reference, so only chunks near
-    /// the ends of the range are read.
+    /// Appends `range` from a committed version, doing a bounded amount of work. Returns the offset
+    /// reached, from which the caller should continue. Chunks and holes are reused by reference, so
+    /// only chunks near the ends of the range are read.
     ///
     /// # Errors
     /// `Invalid` if the range extends past the end of the file; read and store errors.
@@ -178,10 +181,10 @@ impl FileUpload {
         Ok(offset)
     }
 
-    /// Appends content that a record in this project protects from garbage collection. The content is reused
-    /// by reference, and only the chunks at its boundaries are read and rechunked. The publishing commit must
-    /// have a precondition that the record still exists, because otherwise garbage collection may have
-    /// deleted chunks before this call leased them.
+    /// Appends content that a record in this project protects from garbage collection. The content
+    /// is reused by reference, and only the chunks at its boundaries are read and rechunked. The
+    /// publishing commit must have a precondition that the record still exists, because otherwise
+    /// garbage collection may have deleted chunks before this call leased them.
     ///
     /// # Errors
     /// `NotFound` if chunks have been deleted; read and store errors.
@@ -196,8 +199,8 @@ impl FileUpload {
                 .ok_or_else(|| Error::corrupt("content is shorter than its manifest root says"))?;
             let fragment = Fragment::from_extent(located.start, located.extent);
             match fragment.chunk() {
-                // This is the short final chunk of a part. Rechunk it, because many short chunks make a file
-                // slow.
+                // This is the short final chunk of a part. Rechunk it, because many short chunks
+                // make a file slow.
                 Some(id) if fragment.len < MIN_BYTES as u64 => {
                     let mut bytes = Vec::new();
                     append_fragment(&id, &drive.chunks().get(&id)?, fragment, &mut bytes)?;
@@ -227,8 +230,8 @@ impl FileUpload {
     /// Publishes the file in one durable commit.
     ///
     /// # Errors
-    /// Same as [`FileUpload::finalize`] and [`FinalizedUpload::publish`]. After an error, the old file is
-    /// unchanged.
+    /// Same as [`FileUpload::finalize`] and [`FinalizedUpload::publish`]. After an error, the old
+    /// file is unchanged.
     pub fn finish(self, actor: &Actor, target: WriteTarget) -> Result<Published> {
         self.finalize()?.publish(actor, target, Vec::new())
     }
@@ -301,8 +304,8 @@ impl FinalizedUpload {
     /// Publishes the content and sets extended attributes in the same durable commit.
     ///
     /// # Errors
-    /// `IsADirectory` if the name refers to a folder; `Conflict` if a precondition no longer holds; `Locked`;
-    /// `NoSpace`. After an error, the old file is unchanged.
+    /// `IsADirectory` if the name refers to a folder; `Conflict` if a precondition no longer holds;
+    /// `Locked`; `NoSpace`. After an error, the old file is unchanged.
     pub fn publish(
         self,
         actor: &Actor,
@@ -320,8 +323,8 @@ impl FinalizedUpload {
         })
     }
 
-    /// Publishes the content together with additional operations in one durable commit. `extra_ops` returns
-    /// those operations, given the file's id and whether the file is new.
+    /// Publishes the content together with additional operations in one durable commit. `extra_ops`
+    /// returns those operations, given the file's id and whether the file is new.
     ///
     /// # Errors
     /// Same as [`FinalizedUpload::publish`], plus the errors documented on each [`Op`].
@@ -353,8 +356,8 @@ impl FinalizedUpload {
         )))
     }
 
-    /// Publishes the content as a new file, applying `extra_ops` in the same durable commit. If the name is
-    /// taken, a numbered name such as `name (2).ext` is used. Returns the final name.
+    /// Publishes the content as a new file, applying `extra_ops` in the same durable commit. If the
+    /// name is taken, a numbered name such as `name (2).ext` is used. Returns the final name.
     ///
     /// # Errors
     /// `Exists` if 10,000 names are taken; otherwise the same as [`FinalizedUpload::publish`].

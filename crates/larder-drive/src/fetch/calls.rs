@@ -1,5 +1,5 @@
-//! Executes the planner's fetch calls: verifies each chunk, completes the reads waiting for it, and stores
-//! it. Chunks that arrive in quick succession are stored in batches, which is faster.
+//! Executes the planner's fetch calls: verifies each chunk, completes the reads waiting for it, and
+//! stores it. Chunks that arrive in quick succession are stored in batches, which is faster.
 
 use super::scheduler::Call;
 use super::{FetchReason, FetchState};
@@ -13,14 +13,14 @@ use larder_store::Lease;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Batch size in bytes at which buffered chunks are stored. A smaller size of 256 KiB costs 0.08 s more
-/// kernel time per GiB.
+/// Batch size in bytes at which buffered chunks are stored. A smaller size of 256 KiB costs 0.08 s
+/// more kernel time per GiB.
 const BATCH_BYTES: usize = 1 << 20;
-/// Maximum gap between chunks for batching to apply. On a slower connection, storing is a small share of the
-/// time, and the planner needs to see each arrival.
+/// Maximum gap between chunks for batching to apply. On a slower connection, storing is a small
+/// share of the time, and the planner needs to see each arrival.
 const MAX_BATCHING_GAP: Duration = Duration::from_millis(50);
-/// Number of consecutive chunks that must arrive in quick succession before batching starts. Until then, each
-/// chunk is stored immediately.
+/// Number of consecutive chunks that must arrive in quick succession before batching starts. Until
+/// then, each chunk is stored immediately.
 const MIN_QUICK_CHUNKS: u32 = 16;
 
 /// Chunks of a call that were passed to their readers, but are not stored yet.
@@ -37,8 +37,9 @@ impl UnstoredChunks {
 }
 
 impl FetchState {
-    /// Requests the chunks of a call and handles each as it arrives. Receiving pauses while chunks are being
-    /// stored, so a call never holds more unstored data than [`BATCH_BYTES`] plus one chunk.
+    /// Requests the chunks of a call and handles each as it arrives. Receiving pauses while chunks
+    /// are being stored, so a call never holds more unstored data than [`BATCH_BYTES`] plus one
+    /// chunk.
     pub(super) fn run_call(&self, call: &Call) {
         let _span = tracing::debug_span!("fetch", node = %call.file, chunks = call.requests.len())
             .entered();
@@ -61,7 +62,8 @@ impl FetchState {
             self.deliver(node, &id, &body, lease.is_some());
             unstored.requests.push(request);
             unstored.chunks.push((id, body));
-            // A batch of small files can take seconds to fill, although they arrive in quick succession.
+            // A batch of small files can take seconds to fill, although they arrive in quick
+            // succession.
             let is_quick =
                 !call.is_shared && !call.is_guess && self.expects_quick_arrival(&mut last_arrival);
             if !is_quick || lease.is_none() || unstored.bytes() >= BATCH_BYTES {
@@ -92,8 +94,8 @@ impl FetchState {
         }
     }
 
-    /// Keeps a guessed chunk in memory instead of storing it. Returns false if the chunk has turned out to be
-    /// needed since it was requested.
+    /// Keeps a guessed chunk in memory instead of storing it. Returns false if the chunk has turned
+    /// out to be needed since it was requested.
     fn hold_guess(&self, (request, chunk): (RequestId, FileChunk), body: &Bytes) -> bool {
         let mut scheduler = self.scheduler.lock();
         if scheduler.planner.is_needed(&chunk.id) {
@@ -136,8 +138,8 @@ impl FetchState {
         self.quick_arrivals.fetch_add(1, Ordering::Relaxed) >= MIN_QUICK_CHUNKS
     }
 
-    /// Verifies the chunk body received for entry `index` of a call. Reports a corrupt or missing body to the
-    /// planner as a failure.
+    /// Verifies the chunk body received for entry `index` of a call. Reports a corrupt or missing
+    /// body to the planner as a failure.
     fn verify(&self, call: &Call, index: usize, body: Option<Bytes>) -> Option<Bytes> {
         let (request, FileChunk { node, id }) = call.requests[index];
         let (failure, error) = match body {
@@ -165,8 +167,8 @@ impl FetchState {
         None
     }
 
-    /// Stores chunks of `file`, and reports each to the planner. If `lease` is `None`, the chunks are
-    /// reported as not stored.
+    /// Stores chunks of `file`, and reports each to the planner. If `lease` is `None`, the chunks
+    /// are reported as not stored.
     fn store(&self, file: NodeId, lease: Option<&Lease>, unstored: UnstoredChunks) {
         let UnstoredChunks { requests, chunks } = unstored;
         let are_stored = chunks.len() > 1
@@ -194,8 +196,8 @@ impl FetchState {
                 }
             };
             let mut scheduler = self.scheduler.lock();
-            // Deliver the chunk again, for reads that began while it was being stored, even if storing it
-            // failed.
+            // Deliver the chunk again, for reads that began while it was being stored, even if
+            // storing it failed.
             scheduler.readers.deliver(&id, &body, self.read_deadline());
             if scheduler.close_request(request) {
                 scheduler.dispatch(self.now(), event);
@@ -207,8 +209,8 @@ impl FetchState {
         }
     }
 
-    /// Passes a verified chunk to the waiting readers. If `will_be_stored`, the chunk is about to be stored,
-    /// and later readers get it from the store.
+    /// Passes a verified chunk to the waiting readers. If `will_be_stored`, the chunk is about to
+    /// be stored, and later readers get it from the store.
     fn deliver(&self, file: NodeId, id: &ChunkId, body: &Bytes, will_be_stored: bool) {
         let mut scheduler = self.scheduler.lock();
         let reader = scheduler.readers.deliver(id, body, self.read_deadline());
@@ -229,8 +231,8 @@ impl FetchState {
         self.callback(&mut scheduler);
     }
 
-    /// Handles a chunk that a shared call has left out. Another device may have the chunk, which a call for
-    /// its file alone will find. A mere guess is not worth such a call.
+    /// Handles a chunk that a shared call has left out. Another device may have the chunk, which a
+    /// call for its file alone will find. A mere guess is not worth such a call.
     fn requeue_absent(&self, request: RequestId, file: NodeId) {
         let mut scheduler = self.scheduler.lock();
         let mut events = scheduler.guesses.cancel(|reader| reader.file == file);
@@ -243,7 +245,8 @@ impl FetchState {
         self.pump(&mut scheduler, None);
     }
 
-    /// Hands the requests that a call did not satisfy back to the planner, which requests them file by file.
+    /// Hands the requests that a call did not satisfy back to the planner, which requests them file
+    /// by file.
     fn requeue_remaining(&self, call: &Call) {
         let mut scheduler = self.scheduler.lock();
         // Iterate in reverse, because each request goes to the front of the queue.

@@ -1,5 +1,5 @@
-//! Records the reasons for recent fetches, so that users can see what caused the traffic. The list is purely
-//! informational and is not persisted.
+//! Records the reasons for recent fetches, so that users can see what caused the traffic. The list
+//! is purely informational and is not persisted.
 
 use super::reading_process::ReadingProcess;
 use super::requested_files::RequestedFiles;

@@ -1,5 +1,5 @@
-//! User commands that request, pause, resume and cancel file fetches. This module only updates the requests.
-//! `records` persists them, and `planner_feed` finds and schedules the missing chunks.
+//! User commands that request, pause, resume and cancel file fetches. This module only updates the
+//! requests. `records` persists them, and `planner_feed` finds and schedules the missing chunks.
 
 use super::Fetcher;
 use super::records::{self, FetchRecord};
@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Maximum number of unfinished file requests. Each has a stored record, and together they use 30 MB of
-/// memory.
+/// Maximum number of unfinished file requests. Each has a stored record, and together they use
+/// 30 MB of memory.
 pub const MAX_REQUESTED_FILES: usize = 100_000;
 
 /// A command that applies to requested files.
@@ -36,13 +36,14 @@ pub enum FetchCommand {
 pub type SendingSchedule = Box<dyn Fn() -> Option<Timestamp> + Send + Sync>;
 
 impl Fetcher {
-    /// Sets the schedule during which this device may send data. By default, sending is always allowed.
+    /// Sets the schedule during which this device may send data. By default, sending is always
+    /// allowed.
     pub fn set_sending_schedule(&self, schedule: SendingSchedule) {
         *self.shared.sending_schedule.write() = schedule;
     }
 
-    /// Returns the current pause on outgoing data, if any. A pause applies both to pushing changes and to
-    /// serving reads from other machines.
+    /// Returns the current pause on outgoing data, if any. A pause applies both to pushing changes
+    /// and to serving reads from other machines.
     pub fn sending_pause(&self) -> Option<SendingPause> {
         let pause_flags = self.shared.scheduler.lock().requested.pause_flags;
         if pause_flags.all || pause_flags.up {
@@ -52,8 +53,8 @@ impl Fetcher {
         until.is_some().then_some(SendingPause { until })
     }
 
-    /// Executes a command and returns the number of affected files. The global and per-direction pauses are
-    /// independent of per-file pauses.
+    /// Executes a command and returns the number of affected files. The global and per-direction
+    /// pauses are independent of per-file pauses.
     ///
     /// # Errors
     /// `NotFound` if nothing in the scope is being fetched; index errors.
@@ -78,7 +79,8 @@ impl Fetcher {
         self.apply_to_files(command, targets.into_iter())
     }
 
-    /// Applies a command to `files` and returns how many changed. The caller must hold the records lock.
+    /// Applies a command to `files` and returns how many changed. The caller must hold the records
+    /// lock.
     pub(super) fn apply_to_files(
         &self,
         command: FetchCommand,
@@ -112,8 +114,8 @@ impl Fetcher {
             .map(|()| affected)
     }
 
-    /// Returns the user's rate limit for fetching a file, in bytes per second. Reads by applications are not
-    /// limited.
+    /// Returns the user's rate limit for fetching a file, in bytes per second. Reads by
+    /// applications are not limited.
     pub fn rate_limit(&self, file: NodeId) -> Option<u64> {
         let scheduler = self.shared.scheduler.lock();
         scheduler
@@ -189,9 +191,10 @@ pub struct FetchSummary {
 }
 
 impl Fetcher {
-    /// Requests a file, or all files below a folder, with the given `priority`. Each fetch fails after `ttl`
-    /// without progress and is rate limited to `limit_bytes_per_s`. Folders not yet in the catalog are listed
-    /// from the server. Files that are already being fetched adopt the new settings.
+    /// Requests a file, or all files below a folder, with the given `priority`. Each fetch fails
+    /// after `ttl` without progress and is rate limited to `limit_bytes_per_s`. Folders not yet in
+    /// the catalog are listed from the server. Files that are already being fetched adopt the new
+    /// settings.
     ///
     /// # Errors
     /// Errors from listing folders; `Unavailable` above [`MAX_REQUESTED_FILES`] files.
@@ -210,13 +213,14 @@ impl Fetcher {
         Ok(summary)
     }
 
-    /// Returns a summary of what fetching a file or folder would request, without requesting anything.
+    /// Returns a summary of what fetching a file or folder would request, without requesting
+    /// anything.
     pub fn summary(&self, root: NodeId) -> Result<FetchSummary> {
         self.find_incomplete(root).map(|(_, summary)| summary)
     }
 
-    /// Requests files without first determining their missing chunks, which can take seconds for a very large
-    /// file.
+    /// Requests files without first determining their missing chunks, which can take seconds for a
+    /// very large file.
     ///
     /// # Errors
     /// Index errors; `Unavailable` above [`MAX_REQUESTED_FILES`] files.
@@ -233,8 +237,8 @@ impl Fetcher {
         )
     }
 
-    /// Returns the operation that persists a request for `file`. Include it in the commit that makes the
-    /// request necessary, so that a crash cannot separate the two.
+    /// Returns the operation that persists a request for `file`. Include it in the commit that
+    /// makes the request necessary, so that a crash cannot separate the two.
     pub(crate) fn request_op(&self, file: NodeId, priority: Priority, ttl: Duration) -> Op {
         let order = self.shared.scheduler.lock().requested.next_order;
         records::file_op(
@@ -309,8 +313,8 @@ impl Fetcher {
     }
 }
 
-/// Files to request, each with its total amount and the amount that is already on this device, if these are
-/// known.
+/// Files to request, each with its total amount and the amount that is already on this device, if
+/// these are known.
 type FileAmounts = BTreeMap<NodeId, Option<(Amount, Amount)>>;
 
 /// The files with missing chunks that a walk has found so far.

@@ -1,8 +1,9 @@
-//! Both sides of focused sync: fetching a requested file's missing chunks from peers, and finding the chunks
-//! that a peer is missing.
+//! Both sides of focused sync: fetching a requested file's missing chunks from peers, and finding
+//! the chunks that a peer is missing.
 //!
-//! A focused sync is an ordinary planner call, so priorities, deadlines, pauses and progress work as for any
-//! other fetch. It is best effort. Chunks that it does not deliver are then requested by id.
+//! A focused sync is an ordinary planner call, so priorities, deadlines, pauses and progress work
+//! as for any other fetch. It is best effort. Chunks that it does not deliver are then requested by
+//! id.
 //!
 //! See `docs/decisions/0580-focused-sync-in-the-planner.md`.
 
@@ -17,14 +18,14 @@ use larder_policy::peers::BloomFilter;
 use std::collections::HashSet;
 
 impl Fetcher {
-    /// Returns the chunks of a file that are not in the Bloom filters of `request`, and the `SliceCipher`
-    /// that encrypts them. Returns `None` if the request is invalid or the local file has different content.
-    /// Does not contact the server.
+    /// Returns the chunks of a file that are not in the Bloom filters of `request`, and the
+    /// `SliceCipher` that encrypts them. Returns `None` if the request is invalid or the local file
+    /// has different content. Does not contact the server.
     pub fn slices_for(&self, request: &SliceRequest<'_>) -> Option<(SliceCipher, Vec<ChunkId>)> {
         let shared = &*self.shared;
         let filter = BloomFilter::from_bytes(request.filters)?;
-        // The server may never have seen a draft or deleted file, and responding would let a peer confirm a
-        // guess of its content.
+        // The server may never have seen a draft or deleted file, and responding would let a peer
+        // confirm a guess of its content.
         let node = shared
             .catalog
             .node(request.node)
@@ -41,8 +42,9 @@ impl Fetcher {
 }
 
 impl FetchState {
-    /// Returns true if a requested file's missing chunks should be fetched from peers in a single call. If
-    /// more than [`MAX_FETCH_CHUNKS`] chunks are missing, it is better to spread them over several sources.
+    /// Returns true if a requested file's missing chunks should be fetched from peers in a single
+    /// call. If more than [`MAX_FETCH_CHUNKS`] chunks are missing, it is better to spread them over
+    /// several sources.
     pub(super) fn should_use_focused_sync(&self, scan: &ScanResult) -> bool {
         let fits = scan.missing.len() <= MAX_FETCH_CHUNKS
             && scan.total.chunks <= BloomFilter::MAX_CHUNKS as u64;
@@ -72,8 +74,8 @@ impl FetchState {
         peers.slices(&wanted, on_chunk)
     }
 
-    /// Returns the distinct chunks listed in the locally available manifest pages, stopping once the Bloom
-    /// filter's capacity is reached.
+    /// Returns the distinct chunks listed in the locally available manifest pages, stopping once
+    /// the Bloom filter's capacity is reached.
     fn known_slices(&self, root: &ManifestRoot) -> Result<Vec<ChunkId>> {
         let mut seen = HashSet::new();
         let mut slices = Vec::new();

@@ -1,13 +1,14 @@
 //! A LIFO wait queue for idle worker threads.
 //!
-//! [`Condvar`] wakes threads in FIFO order, so work rotates through all of them. Because the allocator keeps
-//! memory per thread, a single reader would then cycle through more memory than the CPU caches hold.
+//! [`Condvar`] wakes threads in FIFO order, so work rotates through all of them. Because the
+//! allocator keeps memory per thread, a single reader would then cycle through more memory than the
+//! CPU caches hold.
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use std::sync::Arc;
 
-/// Threads waiting for a change to mutex-protected state. To avoid lost wakeups, wake them while holding the
-/// mutex, or after a change made under it.
+/// Threads waiting for a change to mutex-protected state. To avoid lost wakeups, wake them while
+/// holding the mutex, or after a change made under it.
 #[derive(Default)]
 pub(super) struct IdleThreads(Mutex<Vec<Arc<Condvar>>>);
 

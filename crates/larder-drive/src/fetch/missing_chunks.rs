@@ -1,7 +1,7 @@
 //! Fetches the chunks that reads are missing, and prefetches those likely to be read next.
 //!
-//! `readers` tracks the waiting reads, and `scheduler` runs the calls. [`larder_policy::ServerOutage`]
-//! decides how long a read waits for an unresponsive server.
+//! `readers` tracks the waiting reads, and `scheduler` runs the calls.
+//! [`larder_policy::ServerOutage`] decides how long a read waits for an unresponsive server.
 
 use super::readers::{ChunkBodies, ReadCallback, Reader, WaitingRead};
 use super::reading_process::{ReadContext, ReadingProcess};
@@ -19,9 +19,9 @@ use std::time::Duration;
 const MAX_PREFETCH_CHUNKS: usize = 1024;
 /// Deadline for fetching a chunk that no application is waiting for.
 pub(super) const PREFETCH_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for a read that is retried after it failed because a machine was unreachable. The chunk is
-/// requested again within [`MAX_URGENT_DELAY`], so this is long enough for it to arrive if that machine is
-/// back.
+/// Timeout for a read that is retried after it failed because a machine was unreachable. The chunk
+/// is requested again within [`MAX_URGENT_DELAY`], so this is long enough for it to arrive if that
+/// machine is back.
 const RETRIED_READ_TIMEOUT: Duration = MAX_URGENT_DELAY.saturating_add(Duration::from_secs(1));
 /// Assumed length of a chunk of unknown size (the average chunk size).
 const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
@@ -65,12 +65,13 @@ struct AdmittedRead<'a> {
 }
 
 impl Fetcher {
-    /// Fetches the missing chunks of a read, then calls `callback` with all of them or with an error.
+    /// Fetches the missing chunks of a read, then calls `callback` with all of them or with an
+    /// error.
     ///
     /// # Errors
-    /// `Unavailable` on timeout or after fetching has stopped; `Corrupt` if the server sends wrong data;
-    /// `Denied` if the reader is a file indexer, which may not trigger downloads. Failing to store a chunk is
-    /// not an error.
+    /// `Unavailable` on timeout or after fetching has stopped; `Corrupt` if the server sends wrong
+    /// data; `Denied` if the reader is a file indexer, which may not trigger downloads. Failing to
+    /// store a chunk is not an error.
     pub(crate) fn request(&self, missing: MissingChunks, callback: ReadCallback) {
         let shared = &*self.shared;
         let process = shared.permitted_reader(missing.context);
@@ -165,12 +166,13 @@ impl FetchState {
         self.prefetch_buffer.take(id, bytes)
     }
 
-    /// Checks that the reading process may trigger downloads, and returns the process if it is known.
+    /// Checks that the reading process may trigger downloads, and returns the process if it is
+    /// known.
     ///
     /// # Errors
-    /// `Denied` if the process is a file indexer, such as a desktop search service, which may only read local
-    /// chunks. Indexers treat this error as an unreadable file and move on. A "try again" error would make
-    /// some of them retry immediately, and an I/O error would alarm users.
+    /// `Denied` if the process is a file indexer, such as a desktop search service, which may only
+    /// read local chunks. Indexers treat this error as an unreadable file and move on. A "try
+    /// again" error would make some of them retry immediately, and an I/O error would alarm users.
     pub(super) fn permitted_reader(
         &self,
         context: ReadContext,
@@ -187,8 +189,8 @@ impl FetchState {
         Ok(Some(process))
     }
 
-    /// Returns the chunks that are not on this device. If the lookup fails, returns an empty list, because
-    /// the chunks are only prefetch hints.
+    /// Returns the chunks that are not on this device. If the lookup fails, returns an empty list,
+    /// because the chunks are only prefetch hints.
     fn filter_missing(&self, mut chunks: Chunks) -> Chunks {
         let ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
         let missing = if ids.is_empty() {
@@ -268,7 +270,8 @@ impl FetchState {
             may_share_call,
             chunks,
             already_local: Amount::default(),
-            // The planner keeps the job beyond the deadline, so that late chunks are there for the next read.
+            // The planner keeps the job beyond the deadline, so that late chunks are there for the
+            // next read.
             deadline: Some(deadline.after(PREFETCH_TIMEOUT)),
             ttl: None,
         };
@@ -310,7 +313,8 @@ impl FetchState {
             deadline: Some(now.after(PREFETCH_TIMEOUT)),
             ttl: None,
         };
-        // If the planner is full, drop the hint. Readers will still request the chunks that they need.
+        // If the planner is full, drop the hint. Readers will still request the chunks that they
+        // need.
         if let Ok(job) = scheduler.transfer(now, transfer) {
             scheduler.readers.add(job, reader, upcoming_ids, None);
         }

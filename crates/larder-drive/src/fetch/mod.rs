@@ -1,22 +1,24 @@
 //! Downloads chunks that are not on this device from the server.
 //!
-//! All chunk requests, whether from reads, readahead or explicit user requests, go through one planner
-//! ([`larder_policy::plan`]). A small thread pool executes the planner's calls. A worker verifies each chunk,
-//! completes the reads waiting for it, and then stores it. Reads complete through callbacks, so a waiting
-//! read does not occupy a thread.
+//! All chunk requests, whether from reads, readahead or explicit user requests, go through one
+//! planner ([`larder_policy::plan`]). A small thread pool executes the planner's calls. A worker
+//! verifies each chunk, completes the reads waiting for it, and then stores it. Reads complete
+//! through callbacks, so a waiting read does not occupy a thread.
 //!
-//! - `scheduler` owns the planner, `idle_threads` picks the worker for the next call, and `calls` executes
-//!   it.
-//! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `prefetch_buffer` holds prefetched
-//!   chunks until they are read. `prefetcher` fetches the files that a program will probably read next.
-//! - `requested_files` tracks the state of each requested file. `commands` applies user commands to it,
-//!   `planner_feed` passes missing chunks to the planner, `progress` reports progress, and `records` persists
-//!   the requests.
-//! - `residency` determines how much of a file is local. `network_mode` stops fetches when network use is
-//!   restricted.
+//! - `scheduler` owns the planner, `idle_threads` picks the worker for the next call, and `calls`
+//!   executes it.
+//! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `prefetch_buffer` holds
+//!   prefetched chunks until they are read. `prefetcher` fetches the files that a program will
+//!   probably read next.
+//! - `requested_files` tracks the state of each requested file. `commands` applies user commands to
+//!   it, `planner_feed` passes missing chunks to the planner, `progress` reports progress, and
+//!   `records` persists the requests.
+//! - `residency` determines how much of a file is local. `network_mode` stops fetches when network
+//!   use is restricted.
 //! - `focused_sync` exchanges a file's missing chunks with peers.
 //! - `pinned_files` requests the files that rules pin to this device.
-//! - `source` abstracts where chunks come from. On a server, the sources are the project's host devices.
+//! - `source` abstracts where chunks come from. On a server, the sources are the project's host
+//!   devices.
 //! - `reading_process` identifies the reading process, and `causes` records why data was fetched.
 //!
 //! See `docs/design/devices.md`.
@@ -74,12 +76,12 @@ use std::time::{Duration, Instant};
 
 /// Number of chunks requested in one call (about 8 MiB).
 const CHUNKS_PER_CALL: usize = 32;
-/// Files below this size share calls. A larger file is worth a request of its own, which can be paused and
-/// canceled without affecting other files.
+/// Files below this size share calls. A larger file is worth a request of its own, which can be
+/// paused and canceled without affecting other files.
 const SHARED_FILE_BYTES: u64 = 256 << 10;
 const _: () = assert!(MAX_SHARED_CALL_CHUNKS <= MAX_FETCH_CHUNKS);
-/// Number of connections opened at startup. The first read of a large file needs two, because it requests
-/// data while the manifest is still being stored.
+/// Number of connections opened at startup. The first read of a large file needs two, because it
+/// requests data while the manifest is still being stored.
 const WARM_CONNECTIONS: usize = 2;
 
 /// User settings for fetching.
@@ -111,8 +113,8 @@ struct FetchState {
     deadline: Duration,
     started: Instant,
     scheduler: Mutex<Scheduler>,
-    /// Names of file indexers, such as desktop search services. These processes may read only local chunks,
-    /// and nothing is fetched for them.
+    /// Names of file indexers, such as desktop search services. These processes may read only local
+    /// chunks, and nothing is fetched for them.
     indexers: RwLock<Vec<String>>,
     sending_schedule: RwLock<SendingSchedule>,
     causes: Mutex<Causes>,
@@ -128,8 +130,8 @@ struct FetchState {
 }
 
 impl Fetcher {
-    /// Starts fetching from `origin` into the chunk store of `deps`, and resumes the requests that its
-    /// catalog recorded.
+    /// Starts fetching from `origin` into the chunk store of `deps`, and resumes the requests that
+    /// its catalog recorded.
     pub fn start(
         origin: Arc<dyn Origin>,
         deps: &DriveDeps,

@@ -1,5 +1,5 @@
-//! Applies the network mode (unrestricted, metered or offline) and tracks server outages. In metered mode,
-//! only reads fetch data.
+//! Applies the network mode (unrestricted, metered or offline) and tracks server outages. In
+//! metered mode, only reads fetch data.
 
 use super::Fetcher;
 use larder_policy::NetworkMode;
@@ -11,7 +11,8 @@ impl Fetcher {
         self.shared.scheduler.lock().network_mode
     }
 
-    /// Sets the network mode. Going offline immediately fails all reads that are waiting for the server.
+    /// Sets the network mode. Going offline immediately fails all reads that are waiting for the
+    /// server.
     pub fn set_network_mode(&self, mode: NetworkMode) {
         let shared = &*self.shared;
         let mut scheduler = shared.scheduler.lock();
@@ -35,8 +36,8 @@ impl Fetcher {
         shared.feed_cv.notify_one();
     }
 
-    /// Records a failed attempt to reach the server. `is_first` is true for the first failure of an outage.
-    /// Once the outage has lasted as long as the read deadline, later reads fail faster.
+    /// Records a failed attempt to reach the server. `is_first` is true for the first failure of an
+    /// outage. Once the outage has lasted as long as the read deadline, later reads fail faster.
     pub fn record_unreachable(&self, is_first: bool) {
         let shared = &*self.shared;
         let mut scheduler = shared.scheduler.lock();
@@ -45,7 +46,8 @@ impl Fetcher {
         outage.record_unreachable(now, is_first, shared.deadline);
     }
 
-    /// Sets whether reads of a file block while its fetch is paused. Also applies to reads in progress.
+    /// Sets whether reads of a file block while its fetch is paused. Also applies to reads in
+    /// progress.
     pub fn set_pause_blocks_readers(&self, enabled: bool) {
         let shared = &*self.shared;
         let now = shared.now();

@@ -10,8 +10,9 @@ use larder_core::{ChunkId, NodeId, Result, existing};
 
 /// The priority of pinned files, below all user priorities.
 pub(super) const PRIORITY: u8 = 0;
-/// Maximum number of queued pinned files. The caller adds more once some have finished. Files that a user
-/// requested or paused do not count toward this limit, because a user may have paused thousands of them.
+/// Maximum number of queued pinned files. The caller adds more once some have finished. Files that
+/// a user requested or paused do not count toward this limit, because a user may have paused
+/// thousands of them.
 const MAX_QUEUED: usize = 1000;
 
 /// Result of [`Fetcher::pin`].
@@ -56,8 +57,8 @@ impl Fetcher {
         Ok(PinOutcome::Fetching)
     }
 
-    /// Cancels the unfinished fetches for which `should_keep` returns false. The callback's second argument
-    /// is true if the file is only pinned, and was not requested by a user.
+    /// Cancels the unfinished fetches for which `should_keep` returns false. The callback's second
+    /// argument is true if the file is only pinned, and was not requested by a user.
     pub fn retain(&self, should_keep: impl Fn(NodeId, bool) -> bool) -> Result<()> {
         let shared = &*self.shared;
         let _guard = shared.records.lock();

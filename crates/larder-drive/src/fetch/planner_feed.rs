@@ -1,7 +1,8 @@
 //! Feeds the missing chunks of requested files to the planner, a limited number at a time.
 //!
-//! A single thread scans each file's manifest for missing chunks. It does not hold the scheduler lock while
-//! doing so, so `offer_to_planner` checks whether the file was paused or canceled in the meantime.
+//! A single thread scans each file's manifest for missing chunks. It does not hold the scheduler
+//! lock while doing so, so `offer_to_planner` checks whether the file was paused or canceled in the
+//! meantime.
 
 use super::requested_files::Phase;
 use super::residency::{ScanResult, ScannedPrefix, scan};
@@ -25,7 +26,8 @@ impl FetchState {
                 let run_scan = || self.shutdown.scope(|| self.scan_file(id, scanned_prefix));
                 let scan = MutexGuard::unlocked(&mut scheduler, run_scan);
                 if scheduler.is_shut_down {
-                    // Shutdown canceled the scan. Keep the request so that it resumes after a restart.
+                    // Shutdown canceled the scan. Keep the request so that it resumes after a
+                    // restart.
                     return;
                 }
                 self.offer_to_planner(&mut scheduler, id, scan);

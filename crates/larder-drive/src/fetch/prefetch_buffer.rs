@@ -1,23 +1,24 @@
 //! Buffers fetched chunks until they are read.
 //!
-//! The drive's chunk cache is unsuitable for this. When full, it first evicts chunks that have never been
-//! used, which are exactly the prefetched chunks.
+//! The drive's chunk cache is unsuitable for this. When full, it first evicts chunks that have
+//! never been used, which are exactly the prefetched chunks.
 
 use bytes::Bytes;
 use larder_core::ChunkId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-/// Buffer capacity in bytes, enough for the readahead of four sequential readers. The oldest chunks are
-/// evicted first and must then be read from disk.
+/// Buffer capacity in bytes, enough for the readahead of four sequential readers. The oldest chunks
+/// are evicted first and must then be read from disk.
 const CAPACITY_BYTES: usize = 32 << 20;
 /// Buffer capacity in chunks, which bounds the overhead of tiny files.
 const MAX_CHUNKS: usize = 16_384;
-/// Number of fully read chunks to retain. They serve reads that found a chunk missing just before it arrived.
+/// Number of fully read chunks to retain. They serve reads that found a chunk missing just before
+/// it arrived.
 const MAX_CONSUMED_CHUNKS: usize = 8;
 
-/// What became of the chunks that were prefetched on a guess, since startup. Bytes that are neither used nor
-/// wasted are still in memory.
+/// What became of the chunks that were prefetched on a guess, since startup. Bytes that are neither
+/// used nor wasted are still in memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PrefetchCounts {
     /// Bytes received.
@@ -35,11 +36,11 @@ pub(super) struct PrefetchBuffer(Mutex<BufferState>);
 #[derive(Default)]
 struct BufferState {
     buffered: BufferedChunks,
-    /// Chunks that are not stored yet: about 1 MiB per call, plus the used guesses. They already count as
-    /// local, because an application may have read them.
+    /// Chunks that are not stored yet: about 1 MiB per call, plus the used guesses. They already
+    /// count as local, because an application may have read them.
     unstored: HashMap<ChunkId, Bytes>,
-    /// Chunks of files that nobody has opened yet. They have their own capacity, so that they never displace
-    /// the readahead of an open file.
+    /// Chunks of files that nobody has opened yet. They have their own capacity, so that they never
+    /// displace the readahead of an open file.
     guesses: BufferedChunks,
     /// Guesses that have been read, and now have to be stored.
     used_guesses: Vec<(ChunkId, Bytes)>,
@@ -64,8 +65,8 @@ struct Chunk {
 }
 
 impl PrefetchBuffer {
-    /// Adds a chunk of which readers still need `unread_bytes`. Pass `usize::MAX` to keep the chunk until it
-    /// is evicted for space.
+    /// Adds a chunk of which readers still need `unread_bytes`. Pass `usize::MAX` to keep the chunk
+    /// until it is evicted for space.
     pub(super) fn add(&self, id: &ChunkId, body: &Bytes, unread_bytes: usize) {
         self.0.lock().buffered.add(id, body, unread_bytes);
     }
@@ -74,8 +75,8 @@ impl PrefetchBuffer {
     /// [`PrefetchBuffer::use_guess`] first.
     pub(super) fn take(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
         let mut state = self.0.lock();
-        // Also check the unstored chunks, because the buffer may have evicted a chunk that is still waiting
-        // for its batch to be stored. That wait can be long if the server stalls.
+        // Also check the unstored chunks, because the buffer may have evicted a chunk that is still
+        // waiting for its batch to be stored. That wait can be long if the server stalls.
         state
             .buffered
             .take(id, bytes)
@@ -89,7 +90,8 @@ impl PrefetchBuffer {
             || state.guesses.chunks.contains_key(id)
     }
 
-    /// Retains a chunk, regardless of capacity, until [`PrefetchBuffer::remove_unstored`] is called.
+    /// Retains a chunk, regardless of capacity, until [`PrefetchBuffer::remove_unstored`] is
+    /// called.
     pub(super) fn insert_unstored(&self, id: ChunkId, body: Bytes) {
         let mut state = self.0.lock();
         state.guesses.remove(&id);
@@ -136,8 +138,8 @@ impl PrefetchBuffer {
         true
     }
 
-    /// Returns the guesses that were used since the last call. The caller stores them, and then calls
-    /// [`PrefetchBuffer::remove_unstored`].
+    /// Returns the guesses that were used since the last call. The caller stores them, and then
+    /// calls [`PrefetchBuffer::remove_unstored`].
     pub(super) fn take_used_guesses(&self) -> Vec<(ChunkId, Bytes)> {
         std::mem::take(&mut self.0.lock().used_guesses)
     }

@@ -1,9 +1,9 @@
 //! Prefetches the files that programs will probably read next, as guessed by
 //! [`larder_policy::tree_prefetch`].
 //!
-//! A guessed chunk stays in memory until it is read, and is stored only then, so a wrong guess never evicts
-//! anything from the cache. Both guessing and storing happen on one background thread. Reads never wait for
-//! that thread, and if storing falls behind, so does guessing.
+//! A guessed chunk stays in memory until it is read, and is stored only then, so a wrong guess
+//! never evicts anything from the cache. Both guessing and storing happen on one background thread.
+//! Reads never wait for that thread, and if storing falls behind, so does guessing.
 
 use super::missing_chunks::{Chunks, PREFETCH_TIMEOUT};
 use super::readers::Reader;
@@ -20,7 +20,8 @@ use larder_store::catalog::PAGE_SIZE;
 use parking_lot::{Condvar, Mutex};
 use std::collections::BTreeMap;
 
-/// Maximum number of reads that wait for the prefetch thread. Further reads are not taken into account.
+/// Maximum number of reads that wait for the prefetch thread. Further reads are not taken into
+/// account.
 const MAX_QUEUED_READS: usize = 4096;
 
 /// The work of the prefetch thread.
@@ -207,7 +208,8 @@ impl FetchState {
 
     /// Returns the chunks at the start of a file that are neither on this device nor being fetched.
     fn chunks_to_prefetch(&self, file: &Node) -> Chunks {
-        // A file with manifest pages has 16 MiB or so, and takes far longer than the round trips to be saved.
+        // A file with manifest pages has 16 MiB or so, and takes far longer than the round trips to
+        // be saved.
         let Some(root) = file.manifest_root().filter(|root| root.depth == 0) else {
             return Chunks::new();
         };
@@ -222,7 +224,8 @@ impl FetchState {
             }
             offset = extent.len_bytes.saturating_add(offset);
         }
-        // A chunk moves from the planner to memory to the store, so checking in that order cannot miss it.
+        // A chunk moves from the planner to memory to the store, so checking in that order cannot
+        // miss it.
         let scheduler = self.scheduler.lock();
         // A requested file has its own priority, pause and rate limit.
         if scheduler.requested.get(file.id).is_some() {
@@ -241,7 +244,8 @@ impl FetchState {
     }
 }
 
-/// The catalog hides what selective sync excludes. Errors are ignored, because guesses are optional.
+/// The catalog hides what selective sync excludes. Errors are ignored, because guesses are
+/// optional.
 impl Tree for FetchState {
     fn entries(&self, folder: NodeId, after: Option<&Name>) -> Vec<Entry> {
         let mut entries = Vec::new();

@@ -1,5 +1,5 @@
-//! Reports the progress of requested files. Numbers come from the planner during a transfer, and otherwise
-//! from the last scan of the file's manifest.
+//! Reports the progress of requested files. Numbers come from the planner during a transfer, and
+//! otherwise from the last scan of the file's manifest.
 
 use super::Fetcher;
 use super::commands::is_at_or_below;
@@ -16,10 +16,11 @@ use std::time::Duration;
 pub struct FileFetch {
     /// The file.
     pub node: NodeId,
-    /// 1 to 10, where 10 is the most urgent. 0 for files that are fetched only because they are pinned.
+    /// 1 to 10, where 10 is the most urgent. 0 for files that are fetched only because they are
+    /// pinned.
     pub priority: u8,
-    /// Progress so far. The state is reported as paused if this file is paused, and also during a global or
-    /// download pause.
+    /// Progress so far. The state is reported as paused if this file is paused, and also during a
+    /// global or download pause.
     pub progress: TransferProgress,
     /// Time without progress after which the fetch fails.
     pub ttl: Option<Duration>,
@@ -64,7 +65,8 @@ impl Fetcher {
         }
     }
 
-    /// Returns true if no chunk is being fetched, and the reads so far will not cause any more prefetching.
+    /// Returns true if no chunk is being fetched, and the reads so far will not cause any more
+    /// prefetching.
     pub fn is_idle(&self) -> bool {
         self.shared.prefetch_queue.is_idle() && self.counts().queued_chunks == 0
     }

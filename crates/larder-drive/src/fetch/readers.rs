@@ -1,6 +1,7 @@
 //! Tracks reads that are waiting for chunks, and their prefetches.
 //!
-//! This module only holds state. The caller runs the callbacks of finished reads after releasing its lock.
+//! This module only holds state. The caller runs the callbacks of finished reads after releasing
+//! its lock.
 
 use super::reading_process::{ReadContext, ReadingProcess};
 use bytes::Bytes;
@@ -11,14 +12,14 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A read counts as a retry if it follows a timed-out read within this time. The kernel retries a failed
-/// readahead immediately.
+/// A read counts as a retry if it follows a timed-out read within this time. The kernel retries a
+/// failed readahead immediately.
 const RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// Chunks by id.
 pub(crate) type ChunkBodies = HashMap<ChunkId, Bytes>;
-/// Receives a read's missing chunks, or the error. Runs with no lock held on the thread that received the
-/// last chunk, so it must not wait for another chunk.
+/// Receives a read's missing chunks, or the error. Runs with no lock held on the thread that
+/// received the last chunk, so it must not wait for another chunk.
 pub(crate) type ReadCallback = Box<dyn FnOnce(Result<ChunkBodies>) + Send>;
 
 /// The file that is read, and the process that reads it.
@@ -34,7 +35,8 @@ pub(super) struct Reader {
 pub(super) struct WaitingRead {
     /// The time at which the read fails if the server stays silent.
     pub(super) deadline: Tick,
-    /// The time at which the read fails if none of its chunks arrives, even though the server is responding.
+    /// The time at which the read fails if none of its chunks arrives, even though the server is
+    /// responding.
     pub(super) max_deadline: Tick,
     /// The chunks that have arrived so far.
     pub(super) bodies: ChunkBodies,
@@ -47,7 +49,8 @@ struct Job {
     missing: Vec<ChunkId>,
     /// `None` for a prefetch, or if the read has given up.
     waiting: Option<WaitingRead>,
-    /// True if the last request for one of the chunks failed because its only source is unreachable.
+    /// True if the last request for one of the chunks failed because its only source is
+    /// unreachable.
     is_unreachable: bool,
     /// The deadline at which the read gave up.
     gave_up_at: Option<Tick>,
@@ -57,7 +60,8 @@ struct Job {
 #[derive(Default)]
 pub(super) struct Readers {
     jobs: HashMap<JobId, Job>,
-    /// Maps each missing chunk to the jobs that need it, so that an arrival only touches those jobs.
+    /// Maps each missing chunk to the jobs that need it, so that an arrival only touches those
+    /// jobs.
     jobs_by_chunk: HashMap<ChunkId, Vec<JobId>>,
     /// Finished reads and their outcomes.
     completed: Vec<(ReadCallback, Result<ChunkBodies>)>,
@@ -149,7 +153,8 @@ impl Readers {
         }
     }
 
-    /// Returns true if a read has just timed out on one of these chunks and its source is still unreachable.
+    /// Returns true if a read has just timed out on one of these chunks and its source is still
+    /// unreachable.
     pub(super) fn is_retry(&self, ids: &[ChunkId], now: Tick) -> bool {
         let jobs = ids
             .iter()
@@ -163,8 +168,8 @@ impl Readers {
         })
     }
 
-    /// Handles a finished planner job, and returns true if it belonged to a reader. `cause` is the chunk
-    /// error that failed the job.
+    /// Handles a finished planner job, and returns true if it belonged to a reader. `cause` is the
+    /// chunk error that failed the job.
     pub(super) fn finish_job(
         &mut self,
         id: JobId,
@@ -208,8 +213,9 @@ impl Readers {
             .min()
     }
 
-    /// Returns the reads whose deadline has passed. A read that got a shortened deadline during an outage is
-    /// extended to the normal deadline, unless the server is still not responding (`is_silent`).
+    /// Returns the reads whose deadline has passed. A read that got a shortened deadline during an
+    /// outage is extended to the normal deadline, unless the server is still not responding
+    /// (`is_silent`).
     pub(super) fn overdue(&mut self, now: Tick, is_silent: bool) -> Vec<JobId> {
         let mut overdue = Vec::new();
         for (id, job) in &mut self.jobs {
@@ -227,7 +233,8 @@ impl Readers {
     }
 
     /// Fails the reads selected by `is_selected`, and returns the events that demote their jobs to
-    /// prefetches. Their chunks are still fetched for a later read, even if the reading process exits.
+    /// prefetches. Their chunks are still fetched for a later read, even if the reading process
+    /// exits.
     pub(super) fn fail_reads(
         &mut self,
         error: Option<&Error>,

@@ -1,10 +1,10 @@
-//! Identifies the process behind a read. The lookup happens only when data must be fetched, so local reads
-//! pay nothing for it.
+//! Identifies the process behind a read. The lookup happens only when data must be fetched, so
+//! local reads pay nothing for it.
 
 use std::sync::Arc;
 
-/// Programs that read whole trees and for which nothing should be fetched: builders of file name databases,
-/// desktop search indexers and thumbnailers.
+/// Programs that read whole trees and for which nothing should be fetched: builders of file name
+/// databases, desktop search indexers and thumbnailers.
 pub const INDEXERS: [&str; 25] = [
     "updatedb",
     "updatedb.mlocate",
@@ -32,8 +32,8 @@ pub const INDEXERS: [&str; 25] = [
     "tumblerd",
     "thumbnail.so",
 ];
-/// Length to which the kernel truncates a process name. Source: TASK_COMM_LEN of proc_pid_comm(5), without
-/// its NUL.
+/// Length to which the kernel truncates a process name. Source: TASK_COMM_LEN of proc_pid_comm(5),
+/// without its NUL.
 const MAX_NAME_BYTES: usize = 15;
 
 /// A process that is reading a file.
@@ -56,8 +56,8 @@ impl ReadingProcess {
         self.is_one_of(&names.map(str::to_owned).collect::<Vec<_>>())
     }
 
-    /// Returns true if the process's name, which may be truncated, or the name of its executable is one of
-    /// `names`.
+    /// Returns true if the process's name, which may be truncated, or the name of its executable is
+    /// one of `names`.
     pub(super) fn is_one_of(&self, names: &[String]) -> bool {
         let matches_truncated =
             |name: &str| name.as_bytes().get(..MAX_NAME_BYTES) == Some(self.name.as_bytes());
@@ -72,7 +72,8 @@ pub trait ProcessLookup: Sync {
     /// Returns the process of a thread, if it is known.
     fn process(&self, thread: u32) -> Option<ReadingProcess>;
 
-    /// Returns true if a process has definitely exited or is being killed, and so needs no more data.
+    /// Returns true if a process has definitely exited or is being killed, and so needs no more
+    /// data.
     fn has_exited(&self, pid: u32) -> bool;
 }
 

@@ -1,7 +1,7 @@
 //! Persists file requests in [`RawTable::Fetches`], so that they survive a restart.
 //!
-//! A file's key is its id as 8 big-endian bytes, and the value is a postcard-encoded [`FetchRecord`]. The key
-//! `paused` holds the global and per-direction pauses.
+//! A file's key is its id as 8 big-endian bytes, and the value is a postcard-encoded
+//! [`FetchRecord`]. The key `paused` holds the global and per-direction pauses.
 
 use crate::{Clock, DriveDeps};
 use larder_core::{Error, NodeId, Result};
@@ -25,7 +25,8 @@ pub(super) struct FetchRecord {
     /// Requests with a smaller number are served first.
     pub(super) order: u64,
     pub(super) is_paused: bool,
-    /// Rate limit in bytes per second. Encoded after the other fields, because older records lack it.
+    /// Rate limit in bytes per second. Encoded after the other fields, because older records lack
+    /// it.
     #[serde(skip)]
     pub(super) limit_bytes_per_s: Option<u64>,
 }
@@ -56,8 +57,8 @@ pub struct PauseFlags {
 }
 
 impl PauseFlags {
-    /// Returns the flags after pausing or resuming `scope`. The latest command wins, so resuming one
-    /// direction also overrides an earlier global pause for that direction.
+    /// Returns the flags after pausing or resuming `scope`. The latest command wins, so resuming
+    /// one direction also overrides an earlier global pause for that direction.
     pub(super) fn apply(self, is_paused: bool, scope: TransferScope<NodeId>) -> Self {
         let per_direction = Self {
             all: false,

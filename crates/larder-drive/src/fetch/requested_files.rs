@@ -1,5 +1,5 @@
-//! Tracks the state of each requested file and the order in which files are served. Every phase transition
-//! goes through `set_phase`, which keeps the queues, timers and counters consistent.
+//! Tracks the state of each requested file and the order in which files are served. Every phase
+//! transition goes through `set_phase`, which keeps the queues, timers and counters consistent.
 
 use super::records::{FetchRecord, FetchRecords, PauseFlags};
 use super::residency::ScannedPrefix;
@@ -10,14 +10,15 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::time::Duration;
 
-/// Once the planner holds this many chunks of one priority, no more files of that priority are scanned for
-/// missing chunks. Each priority may overshoot by up to [`super::residency::MAX_CHUNKS_PER_SCAN`], and the
-/// total still stays well within the planner's limit.
+/// Once the planner holds this many chunks of one priority, no more files of that priority are
+/// scanned for missing chunks. Each priority may overshoot by up to
+/// [`super::residency::MAX_CHUNKS_PER_SCAN`], and the total still stays well within the planner's
+/// limit.
 const MAX_CHUNKS_IN_PLANNER: usize = 8192;
 /// Number of finished files retained for progress reports.
 const MAX_FINISHED_FILES: usize = 1000;
-/// Maximum number of repeated scans when the server no longer has a file's chunks. The file has probably
-/// changed, and the change event may still be in transit.
+/// Maximum number of repeated scans when the server no longer has a file's chunks. The file has
+/// probably changed, and the change event may still be in transit.
 const MAX_RESCANS: u32 = 10;
 /// Delay before each repeated scan.
 const RESCAN_DELAY: Duration = Duration::from_secs(1);
@@ -63,7 +64,8 @@ pub(super) struct RequestedFile {
     pub(super) total_and_local: Option<(Amount, Amount)>,
     /// The prefix of the file that does not need to be scanned again.
     pub(super) scanned_prefix: Option<ScannedPrefix>,
-    /// True if the file was requested again since the last scan started, perhaps because it changed.
+    /// True if the file was requested again since the last scan started, perhaps because it
+    /// changed.
     is_requested_again: bool,
     rescans: u32,
     timer: Option<Tick>,
@@ -115,7 +117,8 @@ impl RequestedFiles {
             .is_some_and(|file| file.phase == Phase::Paused)
     }
 
-    /// Iterates over the files of a priority that wait to be scanned, in the order of their requests.
+    /// Iterates over the files of a priority that wait to be scanned, in the order of their
+    /// requests.
     pub(super) fn waiting_with_priority(&self, priority: u8) -> impl Iterator<Item = NodeId> {
         let first = (Reverse(priority), 0, NodeId(0));
         let last = (Reverse(priority), u64::MAX, NodeId(u64::MAX));
@@ -159,8 +162,8 @@ impl RequestedFiles {
             .is_some_and(|file| file.phase == Phase::Waiting)
     }
 
-    /// Replaces the request of an unfinished file and returns its planner job, if any. Returns `None` if the
-    /// file is unknown or finished.
+    /// Replaces the request of an unfinished file and returns its planner job, if any. Returns
+    /// `None` if the file is unknown or finished.
     pub(super) fn replace_request(
         &mut self,
         id: NodeId,
@@ -292,8 +295,8 @@ impl RequestedFiles {
         self.timers.first().map(|(at, _)| *at)
     }
 
-    /// Returns the next file to scan whose priority has room in the planner, and the prefix that has already
-    /// been scanned.
+    /// Returns the next file to scan whose priority has room in the planner, and the prefix that
+    /// has already been scanned.
     pub(super) fn next(&mut self, now: Tick) -> Option<(NodeId, Option<ScannedPrefix>)> {
         let (id, scanned_prefix) = (0..=10).rev().find_map(|priority: u8| {
             let id = self.waiting_with_priority(priority).next()?;
@@ -305,8 +308,8 @@ impl RequestedFiles {
         Some((id, scanned_prefix))
     }
 
-    /// Handles a scan that found nothing missing. If the file was requested again meanwhile, it is scanned
-    /// again, because the scan may have missed the change that prompted the new request.
+    /// Handles a scan that found nothing missing. If the file was requested again meanwhile, it is
+    /// scanned again, because the scan may have missed the change that prompted the new request.
     pub(super) fn finish_scan(&mut self, id: NodeId, now: Tick) {
         let is_requested_again = self
             .files

@@ -1,7 +1,8 @@
-//! Determines which chunks of a file are local and which are missing, without contacting the server.
+//! Determines which chunks of a file are local and which are missing, without contacting the
+//! server.
 //!
-//! Manifests are read page by page, and identical pages only once. Memory use therefore stays low for very
-//! large files, and for manifests that repeat a few pages many times.
+//! Manifests are read page by page, and identical pages only once. Memory use therefore stays low
+//! for very large files, and for manifests that repeat a few pages many times.
 
 use bytes::Bytes;
 use larder_core::manifest::{self, EXTENT_BYTES, PAGE_EXTENTS};
@@ -15,8 +16,8 @@ pub(super) const MAX_CHUNKS_PER_SCAN: usize = 4096;
 /// Maximum size of a manifest page in bytes. A page's actual size is unknown until it is read.
 pub(crate) const PAGE_BYTES: u32 = (PAGE_EXTENTS * EXTENT_BYTES) as u32;
 
-/// The local state of a file: how much of it is on this machine, and whether its changes have been stored and
-/// uploaded.
+/// The local state of a file: how much of it is on this machine, and whether its changes have been
+/// stored and uploaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LocalState {
     /// A draft: created and never committed.
@@ -61,16 +62,18 @@ pub(super) struct ScanResult {
     /// The size of the whole file. Its `chunks` count is 0 while manifest pages are missing.
     pub(super) total: Amount,
     pub(super) local: Amount,
-    /// Up to [`MAX_CHUNKS_PER_SCAN`] missing chunks with their lengths; empty if the whole file is local.
+    /// Up to [`MAX_CHUNKS_PER_SCAN`] missing chunks with their lengths; empty if the whole file is
+    /// local.
     pub(super) missing: Vec<(ChunkId, u32)>,
     /// True if the missing chunks are manifest pages.
     pub(super) are_pages: bool,
-    /// Where the next scan resumes once `missing` has arrived. `None` while manifest pages are missing.
+    /// Where the next scan resumes once `missing` has arrived. `None` while manifest pages are
+    /// missing.
     pub(super) scanned_prefix: Option<ScannedPrefix>,
 }
 
-/// The prefix of a file that has been scanned and whose missing chunks have been requested. The next scan
-/// resumes after it.
+/// The prefix of a file that has been scanned and whose missing chunks have been requested. The
+/// next scan resumes after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ScannedPrefix {
     /// The digest of the content.
@@ -83,11 +86,12 @@ pub(super) struct ScannedPrefix {
     local: Amount,
 }
 
-/// Finds the next missing chunks of a file. If `scanned_prefix` is given, its chunks must have arrived, and
-/// the scan resumes after it.
+/// Finds the next missing chunks of a file. If `scanned_prefix` is given, its chunks must have
+/// arrived, and the scan resumes after it.
 ///
 /// # Errors
-/// `Corrupt` for an invalid manifest; `Unavailable` if this thread's work was canceled; index errors.
+/// `Corrupt` for an invalid manifest; `Unavailable` if this thread's work was canceled; index
+/// errors.
 pub(super) fn scan(
     chunks: &dyn ChunkStore,
     root: &ManifestRoot,
@@ -121,8 +125,8 @@ pub(super) fn scan(
     let missing = scanner.missing;
     let total = scanned_prefix.map_or(result.total, |prefix| prefix.total);
     let local = match scanned_prefix {
-        // Nothing is missing, so the whole file is local, although the last scan may have expected less.
-        // Readers may have fetched other parts in the meantime.
+        // Nothing is missing, so the whole file is local, although the last scan may have expected
+        // less. Readers may have fetched other parts in the meantime.
         _ if missing.is_empty() => total,
         Some(prefix) => prefix.local,
         None => result.local,
@@ -146,8 +150,8 @@ pub(super) fn scan(
     })
 }
 
-/// Returns how much of a file is local, counting the `unstored` chunks as local. Extents listed in missing
-/// pages count as missing.
+/// Returns how much of a file is local, counting the `unstored` chunks as local. Extents listed in
+/// missing pages count as missing.
 ///
 /// # Errors
 /// Same as [`scan`].
@@ -291,8 +295,8 @@ impl<'a> Scanner<'a> {
         self.scan_extents(&root.extents, root.depth, 0)
     }
 
-    /// Scans the given extents, which begin at byte `start` of the file and have `levels` levels of pages
-    /// below them.
+    /// Scans the given extents, which begin at byte `start` of the file and have `levels` levels of
+    /// pages below them.
     fn scan_extents(
         &mut self,
         extents: &[Extent],
@@ -331,7 +335,8 @@ impl<'a> Scanner<'a> {
 
     fn add_missing(&mut self, extent: &Extent, start: u64) {
         if self.missing.len() < MAX_CHUNKS_PER_SCAN {
-            // An extent longer than any chunk cannot be fetched, and the server will reject the request.
+            // An extent longer than any chunk cannot be fetched, and the server will reject the
+            // request.
             self.missing.push((
                 extent.id,
                 u32::try_from(extent.len_bytes).unwrap_or(u32::MAX),
@@ -371,8 +376,8 @@ mod tests {
     use larder_core::Manifest;
     use larder_store::memory::MemoryChunks;
 
-    /// Builds a file of `chunks` chunks. The store gets the chunks for which `local` returns true, and also
-    /// the manifest pages if `pages` is true.
+    /// Builds a file of `chunks` chunks. The store gets the chunks for which `local` returns true,
+    /// and also the manifest pages if `pages` is true.
     fn file(
         store: &MemoryChunks,
         chunks: u32,

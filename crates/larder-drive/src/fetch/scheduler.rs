@@ -15,8 +15,8 @@ use std::collections::{HashMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Duration;
 
-/// How often to check that the processes of waiting reads are still alive. Reads of killed processes are
-/// dropped.
+/// How often to check that the processes of waiting reads are still alive. Reads of killed
+/// processes are dropped.
 const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The planner, together with its jobs and calls.
@@ -85,8 +85,8 @@ impl Scheduler {
         scheduler
     }
 
-    /// Passes the settings to the planner. A pause by the user may block readers; a metered network never
-    /// does.
+    /// Passes the settings to the planner. A pause by the user may block readers; a metered network
+    /// never does.
     pub(super) fn apply_settings(&mut self, now: Tick) {
         let pause_blocks_readers =
             self.settings.pause_blocks_readers && self.network_mode != NetworkMode::Metered;
@@ -103,8 +103,8 @@ impl Scheduler {
         self.settings.pause_blocks_readers && self.requested.is_paused(file)
     }
 
-    /// Returns true if background fetches, which no reader needs, must be paused. Call [`Self::update_pause`]
-    /// whenever this changes.
+    /// Returns true if background fetches, which no reader needs, must be paused. Call
+    /// [`Self::update_pause`] whenever this changes.
     pub(super) fn should_pause_fetches(&self) -> bool {
         self.requested.pause_flags.is_fetching_paused() || self.network_mode == NetworkMode::Metered
     }
@@ -152,8 +152,8 @@ impl Scheduler {
         !self.calls.is_empty()
     }
 
-    /// Fails the reads selected by `is_selected` with `error`, or with a timeout error if `error` is `None`.
-    /// Their chunks are still fetched, at a lower priority.
+    /// Fails the reads selected by `is_selected` with `error`, or with a timeout error if `error`
+    /// is `None`. Their chunks are still fetched, at a lower priority.
     pub(super) fn fail_reads(
         &mut self,
         now: Tick,
@@ -237,8 +237,8 @@ impl Scheduler {
         }
     }
 
-    /// Marks a request as no longer in flight, and returns true if it was in flight before. Cancels the call
-    /// if this was its last request in flight.
+    /// Marks a request as no longer in flight, and returns true if it was in flight before. Cancels
+    /// the call if this was its last request in flight.
     pub(super) fn close_request(&mut self, request: RequestId) -> bool {
         let Some(call_id) = self.in_flight.remove(&request) else {
             return false;
@@ -256,8 +256,8 @@ impl Scheduler {
 }
 
 impl FetchState {
-    /// Executes the planner's pending actions, then runs the callbacks of finished reads with the lock
-    /// released. `cause` is the error of the most recently reported chunk failure.
+    /// Executes the planner's pending actions, then runs the callbacks of finished reads with the
+    /// lock released. `cause` is the error of the most recently reported chunk failure.
     pub(super) fn pump(&self, scheduler: &mut SchedulerGuard<'_>, cause: Option<&Error>) {
         let now = self.now();
         let mut started_calls = 0;
@@ -341,8 +341,8 @@ impl FetchState {
         }
     }
 
-    /// Fails the reads whose deadline has passed. If nothing was received for half of the read timeout, an
-    /// outage begins and later reads fail faster.
+    /// Fails the reads whose deadline has passed. If nothing was received for half of the read
+    /// timeout, an outage begins and later reads fail faster.
     fn fail_overdue_reads(&self, scheduler: &mut Scheduler) {
         let now = self.now();
         let is_silent = scheduler

@@ -1,13 +1,13 @@
-//! Sources of missing chunks. A source need not verify what it receives, because the `calls` module verifies
-//! every chunk. This file has the source that devices use. The server's source is in
+//! Sources of missing chunks. A source need not verify what it receives, because the `calls` module
+//! verifies every chunk. This file has the source that devices use. The server's source is in
 //! `larder-services/src/hosts/`.
 
 use larder_core::{ChunkId, DrivePath, Error, ErrorKind, NodeId, Result};
 use larder_device_proto::{Cancel, ChunkCallback, Origin};
 use std::sync::Arc;
 
-/// A source of a drive's missing chunks. For a device this is its server, and for a server it is the
-/// project's host devices.
+/// A source of a drive's missing chunks. For a device this is its server, and for a server it is
+/// the project's host devices.
 pub trait ChunkSource: Send + Sync {
     /// Fetches chunks of the content of `file`, as [`Origin::chunks`] does.
     ///
@@ -21,14 +21,14 @@ pub trait ChunkSource: Send + Sync {
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()>;
 
-    /// Returns the server, if this source is a device's server. Only a server sends chunks of several files
-    /// in one response.
+    /// Returns the server, if this source is a device's server. Only a server sends chunks of
+    /// several files in one response.
     fn server(&self) -> Option<&dyn Origin> {
         None
     }
 
-    /// Returns the client that fetches chunks from peers on the local network, if any peers are known. Never
-    /// blocks.
+    /// Returns the client that fetches chunks from peers on the local network, if any peers are
+    /// known. Never blocks.
     fn peer_origin(&self) -> Option<&dyn Origin> {
         None
     }
@@ -36,12 +36,14 @@ pub trait ChunkSource: Send + Sync {
     /// Warms up the source so that the next call is faster.
     fn prepare(&self) {}
 
-    /// Returns a counter that increases whenever data is received. Only needed for single-machine sources.
+    /// Returns a counter that increases whenever data is received. Only needed for single-machine
+    /// sources.
     fn received(&self) -> u64 {
         0
     }
 
-    /// Returns true if chunks come from several machines, so that others may work if one is unavailable.
+    /// Returns true if chunks come from several machines, so that others may work if one is
+    /// unavailable.
     fn is_multi_host(&self) -> bool {
         false
     }
@@ -56,13 +58,14 @@ pub trait ChunkSource: Send + Sync {
         true
     }
 
-    /// Returns true if a file's fetched chunks should be stored locally. Readers receive them either way.
+    /// Returns true if a file's fetched chunks should be stored locally. Readers receive them
+    /// either way.
     fn should_store(&self, _file: NodeId) -> bool {
         true
     }
 
-    /// Returns the error that fetching any chunk of the file would fail with now, if that is known without
-    /// making a request.
+    /// Returns the error that fetching any chunk of the file would fail with now, if that is known
+    /// without making a request.
     fn rejection(&self, _file: NodeId) -> Option<Error> {
         None
     }
@@ -78,8 +81,8 @@ pub trait ChunkSource: Send + Sync {
         Ok(String::new())
     }
 
-    /// Returns the names of the devices that published the file at `path`. Empty unless the source can query
-    /// a server. May block for a few seconds.
+    /// Returns the names of the devices that published the file at `path`. Empty unless the source
+    /// can query a server. May block for a few seconds.
     fn host_names(&self, _path: &DrivePath) -> Vec<String> {
         Vec::new()
     }
@@ -118,8 +121,9 @@ impl ChunkSource for ServerChunks {
         {
             return outcome;
         }
-        // The file may be a copy that has not been pushed yet. Its chunks are still available through the
-        // project's root. See `docs/decisions/0671-copy-online-only-files-by-reference.md`.
+        // The file may be a copy that has not been pushed yet. Its chunks are still available
+        // through the project's root. See
+        // `docs/decisions/0671-copy-online-only-files-by-reference.md`.
         let absent_ids: Vec<ChunkId> = absent.iter().map(|index| ids[*index]).collect();
         let retried = self
             .0

@@ -1,5 +1,6 @@
-//! Commits the operations of a restore in batches. The other modules generate the operations.
-//! They must call `commit_pending` before adding an operation that depends on the effect of earlier ones.
+//! Commits the operations of a restore in batches. The other modules generate the operations. They
+//! must call `commit_pending` before adding an operation that depends on the effect of earlier
+//! ones.
 
 use crate::drive::draft_folder::DraftFolder;
 use crate::{Actor, Commits};
@@ -7,11 +8,12 @@ use larder_core::{Error, Location, Node, NodeId, OpId, Result, Timestamp, stop};
 use larder_store::catalog::RawTable;
 use larder_store::{Catalog, Durability, Op};
 
-/// Maximum number of operations (about 30 MB of memory) per commit when restoring into a visible folder.
+/// Maximum number of operations (about 30 MB of memory) per commit when restoring into a visible
+/// folder.
 const OPS_PER_COMMIT: usize = 100_000;
 
-/// Returns the operation that gives the file `current` the content of `state`, or `None` if it already has
-/// that content.
+/// Returns the operation that gives the file `current` the content of `state`, or `None` if it
+/// already has that content.
 pub(super) fn set_content_op(current: &Node, state: &Node) -> Option<Op> {
     let root = state.manifest_root().filter(|root| {
         current
@@ -27,8 +29,8 @@ pub(super) fn set_content_op(current: &Node, state: &Node) -> Option<Op> {
     })
 }
 
-/// Commits the operations of a restore. A deleted folder stays hidden until the final commit. Restores into
-/// an existing folder use as few commits as possible.
+/// Commits the operations of a restore. A deleted folder stays hidden until the final commit.
+/// Restores into an existing folder use as few commits as possible.
 pub(super) struct RestoreBatches<'a> {
     commits: &'a Commits,
     actor: &'a Actor,
@@ -71,8 +73,8 @@ impl RestoredFolder<'_> {
         }
     }
 
-    /// Commits the pending operations while keeping the folder hidden. The first commit also records the
-    /// restore as unfinished, so that a later restore can complete it after a failure.
+    /// Commits the pending operations while keeping the folder hidden. The first commit also
+    /// records the restore as unfinished, so that a later restore can complete it after a failure.
     fn commit_pending(&mut self) -> Result<()> {
         if !self.draft.is_hidden() {
             self.draft.push(self.progress_op(false));
@@ -96,11 +98,12 @@ impl<'a> RestoreBatches<'a> {
         self.actor
     }
 
-    /// Keeps `folder` hidden until the final commit. The next operation must undelete or create the folder at
-    /// `to`, and the following ones must restore the nodes that were deleted from it since the time `since`.
+    /// Keeps `folder` hidden until the final commit. The next operation must undelete or create the
+    /// folder at `to`, and the following ones must restore the nodes that were deleted from it
+    /// since the time `since`.
     pub(super) fn hide_folder(&mut self, folder: NodeId, to: Location, since: Timestamp) {
-        // A device uses no draft, because it queues its changes for the server, which does not see its
-        // drafts.
+        // A device uses no draft, because it queues its changes for the server, which does not see
+        // its drafts.
         if !self.commits.has_outbox() {
             let draft = DraftFolder::new(self.commits, self.actor, folder);
             self.folder = Some(RestoredFolder { draft, to, since });
@@ -120,7 +123,8 @@ impl<'a> RestoreBatches<'a> {
         }
     }
 
-    /// Adds operations that must be part of the same commit. Not for the contents of a hidden folder.
+    /// Adds operations that must be part of the same commit. Not for the contents of a hidden
+    /// folder.
     pub(super) fn push_together(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<()> {
         stop::step()?;
         self.ops.extend(ops);
@@ -139,8 +143,8 @@ impl<'a> RestoreBatches<'a> {
         }
     }
 
-    /// Commits the remaining operations with the restore's idempotency key, making everything visible and
-    /// durable.
+    /// Commits the remaining operations with the restore's idempotency key, making everything
+    /// visible and durable.
     pub(super) fn finish(&mut self, op_id: Option<OpId>) -> Result<()> {
         let mark_applied = op_id.map(Op::MarkApplied);
         let Some(mut folder) = self.folder.take() else {

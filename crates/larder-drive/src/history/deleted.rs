@@ -1,5 +1,5 @@
-//! Lists deleted entries, per folder or project-wide, and deletes them permanently on request. Expired
-//! history is purged separately, by `drive/purge.rs`.
+//! Lists deleted entries, per folder or project-wide, and deletes them permanently on request.
+//! Expired history is purged separately, by `drive/purge.rs`.
 
 use crate::drive::tree::is_concurrent_change;
 use crate::{Actor, History, is_in_tree, retry_on_conflict};
@@ -26,9 +26,9 @@ pub struct DeletedPage {
 }
 
 impl History<'_> {
-    /// Returns up to `limit` restorable deleted entries in the folder at `path`, starting after `after`. If
-    /// no folder has that path now, uses the last folder that had it. Entries deleted together with a folder
-    /// are listed under that folder.
+    /// Returns up to `limit` restorable deleted entries in the folder at `path`, starting after
+    /// `after`. If no folder has that path now, uses the last folder that had it. Entries deleted
+    /// together with a folder are listed under that folder.
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`.
@@ -71,9 +71,9 @@ impl History<'_> {
         Ok(page)
     }
 
-    /// Returns up to `limit` deleted entries from all folders, starting after `after`. Omits entries inside
-    /// deleted folders, and files that still have another hard link. A page may therefore be short or empty
-    /// even if more entries follow.
+    /// Returns up to `limit` deleted entries from all folders, starting after `after`. Omits
+    /// entries inside deleted folders, and files that still have another hard link. A page may
+    /// therefore be short or empty even if more entries follow.
     ///
     /// # Errors
     /// `Unsupported` on a device; catalog errors.
@@ -121,8 +121,8 @@ impl History<'_> {
         let is_of_node = |deletion: &Deleted| {
             deletion.node == node.id && deletion.name == *name && !deletion.had_other_links
         };
-        // The name may have been deleted many times. Seek by the node's ctime, which equals the deletion time
-        // unless the node has changed since.
+        // The name may have been deleted many times. Seek by the node's ctime, which equals the
+        // deletion time unless the node has changed since.
         let Node {
             parent, ctime: at, ..
         } = *node;
@@ -148,14 +148,15 @@ impl History<'_> {
             .transpose()
     }
 
-    /// Permanently deletes an entry returned by [`History::deleted_in`]. For a folder, this includes its
-    /// contents and everything previously deleted from it. The nodes disappear from all frontends, even under
-    /// former paths, and the next garbage collection frees their disk space. Files with a hard link elsewhere
-    /// are kept.
+    /// Permanently deletes an entry returned by [`History::deleted_in`]. For a folder, this
+    /// includes its contents and everything previously deleted from it. The nodes disappear from
+    /// all frontends, even under former paths, and the next garbage collection frees their disk
+    /// space. Files with a hard link elsewhere are kept.
     ///
     /// # Errors
-    /// `NotFound` if the entry has been restored or purged; `Unsupported` for a file that still has another
-    /// name; `Locked` while a reader that started before the deletion may still be using it.
+    /// `NotFound` if the entry has been restored or purged; `Unsupported` for a file that still has
+    /// another name; `Locked` while a reader that started before the deletion may still be using
+    /// it.
     pub fn purge_deleted(&self, actor: &Actor, deletion: &Deleted) -> Result<()> {
         if self.is_trashed(deletion)? {
             let deleted = self.delete_trashed(actor, deletion)?;
@@ -186,9 +187,9 @@ impl History<'_> {
             .map(drop)
     }
 
-    /// Permanently deletes the next 1,000 deleted nodes after `after`, across all folders, in one commit.
-    /// Returns the cursor for the next batch, or `None` at the end. Skips nodes that a reader may still be
-    /// using.
+    /// Permanently deletes the next 1,000 deleted nodes after `after`, across all folders, in one
+    /// commit. Returns the cursor for the next batch, or `None` at the end. Skips nodes that a
+    /// reader may still be using.
     ///
     /// # Errors
     /// `Unsupported` on a device; catalog errors.
@@ -201,8 +202,9 @@ impl History<'_> {
             .map(|(_, next)| next)
     }
 
-    /// Permanently deletes everything that was deleted at or below `path`, except nodes that a reader may
-    /// still be using. Returns the number of entries, not counting the contents of deleted folders.
+    /// Permanently deletes everything that was deleted at or below `path`, except nodes that a
+    /// reader may still be using. Returns the number of entries, not counting the contents of
+    /// deleted folders.
     ///
     /// # Errors
     /// `Unsupported` on a device; catalog errors.
@@ -219,8 +221,8 @@ impl History<'_> {
         }
     }
 
-    /// Reads the next 1,000 deleted entries and permanently deletes those at or below `path`. Returns their
-    /// number and the next cursor.
+    /// Reads the next 1,000 deleted entries and permanently deletes those at or below `path`.
+    /// Returns their number and the next cursor.
     fn purge_next(
         &self,
         actor: &Actor,

@@ -18,8 +18,8 @@ pub struct ChangeFilter {
     pub path: DrivePath,
     /// The name of the user who made the change.
     pub user: Option<String>,
-    /// The name of the device on which the change was made. An empty name matches changes without a device,
-    /// such as changes in a browser.
+    /// The name of the device on which the change was made. An empty name matches changes without a
+    /// device, such as changes in a browser.
     pub device: Option<String>,
     /// The earliest time, inclusive.
     pub since: Option<Timestamp>,
@@ -71,7 +71,8 @@ struct DeletionSearch<'a> {
     filter: &'a ChangeFilter,
     /// Cached authors, by commit time.
     authors: HashMap<Timestamp, Author>,
-    /// The most recently looked up folder and its path. The path is `None` if the folder is deleted.
+    /// The most recently looked up folder and its path. The path is `None` if the folder is
+    /// deleted.
     folder: Option<(NodeId, Option<DrivePath>)>,
 }
 
@@ -85,8 +86,8 @@ impl<'a> DeletionSearch<'a> {
         }
     }
 
-    /// Calls `visit` for each matching, restorable deletion, ordered by folder, name and time. Entries inside
-    /// a deleted folder are skipped, because they are restored with that folder.
+    /// Calls `visit` for each matching, restorable deletion, ordered by folder, name and time.
+    /// Entries inside a deleted folder are skipped, because they are restored with that folder.
     fn for_each(&mut self, mut visit: impl FnMut(DeletionMatch) -> Result<()>) -> Result<()> {
         let mut after = None;
         loop {
@@ -107,7 +108,8 @@ impl<'a> DeletionSearch<'a> {
         }
     }
 
-    /// Calls `visit` for each matching entry of a desktop's trash. Its last change counts as its deletion.
+    /// Calls `visit` for each matching entry of a desktop's trash. Its last change counts as its
+    /// deletion.
     fn for_each_trashed(
         &mut self,
         mut visit: impl FnMut(DeletionMatch) -> Result<()>,
@@ -143,7 +145,8 @@ impl<'a> DeletionSearch<'a> {
     }
 
     fn check_match(&mut self, deletion: Deleted) -> Result<Option<DeletionMatch>> {
-        // A file that a desktop trashes leaves a deleted record behind, which nobody wants to restore.
+        // A file that a desktop trashes leaves a deleted record behind, which nobody wants to
+        // restore.
         if !self.filter.matches_time(deletion.at) || deletion.name.as_bytes().ends_with(INFO_SUFFIX)
         {
             return Ok(None);
@@ -179,8 +182,8 @@ impl<'a> DeletionSearch<'a> {
         Ok(author)
     }
 
-    /// Returns the path of a folder, or `None` if it is deleted. Caches only the last folder, since entries
-    /// are grouped by folder.
+    /// Returns the path of a folder, or `None` if it is deleted. Caches only the last folder, since
+    /// entries are grouped by folder.
     fn path_of(&mut self, folder: NodeId) -> Result<Option<DrivePath>> {
         if let Some((last, path)) = &self.folder
             && *last == folder
@@ -199,8 +202,9 @@ impl<'a> DeletionSearch<'a> {
 }
 
 impl History<'_> {
-    /// Returns the newest `limit` deletions that match `filter`, newest first. Pass `before` to continue from
-    /// an earlier page. Each call scans all deletions of the project, and the entries of its desktop trashes.
+    /// Returns the newest `limit` deletions that match `filter`, newest first. Pass `before` to
+    /// continue from an earlier page. Each call scans all deletions of the project, and the entries
+    /// of its desktop trashes.
     ///
     /// # Errors
     /// `Unsupported` on a device; catalog errors.
@@ -231,9 +235,9 @@ impl History<'_> {
         Ok(newest)
     }
 
-    /// Returns the number of direct children that a deleted folder contained. If the folder was empty,
-    /// returns the number of entries that had been deleted from it instead. Returns `None` for a file, or if
-    /// there are more than 10,000.
+    /// Returns the number of direct children that a deleted folder contained. If the folder was
+    /// empty, returns the number of entries that had been deleted from it instead. Returns `None`
+    /// for a file, or if there are more than 10,000.
     pub fn deleted_child_count(&self, node: &Node) -> Result<Option<u64>> {
         if !node.is_folder() {
             return Ok(None);

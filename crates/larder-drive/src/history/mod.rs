@@ -2,17 +2,17 @@
 //!
 //! A *state* is one version of a node, together with the period during which a path referred to it.
 //!
-//! - `path_nodes` finds the nodes that have or had a path, and `states` bounds how many of their states are
-//!   held in memory.
+//! - `path_nodes` finds the nodes that have or had a path, and `states` bounds how many of their
+//!   states are held in memory.
 //! - `deleted` lists deleted entries, and `past` lists folders as of an earlier time.
-//! - `restore` restores a single state. `tree` restores the contents of a deleted folder, and `rollback`
-//!   returns a folder's contents to an earlier time. All three commit through `batches`.
+//! - `restore` restores a single state. `tree` restores the contents of a deleted folder, and
+//!   `rollback` returns a folder's contents to an earlier time. All three commit through `batches`.
 //! - `filter` searches deletions across the project, and `bulk` restores them in bulk.
 //! - `undo` takes back the changes of one user or device.
 //! - `view` opens an earlier time as a read-only drive.
 //!
-//! The catalog records history with every commit, and the drive's purge removes it when it expires. Restoring
-//! never loses data, because whatever a restore replaces stays in the history.
+//! The catalog records history with every commit, and the drive's purge removes it when it expires.
+//! Restoring never loses data, because whatever a restore replaces stays in the history.
 //!
 //! See `docs/design/catalog.md`.
 
@@ -52,8 +52,8 @@ use std::collections::HashSet;
 /// One version of a path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionEntry {
-    /// The version number, starting at 1 for the oldest. Numbers may change when old history is purged. The
-    /// number is 0 for a state that was looked up by time.
+    /// The version number, starting at 1 for the oldest. Numbers may change when old history is
+    /// purged. The number is 0 for a state that was looked up by time.
     pub number: u64,
     /// The node in that state.
     pub node: Node,
@@ -66,7 +66,8 @@ pub struct VersionEntry {
 }
 
 impl VersionEntry {
-    /// Returns true if the content of this state was permanently deleted. See [`OldVersion::is_expired`].
+    /// Returns true if the content of this state was permanently deleted. See
+    /// [`OldVersion::is_expired`].
     fn is_tombstone(&self) -> bool {
         self.node.draft
     }
@@ -101,8 +102,9 @@ impl<'a> History<'a> {
         &**self.tree.catalog()
     }
 
-    /// Returns the states that `path` has and had, the oldest first: at most the newest 2,000. This includes
-    /// every node that ever had the path, even if the node or a folder above it was moved or deleted since.
+    /// Returns the states that `path` has and had, the oldest first: at most the newest 2,000. This
+    /// includes every node that ever had the path, even if the node or a folder above it was moved
+    /// or deleted since.
     ///
     /// # Errors
     /// `NotFound` if there are none; `Invalid` for the root.
@@ -151,8 +153,8 @@ impl<'a> History<'a> {
             .map(StateWindow::into_versions)
     }
 
-    /// Returns the current path of the node in `state`, if it differs from `path`. Paths can be long, so
-    /// callers that build lists should cap their total size.
+    /// Returns the current path of the node in `state`, if it differs from `path`. Paths can be
+    /// long, so callers that build lists should cap their total size.
     pub fn moved_to(&self, state: &VersionEntry, path: &DrivePath) -> Option<DrivePath> {
         self.tree
             .path_of(state.node.id)
@@ -160,9 +162,9 @@ impl<'a> History<'a> {
             .filter(|current| current != path)
     }
 
-    /// Permanently deletes the content that `path` had until `until`. This covers all consecutive versions
-    /// with that content, which [`History::versions`] shows as one entry. The content leaves the history
-    /// immediately, and the disk after a later garbage collection.
+    /// Permanently deletes the content that `path` had until `until`. This covers all consecutive
+    /// versions with that content, which [`History::versions`] shows as one entry. The content
+    /// leaves the history immediately, and the disk after a later garbage collection.
     ///
     /// # Errors
     /// `NotFound` if no content of this path was replaced at that time; `Invalid` for the root.
@@ -200,11 +202,12 @@ impl<'a> History<'a> {
             .map(drop)
     }
 
-    /// Permanently deletes all earlier versions of a file, including those from before it got its current
-    /// path, and returns their number. Takes one commit per 1,000 versions.
+    /// Permanently deletes all earlier versions of a file, including those from before it got its
+    /// current path, and returns their number. Takes one commit per 1,000 versions.
     ///
     /// # Errors
-    /// `Invalid` if `file` is not a file; `Unavailable` if the work of this thread is canceled; catalog errors.
+    /// `Invalid` if `file` is not a file; `Unavailable` if the work of this thread is canceled;
+    /// catalog errors.
     pub fn purge_versions(&self, actor: &Actor, file: &Node) -> Result<u64> {
         if !file.is_file() {
             return Err(Error::invalid("only the versions of a file can be purged"));
@@ -219,7 +222,8 @@ impl<'a> History<'a> {
                 let mut page = self
                     .catalog()
                     .versions_page(file.id, after.as_ref(), PAGE_SIZE)?;
-                // Ignore newer versions, so that an application that keeps saving cannot prolong the loop.
+                // Ignore newer versions, so that an application that keeps saving cannot prolong
+                // the loop.
                 page.retain(|old| old.node.version < file.version);
                 // Tombstones are empty, and so are the placeholders that many clients create.
                 let with_content = page.iter().filter(|old| old.node.size_bytes() > 0);
@@ -243,8 +247,8 @@ impl<'a> History<'a> {
         }
     }
 
-    /// Returns the `wanted` versions of a file plus adjacent versions with the same content, which the file's
-    /// former paths may show as part of the same entry.
+    /// Returns the `wanted` versions of a file plus adjacent versions with the same content, which
+    /// the file's former paths may show as part of the same entry.
     fn with_identical_neighbors(&self, file: NodeId, wanted: &HashSet<u64>) -> Result<Vec<u64>> {
         let mut found = Vec::new();
         let mut identical_run: Vec<u64> = Vec::new();
@@ -289,7 +293,8 @@ impl<'a> History<'a> {
         Ok(states)
     }
 
-    /// Returns the state of `name` in `folder` at `time`, unless its content was permanently deleted.
+    /// Returns the state of `name` in `folder` at `time`, unless its content was permanently
+    /// deleted.
     fn state_at(
         &self,
         folder: NodeId,
@@ -301,8 +306,8 @@ impl<'a> History<'a> {
             .filter(|state| !state.is_tombstone()))
     }
 
-    /// Returns the state of `name` in `folder` at `time`. Every view of the past uses this lookup, so that
-    /// listing, opening and restoring cannot disagree.
+    /// Returns the state of `name` in `folder` at `time`. Every view of the past uses this lookup,
+    /// so that listing, opening and restoring cannot disagree.
     fn state_or_tombstone_at(
         &self,
         folder: NodeId,
@@ -311,7 +316,8 @@ impl<'a> History<'a> {
     ) -> Result<Option<VersionEntry>> {
         let mut periods = self.nodes_named(folder, name, time)?;
         periods.retain(|period| period.end() > time);
-        // If two periods seem to overlap, the one that ended first is right, because the other replaced it.
+        // If two periods seem to overlap, the one that ended first is right, because the other
+        // replaced it.
         periods.sort_by_key(|period| period.end());
         for period in periods {
             let mut found = None;
@@ -354,8 +360,8 @@ impl<'a> History<'a> {
         Ok(found)
     }
 
-    /// Passes the states that a node had while it had the path to `visit`, the oldest first, including
-    /// tombstones.
+    /// Passes the states that a node had while it had the path to `visit`, the oldest first,
+    /// including tombstones.
     fn for_each_state(
         &self,
         at_path: NodeAtPath,
@@ -403,8 +409,8 @@ impl<'a> History<'a> {
         visit(entry(last, since, at_path.until, at_path.deleted))
     }
 
-    /// Returns the earliest time at which the node is known to have had its oldest recorded state. A file may
-    /// have had other content before the retained history begins.
+    /// Returns the earliest time at which the node is known to have had its oldest recorded state.
+    /// A file may have had other content before the retained history begins.
     fn earliest_known_time(&self, first: &Node) -> Timestamp {
         if first.is_file() {
             first.btime.max(first.ctime.min(self.start()))

@@ -9,7 +9,8 @@ use larder_store::DirEntry;
 use larder_store::catalog::{Author, PAGE_SIZE, paginate};
 use std::collections::{BTreeMap, HashMap};
 
-/// Changes by the same author that are less than this many nanoseconds apart are grouped into one moment.
+/// Changes by the same author that are less than this many nanoseconds apart are grouped into one
+/// moment.
 const MOMENT_GAP_NS: i64 = MINUTE_NS;
 /// Maximum number of change timestamps held in memory. The oldest are dropped first.
 const MAX_TIMESTAMPS: usize = 1 << 20;
@@ -35,8 +36,8 @@ pub struct Moment {
 }
 
 impl History<'_> {
-    /// Returns the author of the change at `time`, which is the time of a deletion or the start of a version.
-    /// Devices do not record authors, so only a server knows them.
+    /// Returns the author of the change at `time`, which is the time of a deletion or the start of
+    /// a version. Devices do not record authors, so only a server knows them.
     pub fn author_at(&self, time: Timestamp) -> Result<Author> {
         self.catalog().author_at(time)
     }
@@ -46,7 +47,8 @@ impl History<'_> {
         self.author_at(node.ctime)
     }
 
-    /// Returns the folder that had `path` at `time`. The root path always refers to the root folder.
+    /// Returns the folder that had `path` at `time`. The root path always refers to the root
+    /// folder.
     ///
     /// # Errors
     /// `NotFound` if nothing had the path then; `NotADirectory`.
@@ -64,9 +66,10 @@ impl History<'_> {
         ))
     }
 
-    /// Returns a page of a folder's entries as of `time`, with their content at that time. The page covers
-    /// the next `limit` current or former names after `after`, but at most 1,024, so it may contain fewer
-    /// entries. A file whose content of that time was permanently deleted is left out.
+    /// Returns a page of a folder's entries as of `time`, with their content at that time. The page
+    /// covers the next `limit` current or former names after `after`, but at most 1,024, so it may
+    /// contain fewer entries. A file whose content of that time was permanently deleted is left
+    /// out.
     ///
     /// # Errors
     /// Catalog errors.
@@ -98,7 +101,8 @@ impl History<'_> {
         let mut present = present
             .map(|entry| entry.map(|entry| entry.name))
             .peekable();
-        // Read the present names first. A name that is removed meanwhile is then in both lists, not in none.
+        // Read the present names first. A name that is removed meanwhile is then in both lists, not
+        // in none.
         present.peek();
         let mut former = self.catalog().next_removed_name(folder, after)?;
         let mut last = after.cloned();
@@ -138,7 +142,8 @@ impl History<'_> {
         })
     }
 
-    /// Returns all entries that a folder had at `time`, sorted by name, as [`History::list_at`] does.
+    /// Returns all entries that a folder had at `time`, sorted by name, as [`History::list_at`]
+    /// does.
     pub fn entries_at(
         self,
         folder: NodeId,
@@ -148,8 +153,8 @@ impl History<'_> {
         entries.filter(|entry| !entry.as_ref().is_ok_and(|entry| entry.node.draft))
     }
 
-    /// Like [`History::entries_at`], but includes the files whose content of that time was permanently deleted.
-    /// Their nodes have the draft flag.
+    /// Like [`History::entries_at`], but includes the files whose content of that time was
+    /// permanently deleted. Their nodes have the draft flag.
     pub(super) fn entries_with_tombstones_at(
         self,
         folder: NodeId,
@@ -175,8 +180,8 @@ impl History<'_> {
         })
     }
 
-    /// Returns the moments from `since` to `until` at which something changed below a folder, newest first.
-    /// Reads the whole history of the project.
+    /// Returns the moments from `since` to `until` at which something changed below a folder,
+    /// newest first. Reads the whole history of the project.
     ///
     /// # Errors
     /// `Unsupported` on a device; errors from the catalog.
@@ -219,8 +224,8 @@ impl History<'_> {
         Ok(moments)
     }
 
-    /// Returns true if `folder` is at or below a folder that `memo` maps to true. Memoizes the result for
-    /// all folders visited.
+    /// Returns true if `folder` is at or below a folder that `memo` maps to true. Memoizes the
+    /// result for all folders visited.
     fn is_below(&self, folder: NodeId, memo: &mut HashMap<NodeId, bool>) -> Result<bool> {
         let mut visited = Vec::new();
         let mut current = folder;

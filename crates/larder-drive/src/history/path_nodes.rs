@@ -1,5 +1,5 @@
-//! Finds the nodes that have or had a path: the current node, deleted nodes, and nodes that were moved away,
-//! directly or with a folder above them.
+//! Finds the nodes that have or had a path: the current node, deleted nodes, and nodes that were
+//! moved away, directly or with a folder above them.
 
 use crate::{History, is_purged};
 use larder_core::{
@@ -8,16 +8,16 @@ use larder_core::{
 use larder_store::catalog::{Arrival, OldVersion, PAGE_SIZE, paginate};
 use std::collections::VecDeque;
 
-/// Maximum number of nodes to follow for each component of a path, preferring the newest. Bounds the cost of
-/// names that were reused often.
+/// Maximum number of nodes to follow for each component of a path, preferring the newest. Bounds
+/// the cost of names that were reused often.
 const MAX_NODES_PER_PATH: usize = 1000;
 
 /// A node and the interval during which it had a path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeAtPath {
     pub(super) node: NodeId,
-    /// The time at which the node got the path; `None` if it had the path from its creation on, or since
-    /// before the history begins.
+    /// The time at which the node got the path; `None` if it had the path from its creation on, or
+    /// since before the history begins.
     pub(super) since: Option<PathStart>,
     /// The time at which the node lost the path; `None` if it still has it.
     pub(super) until: Option<Timestamp>,
@@ -29,13 +29,14 @@ pub(super) struct NodeAtPath {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PathStart {
     pub(super) at: Timestamp,
-    /// The node's version just before it got the path. 0 if it got the path because an ancestor was moved.
+    /// The node's version just before it got the path. 0 if it got the path because an ancestor was
+    /// moved.
     version: u64,
 }
 
 impl PathStart {
-    /// Returns true if `old` was replaced before the node got the path. Both time and version must agree, so
-    /// that setting the clock back cannot hide versions.
+    /// Returns true if `old` was replaced before the node got the path. Both time and version must
+    /// agree, so that setting the clock back cannot hide versions.
     pub(super) fn is_after(self, old: &OldVersion) -> bool {
         old.ended_at <= self.at && (self.version == 0 || old.node.version <= self.version)
     }
@@ -52,13 +53,14 @@ impl NodeAtPath {
         }
     }
 
-    /// Returns the time at which the node lost the path, or the greatest time if it still has the path.
+    /// Returns the time at which the node lost the path, or the greatest time if it still has the
+    /// path.
     pub(super) fn end(self) -> Timestamp {
         self.until.unwrap_or(Timestamp(i64::MAX))
     }
 
-    /// Intersects this interval with the interval during which `folder` had its own path. Returns `None` if
-    /// they do not overlap.
+    /// Intersects this interval with the interval during which `folder` had its own path. Returns
+    /// `None` if they do not overlap.
     fn intersect(self, folder: NodeAtPath) -> Option<NodeAtPath> {
         let ends_before = |until: Option<Timestamp>, since: Option<PathStart>| {
             until
@@ -91,8 +93,8 @@ impl NodeAtPath {
 }
 
 impl History<'_> {
-    /// Returns the nodes that have or had `path`, as far back as the history goes. A node appears once for
-    /// each period in which it had the path. The node that has the path now comes last.
+    /// Returns the nodes that have or had `path`, as far back as the history goes. A node appears
+    /// once for each period in which it had the path. The node that has the path now comes last.
     pub(super) fn nodes_at(&self, path: &DrivePath) -> Result<Vec<NodeAtPath>> {
         let mut found = vec![NodeAtPath::unbounded(NodeId::ROOT)];
         for name in path.names() {
@@ -112,12 +114,12 @@ impl History<'_> {
         Ok(found)
     }
 
-    /// Returns true if a node was created in `folder` after the folder had been moved away from its path. The
-    /// catalog records an arrival when a node gets a name, but not for the name that it is created with, so
-    /// the creation time decides.
+    /// Returns true if a node was created in `folder` after the folder had been moved away from its
+    /// path. The catalog records an arrival when a node gets a name, but not for the name that it
+    /// is created with, so the creation time decides.
     ///
-    /// Deleted folders are not checked: nothing is created in them, and a wrong creation time must not hide a
-    /// file that has no other path.
+    /// Deleted folders are not checked: nothing is created in them, and a wrong creation time must
+    /// not hide a file that has no other path.
     fn was_created_after_move(&self, at_path: NodeAtPath, folder: NodeAtPath) -> Result<bool> {
         let Some(moved_at) = folder.until else {
             return Ok(false);
@@ -130,15 +132,16 @@ impl History<'_> {
             .is_some_and(|node| node.btime > moved_at))
     }
 
-    /// Returns the nodes that have or had `name` in `folder`. For a heavily reused name, returns only the
-    /// nodes that lost it closest to `time`.
+    /// Returns the nodes that have or had `name` in `folder`. For a heavily reused name, returns
+    /// only the nodes that lost it closest to `time`.
     pub(super) fn nodes_named(
         &self,
         folder: NodeId,
         name: &Name,
         time: Timestamp,
     ) -> Result<Vec<NodeAtPath>> {
-        // Look up the current node first. If it loses the name meanwhile, it is then found twice, not never.
+        // Look up the current node first. If it loses the name meanwhile, it is then found twice,
+        // not never.
         let current = match self.tree.lookup(folder, name) {
             Ok(node) => Some(NodeAtPath::unbounded(node.id)),
             Err(error)
@@ -177,15 +180,16 @@ impl History<'_> {
             stop::check()?;
             let Arrival { node, at, version } = arrival?;
             let next = found.partition_point(|at_path| (at_path.node, at_path.end()) < (node, at));
-            // A later creation record holds a time that a client chose, and must not hide earlier versions.
+            // A later creation record holds a time that a client chose, and must not hide earlier
+            // versions.
             if let Some(at_path) = found.get_mut(next).filter(|at_path| at_path.node == node)
                 && (version > 0 || at_path.since.is_none())
             {
                 at_path.since = Some(PathStart { at, version });
             }
         }
-        // On a device, a node may be recorded as losing a name twice after only one arrival. The later period
-        // then gets the start time of the earlier one.
+        // On a device, a node may be recorded as losing a name twice after only one arrival. The
+        // later period then gets the start time of the earlier one.
         for next in 1..found.len() {
             let previous = found[next - 1];
             if found[next].node == previous.node {
@@ -203,15 +207,15 @@ impl History<'_> {
         }
     }
 
-    /// Returns the node, or `None` if the catalog no longer has it. Unlike `retained_node`, this may return a
-    /// permanently deleted node.
+    /// Returns the node, or `None` if the catalog no longer has it. Unlike `retained_node`, this
+    /// may return a permanently deleted node.
     pub(super) fn find_node(&self, id: NodeId) -> Result<Option<Node>> {
         existing(self.catalog().node(id))
     }
 }
 
-/// Returns up to [`MAX_NODES_PER_PATH`] nodes that lost a name just before or just after `time`. `lost`
-/// yields all such nodes in the order in which they lost it, possibly millions.
+/// Returns up to [`MAX_NODES_PER_PATH`] nodes that lost a name just before or just after `time`.
+/// `lost` yields all such nodes in the order in which they lost it, possibly millions.
 fn nearest(
     lost: impl Iterator<Item = Result<NodeAtPath>>,
     time: Timestamp,

@@ -1,6 +1,6 @@
-//! Restores an earlier state of a path. `state_to_restore` finds the state, and then `restore_to_occupied`
-//! handles an occupied path and `restore_to_vacant` a vacant path. Both delegate folder contents to `tree` or
-//! `rollback`.
+//! Restores an earlier state of a path. `state_to_restore` finds the state, and then
+//! `restore_to_occupied` handles an occupied path and `restore_to_vacant` a vacant path. Both
+//! delegate folder contents to `tree` or `rollback`.
 
 use super::VersionEntry;
 use super::batches::set_content_op;
@@ -48,29 +48,32 @@ struct RestoreRequest<'a> {
 }
 
 impl History<'_> {
-    /// Restores an earlier state of `path`, in place or at `to`. Anything that is replaced stays in the
-    /// history.
+    /// Restores an earlier state of `path`, in place or at `to`. Anything that is replaced stays in
+    /// the history.
     ///
-    /// A deleted folder is restored with the nodes that were deleted with it, either atomically or one by one
-    /// just before, as `rm -r` does. It reappears atomically, regardless of its size.
+    /// A deleted folder is restored with the nodes that were deleted with it, either atomically or
+    /// one by one just before, as `rm -r` does. It reappears atomically, regardless of its size.
     ///
-    /// With [`RestorePoint::At`], a folder is rolled back to that time, even if it still exists or is the root.
-    /// Every path that it had then gets its content back, or is listed in [`Restored::problems`]. Newer paths
-    /// are kept, and a node that has moved elsewhere stays there and is copied. Rolling back more than 100,000
-    /// changes in an existing folder takes several commits. If `to` is given, the state at that time is copied
-    /// there instead, without duplicating any content.
+    /// With [`RestorePoint::At`], a folder is rolled back to that time, even if it still exists or
+    /// is the root. Every path that it had then gets its content back, or is listed in
+    /// [`Restored::problems`]. Newer paths are kept, and a node that has moved elsewhere stays
+    /// there and is copied. Rolling back more than 100,000 changes in an existing folder takes
+    /// several commits. If `to` is given, the state at that time is copied there instead, without
+    /// duplicating any content.
     ///
-    /// A file's state is written into the file that currently has the path, unless that is a different file
-    /// with other hard links. Set-id bits and capabilities are cleared (see [`crate::privileges`]).
+    /// A file's state is written into the file that currently has the path, unless that is a
+    /// different file with other hard links. Set-id bits and capabilities are cleared (see
+    /// [`crate::privileges`]).
     ///
-    /// The idempotency key ([`Actor::op_id`]) is recorded by the final commit. After that, a repeated call
-    /// restores nothing, and returns the node currently at the path with counts of zero. If only an
-    /// earlier commit succeeded, such as the commit of a copy, a repeated call may find the path taken.
+    /// The idempotency key ([`Actor::op_id`]) is recorded by the final commit. After that, a
+    /// repeated call restores nothing, and returns the node currently at the path with counts of
+    /// zero. If only an earlier commit succeeded, such as the commit of a copy, a repeated call may
+    /// find the path taken.
     ///
     /// # Errors
-    /// `NotFound` if the state or the destination folder does not exist; `Exists` if the path is taken, or if
-    /// a folder has been moved elsewhere and no time is given; `Invalid` if the content was only on a device;
-    /// `Locked`.
+    /// `NotFound` if the state or the destination folder does not exist; `Exists` if the path is
+    /// taken, or if a folder has been moved elsewhere and no time is given; `Invalid` if the
+    /// content was only on a device; `Locked`.
     pub fn restore(
         &self,
         actor: &Actor,
@@ -103,7 +106,8 @@ impl History<'_> {
             return self.result(root, path.clone(), tree.finish(op_id)?);
         }
         let state = self.state_to_restore(path, point)?;
-        // A copy of a folder is as expensive as any other, so it counts as the user's one large copy.
+        // A copy of a folder is as expensive as any other, so it counts as the user's one large
+        // copy.
         let is_folder_copy = to.is_some() && state.node.is_folder();
         let _copy_lock = if is_folder_copy {
             Some(self.commits.lock_copies(actor)?)
@@ -141,7 +145,8 @@ impl History<'_> {
         })
     }
 
-    /// Checks that `state` is not an earlier version of a published file that can no longer be read.
+    /// Checks that `state` is not an earlier version of a published file that can no longer be
+    /// read.
     pub(super) fn check_content_is_available(&self, state: &Node) -> Result<()> {
         if self.commits.needs_host(state)?
             && self.catalog().node(state.id)?.content != state.content
@@ -178,13 +183,13 @@ impl History<'_> {
         state.ok_or_else(|| self.no_such_version(path, point))
     }
 
-    /// Restores an entry returned by [`History::deleted_in`], together with the nodes that were deleted with
-    /// it, to its original folder or to `to`. Never replaces anything. Idempotency keys work as for
-    /// [`History::restore`].
+    /// Restores an entry returned by [`History::deleted_in`], together with the nodes that were
+    /// deleted with it, to its original folder or to `to`. Never replaces anything. Idempotency
+    /// keys work as for [`History::restore`].
     ///
     /// # Errors
-    /// `NotFound` if the entry has been restored or purged, or its folder is gone; `Exists` if the path is
-    /// taken; `Locked`.
+    /// `NotFound` if the entry has been restored or purged, or its folder is gone; `Exists` if the
+    /// path is taken; `Locked`.
     pub fn undelete(
         &self,
         actor: &Actor,
@@ -263,8 +268,8 @@ impl History<'_> {
         self.result(self.tree.resolve(&path)?.id, path, Outcome::default())
     }
 
-    /// Returns the error for a missing version. It includes a hint if the file was moved to this path, and
-    /// says so if the file or folder was never deleted.
+    /// Returns the error for a missing version. It includes a hint if the file was moved to this
+    /// path, and says so if the file or folder was never deleted.
     fn no_such_version(&self, path: &DrivePath, point: RestorePoint) -> Error {
         let current_node = self
             .tree
@@ -433,7 +438,8 @@ impl History<'_> {
             RestorePoint::At(time) if is_deleted => (time, Origin::Undeleted),
             RestorePoint::At(time) => (time, Origin::Recreated),
             _ if is_deleted => {
-                // A device can remember a folder that its server has purged, or has lost in a restore.
+                // A device can remember a folder that its server has purged, or has lost in a
+                // restore.
                 if existing(self.catalog().list(folder.id, None, 1))?.is_none() {
                     let error =
                         Error::not_found(format!("the server no longer has the folder {path}"));
@@ -481,9 +487,9 @@ impl History<'_> {
 
 /// Returns the actor to use for a restore's commits.
 pub(super) fn restore_actor(actor: &Actor) -> Actor {
-    // Drop privileges, because the restored content may have been written by someone other than the user who
-    // granted them. Drop the idempotency key, because only the final commit may record it: once the key is
-    // recorded, later commits with the same key would be ignored.
+    // Drop privileges, because the restored content may have been written by someone other than the
+    // user who granted them. Drop the idempotency key, because only the final commit may record it:
+    // once the key is recorded, later commits with the same key would be ignored.
     Actor {
         keeps_privileges: false,
         op_id: None,
@@ -492,8 +498,8 @@ pub(super) fn restore_actor(actor: &Actor) -> Actor {
     }
 }
 
-/// Returns the error to report if the parent folder of a deleted entry has no path, for example because it
-/// was deleted as well.
+/// Returns the error to report if the parent folder of a deleted entry has no path, for example
+/// because it was deleted as well.
 fn deleted_parent_error(deletion: &Deleted, error: Error) -> Error {
     match error.kind() {
         ErrorKind::NotFound => {

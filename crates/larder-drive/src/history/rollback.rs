@@ -1,5 +1,6 @@
-//! Returns the contents of a folder to an earlier time, by comparing the past tree with the present tree path
-//! by path. Afterwards, every path of that time has its content or is reported as a problem. Newer paths stay.
+//! Returns the contents of a folder to an earlier time, by comparing the past tree with the present
+//! tree path by path. Afterwards, every path of that time has its content or is reported as a
+//! problem. Newer paths stay.
 
 use super::batches::set_content_op;
 use super::problems::purged_version_error;
@@ -16,8 +17,8 @@ use std::collections::HashSet;
 pub(super) enum Origin {
     /// The folder is in the tree. It keeps its newer entries.
     Existing,
-    /// The folder comes back from the history with the entries that it had when it was deleted. Newer entries
-    /// stay deleted.
+    /// The folder comes back from the history with the entries that it had when it was deleted.
+    /// Newer entries stay deleted.
     Undeleted,
     /// The folder is new, because the original has moved elsewhere or is inside a deleted folder.
     Recreated,
@@ -132,8 +133,8 @@ impl Rollback<'_, '_> {
         Ok(())
     }
 
-    /// Returns true if other users of the machine could not enter the past folder, but could read its files in
-    /// the different folder that has its path now.
+    /// Returns true if other users of the machine could not enter the past folder, but could read
+    /// its files in the different folder that has its path now.
     fn exposes_private_files(&self, folder: &FolderPair) -> Result<bool> {
         if folder.past == folder.target {
             return Ok(false);
@@ -159,7 +160,8 @@ impl Rollback<'_, '_> {
         history.check_content_is_available(state)
     }
 
-    /// Compares the node `present`, which has the name `at` now, with the `state` that the name had then.
+    /// Compares the node `present`, which has the name `at` now, with the `state` that the name had
+    /// then.
     fn compare_entry(
         &mut self,
         folder: &FolderPair,
@@ -187,7 +189,8 @@ impl Rollback<'_, '_> {
         } else {
             Unlink::File
         };
-        // Writing into a file with other hard links would change those paths too, so replace the name instead.
+        // Writing into a file with other hard links would change those paths too, so replace the
+        // name instead.
         let change = match set_content_op(present, &state) {
             Some(op) if present.nlink == 1 => op,
             _ => Op::Unlink {
@@ -230,8 +233,8 @@ impl Rollback<'_, '_> {
         history.check_content_is_available(state)
     }
 
-    /// Gives the unused name `at` its earlier `state`. A deleted node is undeleted, which keeps its share links
-    /// and stars. A node that still exists stays where it is, and is copied.
+    /// Gives the unused name `at` its earlier `state`. A deleted node is undeleted, which keeps its
+    /// share links and stars. A node that still exists stays where it is, and is copied.
     fn recreate(&mut self, folder: &FolderPair, at: Location, state: Node) -> Result<()> {
         let catalog = self.restore.history.catalog();
         let is_copy = folder.origin == Origin::Copy;

@@ -1,5 +1,5 @@
-//! Collects the states of a path. A file that an application saves every few seconds has hundreds of
-//! thousands of states, so only a window around the requested state is kept in memory.
+//! Collects the states of a path. A file that an application saves every few seconds has hundreds
+//! of thousands of states, so only a window around the requested state is kept in memory.
 
 use super::VersionEntry;
 use larder_core::Timestamp;
@@ -27,8 +27,8 @@ pub(super) struct StateWindow {
 }
 
 impl StateWindow {
-    /// Creates an empty window around `wanted`. For [`RestorePoint::Latest`], the window is around the newest
-    /// state.
+    /// Creates an empty window around `wanted`. For [`RestorePoint::Latest`], the window is around
+    /// the newest state.
     pub(super) fn around(wanted: RestorePoint) -> Self {
         Self {
             wanted,
@@ -56,9 +56,9 @@ impl StateWindow {
         self.states
     }
 
-    /// Returns the states for display: sorted by end time, numbered, and with duplicates merged. A merged
-    /// entry also spans the time during which its node was elsewhere, so do not use this list for lookups by
-    /// time.
+    /// Returns the states for display: sorted by end time, numbered, and with duplicates merged. A
+    /// merged entry also spans the time during which its node was elsewhere, so do not use this
+    /// list for lookups by time.
     pub(super) fn into_versions(mut self) -> Vec<VersionEntry> {
         self.drop_distant();
         let mut shown = merge_duplicates(self.states);
@@ -96,8 +96,8 @@ impl StateWindow {
     }
 }
 
-/// Returns true if two adjacent states are the same user-visible version. This happens when a node leaves the
-/// path and returns unchanged, or when the states between them were purged.
+/// Returns true if two adjacent states are the same user-visible version. This happens when a node
+/// leaves the path and returns unchanged, or when the states between them were purged.
 pub(super) fn is_same_version(state: &VersionEntry, next: &VersionEntry) -> bool {
     state.node.id == next.node.id && state.node.content == next.node.content
 }

@@ -1,8 +1,9 @@
-//! Presents the entries of a [desktop's trash](crate::desktop_trash) as deleted files. They are there because
-//! deleting them was not safe, for example on an offline device.
+//! Presents the entries of a [desktop's trash](crate::desktop_trash) as deleted files. They are
+//! there because deleting them was not safe, for example on an offline device.
 //!
-//! The entries stay in the tree until a user restores or purges them, so changes that a device sends after
-//! the move still apply. An entry's [`Deleted`] holds its current location in the trash.
+//! The entries stay in the tree until a user restores or purges them, so changes that a device
+//! sends after the move still apply. An entry's [`Deleted`] holds its current location in the
+//! trash.
 
 use super::restore::restore_actor;
 use crate::desktop_trash::info_location;
@@ -18,7 +19,8 @@ const MAX_TRASHES: usize = 100;
 const MAX_RECORD_BYTES: u64 = 16 << 10;
 
 impl History<'_> {
-    /// Returns the folders `.Trash-UID/files` and `.Trash/UID/files` at the root, where mounts have them.
+    /// Returns the folders `.Trash-UID/files` and `.Trash/UID/files` at the root, where mounts have
+    /// them.
     pub(super) fn trash_folders(&self) -> Result<Vec<NodeId>> {
         let shared_name = Name::new(".Trash")?;
         let mut trashes = self
@@ -52,11 +54,12 @@ impl History<'_> {
         Ok(is_present && self.trash_folders()?.contains(&deletion.parent))
     }
 
-    /// Returns the path that the desktop recorded for a trash entry. Without a usable record, returns the
-    /// entry's name at the root.
+    /// Returns the path that the desktop recorded for a trash entry. Without a usable record,
+    /// returns the entry's name at the root.
     pub(super) fn original_path(&self, trashed: &Deleted) -> Result<DrivePath> {
         let text = self.trash_record(trashed)?.and_then(|(_, record)| {
-            // A record is far smaller than a chunk. An unreadable record must not prevent a restore.
+            // A record is far smaller than a chunk. An unreadable record must not prevent a
+            // restore.
             let root = record
                 .manifest_root()
                 .filter(|root| root.depth == 0 && root.size_bytes <= MAX_RECORD_BYTES)?;
@@ -70,8 +73,8 @@ impl History<'_> {
             .unwrap_or_else(|| vec![trashed.name.clone()].into()))
     }
 
-    /// Moves an entry out of the trash, and returns its new path. Without `to`, the entry returns to its
-    /// original folder, or to the root if that folder is gone. Never replaces anything.
+    /// Moves an entry out of the trash, and returns its new path. Without `to`, the entry returns
+    /// to its original folder, or to the root if that folder is gone. Never replaces anything.
     pub(super) fn restore_trashed(
         &self,
         actor: &Actor,
@@ -109,8 +112,8 @@ impl History<'_> {
         Ok(path)
     }
 
-    /// Deletes a trash entry. Returns the resulting deletion, unless the file has another hard link or is not
-    /// in the history.
+    /// Deletes a trash entry. Returns the resulting deletion, unless the file has another hard link
+    /// or is not in the history.
     pub(super) fn delete_trashed(
         &self,
         actor: &Actor,
@@ -157,7 +160,8 @@ impl History<'_> {
     }
 }
 
-/// Returns the `Path` of a `.trashinfo` file. An absolute path is unusable, because the mount point is unknown.
+/// Returns the `Path` of a `.trashinfo` file. An absolute path is unusable, because the mount point
+/// is unknown.
 fn recorded_path(text: &[u8]) -> Option<DrivePath> {
     let encoded = text
         .split(|byte| *byte == b'\n')

@@ -1,5 +1,5 @@
-//! Restores the contents of a folder. A folder that was deleted atomically still has its entries. If `rm -r`
-//! emptied it first, `deletion_run` works out which deletions belong together.
+//! Restores the contents of a folder. A folder that was deleted atomically still has its entries.
+//! If `rm -r` emptied it first, `deletion_run` works out which deletions belong together.
 
 use super::batches::{RestoreBatches, set_content_op, unfinished_restore};
 use super::problems::Problems;
@@ -8,8 +8,9 @@ use larder_core::{Error, Location, MINUTE_NS, Node, NodeId, OpId, Result, Timest
 use larder_store::Op;
 use larder_store::catalog::{Deleted, NewNode, PAGE_SIZE, XattrMode, paginate};
 
-/// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children first, and
-/// a busy disk may slow it down. Restoring too much does less harm than restoring too little.
+/// Deletions at most this many nanoseconds apart count as one operation. `rm -r` deletes children
+/// first, and a busy disk may slow it down. Restoring too much does less harm than restoring too
+/// little.
 const SAME_DELETION_NS: i64 = MINUTE_NS;
 
 /// Selects which children of a folder to restore.
@@ -17,8 +18,8 @@ const SAME_DELETION_NS: i64 = MINUTE_NS;
 pub(super) enum RestoreScope {
     /// Nodes that were deleted between these two times, inclusive.
     Between(Timestamp, Timestamp),
-    /// Nodes that were deleted at or after this time. Used to complete an earlier restore that did not
-    /// finish.
+    /// Nodes that were deleted at or after this time. Used to complete an earlier restore that did
+    /// not finish.
     Resume(Timestamp),
 }
 
@@ -31,9 +32,9 @@ impl RestoreScope {
 }
 
 impl History<'_> {
-    /// Returns the time range of the run of deletions that ended with the deletion of the folder `root`. The
-    /// run starts after the last pause longer than `SAME_DELETION_NS` in which nothing below the folder was
-    /// deleted.
+    /// Returns the time range of the run of deletions that ended with the deletion of the folder
+    /// `root`. The run starts after the last pause longer than `SAME_DELETION_NS` in which nothing
+    /// below the folder was deleted.
     pub(super) fn deletion_run(&self, root: &Node) -> Result<RestoreScope> {
         if let Some(start) = unfinished_restore(self.catalog(), root.id)? {
             return Ok(RestoreScope::Resume(start));
@@ -136,7 +137,8 @@ impl<'a> TreeRestore<'a> {
     /// Restores a deleted name to its folder, with the nodes that were deleted with it.
     ///
     /// # Errors
-    /// `NotFound` if it was restored meanwhile or has left the history; `Exists` if the name is taken.
+    /// `NotFound` if it was restored meanwhile or has left the history; `Exists` if the name is
+    /// taken.
     pub(super) fn restore_deletion(&mut self, deletion: &Deleted) -> Result<()> {
         let not_found = || Error::not_found(format!("{} is no longer deleted", deletion.name));
         let node = self
@@ -162,8 +164,8 @@ impl<'a> TreeRestore<'a> {
         while let Some(folder) = folders.pop() {
             match scope {
                 RestoreScope::Between(start, end) => {
-                    // Entries that are still present came back with the folder, which was deleted atomically.
-                    // In that case, earlier deletions were separate operations.
+                    // Entries that are still present came back with the folder, which was deleted
+                    // atomically. In that case, earlier deletions were separate operations.
                     let present = self.count_entries(folder)?;
                     self.outcome.recreated += present;
                     self.restore_deleted_between(
@@ -193,9 +195,9 @@ impl<'a> TreeRestore<'a> {
             .try_fold(0, |count, entry| entry.map(|_| count + 1))
     }
 
-    /// Restores the nodes that were deleted from the folder during the time range `time_range`, using the
-    /// last deletion of each name. If the range is `None`, restores nothing and only counts the deletions as
-    /// skipped.
+    /// Restores the nodes that were deleted from the folder during the time range `time_range`,
+    /// using the last deletion of each name. If the range is `None`, restores nothing and only
+    /// counts the deletions as skipped.
     fn restore_deleted_between(
         &mut self,
         folder: NodeId,
@@ -207,8 +209,8 @@ impl<'a> TreeRestore<'a> {
         self.history.for_each_deleted(folder, |deletion, node| {
             skipped += 1;
             if time_range.is_some_and(|(start, end)| (start..=end).contains(&deletion.at)) {
-                // Deletions are sorted by name and then by time, so a later deletion of the same name
-                // replaces the previous one.
+                // Deletions are sorted by name and then by time, so a later deletion of the same
+                // name replaces the previous one.
                 to_restore.pop_if(|(previous, _)| previous.name == deletion.name);
                 to_restore.push((deletion, node));
             }
@@ -255,9 +257,9 @@ impl<'a> TreeRestore<'a> {
         set_content_op(&current, state).map_or(Ok(()), |op| self.batches.push(op))
     }
 
-    /// Creates node `id` as a copy of `state`, without the members of a folder. The copy keeps the ACLs, and on
-    /// a server also the owner, because a different owner might gain access to private data. A device cannot
-    /// choose the owner.
+    /// Creates node `id` as a copy of `state`, without the members of a folder. The copy keeps the
+    /// ACLs, and on a server also the owner, because a different owner might gain access to private
+    /// data. A device cannot choose the owner.
     pub(super) fn copy(
         &mut self,
         state: &Node,

@@ -1,5 +1,5 @@
-//! Rejects commits that change a file in use by a mount, and blocks new locks until a commit is applied.
-//! WebDAV locks themselves are checked by the catalog.
+//! Rejects commits that change a file in use by a mount, and blocks new locks until a commit is
+//! applied. WebDAV locks themselves are checked by the catalog.
 
 use super::Locks;
 use crate::{Actor, Frontend, is_within};
@@ -24,16 +24,16 @@ enum CommitGuard<'a> {
 }
 
 impl Permit<'_> {
-    /// Returns the commit's lock precondition. If there are no locks, this only reads a flag, which is safe
-    /// because the permit blocks new locks.
+    /// Returns the commit's lock precondition. If there are no locks, this only reads a flag, which
+    /// is safe because the permit blocks new locks.
     pub(crate) fn precondition(&self, actor: &Actor) -> Option<Expect> {
         (!self.locks.catalog.locks().is_empty()).then(|| Expect::Unlocked(self.locks.holder(actor)))
     }
 }
 
 impl Locks {
-    /// Checks that no mount is using the files that `ops` change. Apply the commit while holding the permit,
-    /// but release the permit before waiting for durability.
+    /// Checks that no mount is using the files that `ops` change. Apply the commit while holding
+    /// the permit, but release the permit before waiting for durability.
     ///
     /// # Errors
     /// `Locked`; catalog errors.
@@ -56,7 +56,8 @@ impl Locks {
         })
     }
 
-    /// Checks locks early for a commit that is expensive to prepare. The commit itself checks again.
+    /// Checks locks early for a commit that is expensive to prepare. The commit itself checks
+    /// again.
     ///
     /// # Errors
     /// `Locked`; catalog errors.
@@ -68,11 +69,12 @@ impl Locks {
         self.holder(actor).check_commit(&*self.catalog, ops)
     }
 
-    /// Checks that no lock prevents `actor` from changing `node` and, if `deep`, everything below it.
+    /// Checks that no lock prevents `actor` from changing `node` and, if `deep`, everything below
+    /// it.
     ///
     /// # Errors
-    /// `Locked` if the actor does not present the token of a covering lock, unless that lock exempts the
-    /// actor's user.
+    /// `Locked` if the actor does not present the token of a covering lock, unless that lock
+    /// exempts the actor's user.
     pub fn check(&self, actor: &Actor, node: NodeId, deep: bool) -> Result<()> {
         if self.catalog.locks().is_empty() {
             return Ok(());
@@ -97,9 +99,9 @@ impl Locks {
         }
     }
 
-    /// Returns true if a frontend other than a mount is removing a folder recursively. Such a commit must run
-    /// exclusively. Otherwise a mount could create or move a file into the folder after the check, and the
-    /// file would be lost while open.
+    /// Returns true if a frontend other than a mount is removing a folder recursively. Such a
+    /// commit must run exclusively. Otherwise a mount could create or move a file into the folder
+    /// after the check, and the file would be lost while open.
     fn removes_tree(&self, actor: &Actor, ops: &[Op]) -> bool {
         let is_folder = |parent, name| {
             self.catalog
@@ -133,15 +135,16 @@ impl Locks {
         Ok(())
     }
 
-    /// Returns the error for changing a file that a mount is using, or a folder that contains such a file.
+    /// Returns the error for changing a file that a mount is using, or a folder that contains such
+    /// a file.
     pub(super) fn in_use_error(&self, node: NodeId) -> Error {
         let name = self.catalog.node(node).ok().and_then(|node| node.name);
         let file_name = name.map_or_else(|| "the file".to_owned(), |name| name.to_string());
         locked_error(format!("{file_name} is in use in a mount"))
     }
 
-    /// Returns true if a mount has `node` locked or open for writing. If `deep` is set, also returns true if
-    /// a mount has any file below `node` open for writing.
+    /// Returns true if a mount has `node` locked or open for writing. If `deep` is set, also
+    /// returns true if a mount has any file below `node` open for writing.
     pub(super) fn is_busy(&self, node: NodeId, deep: bool) -> Result<bool> {
         if self.files_in_use.is_busy(node) {
             return Ok(true);

@@ -1,7 +1,7 @@
 //! WebDAV locks. They expire by the monotonic clock, survive restarts, and apply to every frontend.
 //!
-//! The catalog stores the locks and rejects changes that violate them. This module acquires and releases
-//! locks. `check` prevents conflicts between locks and files that are open in a mount.
+//! The catalog stores the locks and rejects changes that violate them. This module acquires and
+//! releases locks. `check` prevents conflicts between locks and files that are open in a mount.
 
 mod check;
 
@@ -44,9 +44,9 @@ pub struct Locks {
     random: fn(&mut [u8]),
     /// The files that mounts have open for writing or locked.
     files_in_use: Arc<FilesInUse>,
-    /// Commits hold this in shared mode. It is held exclusively to acquire a WebDAV lock or to open a file.
-    /// This ensures that lock requests and opens see each other, and that all previously permitted commits
-    /// have been applied.
+    /// Commits hold this in shared mode. It is held exclusively to acquire a WebDAV lock or to open
+    /// a file. This ensures that lock requests and opens see each other, and that all previously
+    /// permitted commits have been applied.
     commit_lock: Arc<RwLock<()>>,
 }
 
@@ -76,8 +76,8 @@ impl Locks {
         }
     }
 
-    /// Loads the locks left by a previous process. Within the same boot, their monotonic deadlines still
-    /// apply. After a reboot, expiry is based on `now`, the accepted wall-clock time.
+    /// Loads the locks left by a previous process. Within the same boot, their monotonic deadlines
+    /// still apply. After a reboot, expiry is based on `now`, the accepted wall-clock time.
     pub(crate) fn load(deps: &DriveDeps, now: Timestamp) -> Result<()> {
         let catalog = &*deps.catalog;
         let uptime = deps.clock.monotonic();
@@ -119,8 +119,8 @@ impl Locks {
     /// Acquires a lock. The lock is durable when this returns.
     ///
     /// # Errors
-    /// `Locked`, naming the holder; `NotFound`; `Invalid` if the owner description is too long; `NoSpace`
-    /// above 10,000 locks in total or 1,000 for the actor's user.
+    /// `Locked`, naming the holder; `NotFound`; `Invalid` if the owner description is too long;
+    /// `NoSpace` above 10,000 locks in total or 1,000 for the actor's user.
     pub fn acquire(&self, actor: &Actor, request: LockRequest) -> Result<Lock> {
         self.acquire_inner(actor, request, false)
     }
@@ -197,8 +197,8 @@ impl Locks {
             .inspect_err(|_| {
                 let _exclusive = self.commit_lock.write();
                 self.catalog.locks().forget(&lock.token);
-                // If the disk has failed, this release fails too. The next startup then finds the lock
-                // unconfirmed and drops it.
+                // If the disk has failed, this release fails too. The next startup then finds the
+                // lock unconfirmed and drops it.
                 let _ = self.apply(LockOp::Release(lock.token.clone()));
             })?;
         Ok(lock)
@@ -262,8 +262,8 @@ impl Locks {
         self.release_durably(exclusive, vec![held.lock.token])
     }
 
-    /// Breaks and returns every lock that blocks changes to `node`: locks on or below it, and deep locks on
-    /// its ancestors.
+    /// Breaks and returns every lock that blocks changes to `node`: locks on or below it, and deep
+    /// locks on its ancestors.
     ///
     /// # Errors
     /// Catalog errors, in which case no lock is broken.
@@ -323,8 +323,9 @@ impl Locks {
         ))
     }
 
-    /// Returns up to `max` locks that cover everything in `folder`, preferring locks held by `user`. An
-    /// entry's locks are these plus [`Locks::on_node`], so a listing only needs to call this once per folder.
+    /// Returns up to `max` locks that cover everything in `folder`, preferring locks held by
+    /// `user`. An entry's locks are these plus [`Locks::on_node`], so a listing only needs to call
+    /// this once per folder.
     pub fn inherited_from(&self, folder: NodeId, user: &str, max: usize) -> Result<Vec<Lock>> {
         if self.catalog.locks().is_empty() {
             return Ok(Vec::new());
@@ -350,8 +351,8 @@ impl Locks {
             .pop())
     }
 
-    /// Returns the tokens in `tokens` whose locks cover `node`, preserving their order. If `deep` is set, the
-    /// locks must also cover everything below the node. Walks up the tree only once.
+    /// Returns the tokens in `tokens` whose locks cover `node`, preserving their order. If `deep`
+    /// is set, the locks must also cover everything below the node. Walks up the tree only once.
     pub fn covering_tokens(
         &self,
         tokens: &[&str],
@@ -368,9 +369,9 @@ impl Locks {
         Ok(found.map(|held| held.lock.token.clone()).collect())
     }
 
-    /// Returns the root of a lock that would block `actor` from changing `node`. Considers locks on `node`,
-    /// deep locks on its ancestors and, if `deep`, locks below it. The user's own locks do not block if the
-    /// actor presents their token or they exempt the user.
+    /// Returns the root of a lock that would block `actor` from changing `node`. Considers locks on
+    /// `node`, deep locks on its ancestors and, if `deep`, locks below it. The user's own locks do
+    /// not block if the actor presents their token or they exempt the user.
     pub fn blocking_root(&self, actor: &Actor, node: NodeId, deep: bool) -> Result<Option<NodeId>> {
         let ancestors = ancestors(&*self.catalog, node)?;
         let locks = self.current();

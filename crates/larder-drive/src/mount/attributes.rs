@@ -1,5 +1,6 @@
-//! Attributes and extended attributes in a mount. The owner, mode and times of a new file are buffered in
-//! `live_attrs` until its first commit, because tools that copy files set them one at a time.
+//! Attributes and extended attributes in a mount. The owner, mode and times of a new file are
+//! buffered in `live_attrs` until its first commit, because tools that copy files set them one at a
+//! time.
 //!
 //! See `docs/decisions/0143-commit-attributes-with-content.md`.
 
@@ -14,18 +15,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl WorkingFile {
-    /// Defers a new file's attributes to its first commit. Returns false if the file is not new. Runs on the
-    /// threads that read kernel requests, so it may wait for the disk but never for a server.
+    /// Defers a new file's attributes to its first commit. Returns false if the file is not new.
+    /// Runs on the threads that read kernel requests, so it may wait for the disk but never for a
+    /// server.
     fn defer_attrs(&self, attrs: &Attrs) -> bool {
         let is_new = self.live.lock().is_new();
-        // Take the lock, because a commit that has already read the deferred attributes would otherwise drop
-        // the new ones.
+        // Take the lock, because a commit that has already read the deferred attributes would
+        // otherwise drop the new ones.
         let _guard = is_new.then(|| self.publish_lock.lock());
         self.live.lock().defer(attrs, self.shared.drive.now())
     }
 
-    /// Returns the mtime to commit for data written at `written_at`, taking into account that another
-    /// frontend may have set the mtime since.
+    /// Returns the mtime to commit for data written at `written_at`, taking into account that
+    /// another frontend may have set the mtime since.
     pub(super) fn mtime_to_commit(&self, written_at: Timestamp) -> Timestamp {
         let is_current_mtime = |mtime: &Timestamp| {
             self.shared
@@ -38,9 +40,9 @@ impl WorkingFile {
         external.filter(is_current_mtime).unwrap_or(written_at)
     }
 
-    /// Returns the operation that preserves the ctime that stat(2) has reported for this file's changes. The
-    /// commit may happen much later, when the kernel has already cached that time. Returns `None` if the node
-    /// no longer exists.
+    /// Returns the operation that preserves the ctime that stat(2) has reported for this file's
+    /// changes. The commit may happen much later, when the kernel has already cached that time.
+    /// Returns `None` if the node no longer exists.
     pub(super) fn preserve_ctime_op(&self) -> Result<Option<Op>> {
         let Some(node) = existing(self.shared.drive.catalog().node(self.id))? else {
             return Ok(None);
@@ -56,8 +58,9 @@ impl WorkingFile {
 }
 
 impl Mount {
-    /// Returns the node. For an open file, the size and times are live, and the manifest root has no extents
-    /// while there are unpublished writes. An open file is found even after its last name is removed.
+    /// Returns the node. For an open file, the size and times are live, and the manifest root has
+    /// no extents while there are unpublished writes. An open file is found even after its last
+    /// name is removed.
     ///
     /// # Errors
     /// `NotFound`.
@@ -69,8 +72,8 @@ impl Mount {
             .then(|| self.drive.catalog().node(id));
         match self.table.live_node(id) {
             Ok(Some(node)) => Ok(node),
-            // The node was read from the catalog before the table of open files was consulted, so no handle
-            // can have older content open.
+            // The node was read from the catalog before the table of open files was consulted, so
+            // no handle can have older content open.
             Ok(None) => committed_node.unwrap_or_else(|| self.drive.catalog().node(id)),
             Err(error) if error.kind() == ErrorKind::NotFound => self
                 .table
@@ -81,8 +84,8 @@ impl Mount {
         }
     }
 
-    /// Sets attributes. Times that are set here survive the commit of earlier writes. Attributes of a new
-    /// file are stored when it is published.
+    /// Sets attributes. Times that are set here survive the commit of earlier writes. Attributes of
+    /// a new file are stored when it is published.
     ///
     /// # Errors
     /// `NotFound`; `NoSpace`; `Locked`.
@@ -92,14 +95,15 @@ impl Mount {
         }
         let op = Op::SetAttrs { node: id, attrs };
         let file = self.table.find(id);
-        // Wait for any content or atime commit in progress, which would otherwise overwrite the new times.
+        // Wait for any content or atime commit in progress, which would otherwise overwrite the new
+        // times.
         let sets_times = attrs.mtime.is_some() || attrs.atime.is_some();
         let _guard = file
             .as_ref()
             .filter(|_| sets_times)
             .map(|file| file.commit_lock.lock());
-        // Copy tools set the times, owner and mode before closing a file. Committing each separately would
-        // take longer than committing a small file's content.
+        // Copy tools set the times, owner and mode before closing a file. Committing each
+        // separately would take longer than committing a small file's content.
         if file.as_ref().is_some_and(|file| file.defer_attrs(&attrs)) {
             return self.node(id);
         }
@@ -109,7 +113,8 @@ impl Mount {
         match (result, self.table.find(id)) {
             (Ok(_), Some(file)) => file.live.lock().record_attrs(&attrs, self.drive.now()),
             (Ok(_), None) => {}
-            // A file that lost its name before it was ever published has its attributes only in memory.
+            // A file that lost its name before it was ever published has its attributes only in
+            // memory.
             (Err(error), Some(file)) if error.kind() == ErrorKind::NotFound => {
                 return Ok(file
                     .live
@@ -121,12 +126,13 @@ impl Mount {
         self.node(id)
     }
 
-    /// Truncates or extends a file, through `handle` if given. Without a handle, the new size is published
-    /// immediately, unless the file is open for writing in this mount. In that case it is published with the
-    /// writers' changes.
+    /// Truncates or extends a file, through `handle` if given. Without a handle, the new size is
+    /// published immediately, unless the file is open for writing in this mount. In that case it is
+    /// published with the writers' changes.
     ///
     /// # Errors
-    /// `NotFound`; `IsADirectory` or `Invalid` if the node is not a file; `TooLarge`; `NoSpace`; `Locked`.
+    /// `NotFound`; `IsADirectory` or `Invalid` if the node is not a file; `TooLarge`; `NoSpace`;
+    /// `Locked`.
     pub fn set_size(
         &self,
         actor: &Actor,
@@ -171,8 +177,8 @@ impl Mount {
     /// Sets an extended attribute.
     ///
     /// # Errors
-    /// `Exists` or `NotFound` if the attribute's presence does not match [`Xattr::mode`]; `Invalid` for a
-    /// value that is too long; `NoSpace` if the node has too many attributes; `Locked`.
+    /// `Exists` or `NotFound` if the attribute's presence does not match [`Xattr::mode`]; `Invalid`
+    /// for a value that is too long; `NoSpace` if the node has too many attributes; `Locked`.
     pub fn set_xattr(&self, actor: &Actor, id: NodeId, xattr: Xattr<'_>) -> Result<()> {
         if let Some(file) = self.unlinked_file(id)? {
             return file.live.lock().set_xattr(xattr, self.drive.now());
@@ -205,8 +211,8 @@ impl Mount {
         )
     }
 
-    /// Returns the open file of a node whose last name was removed through this mount. `None` if the file is
-    /// not open, or if another frontend has restored it.
+    /// Returns the open file of a node whose last name was removed through this mount. `None` if
+    /// the file is not open, or if another frontend has restored it.
     fn unlinked_file(&self, id: NodeId) -> Result<Option<Arc<WorkingFile>>> {
         match self
             .table

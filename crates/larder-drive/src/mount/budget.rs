@@ -1,5 +1,5 @@
-//! Memory budgets shared by all open files of a mount. Callers never wait for memory. When a budget is
-//! exhausted, written data spills to a staging file, and manifests are reloaded on demand.
+//! Memory budgets shared by all open files of a mount. Callers never wait for memory. When a budget
+//! is exhausted, written data spills to a staging file, and manifests are reloaded on demand.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,7 +1,9 @@
-//! Publishes the changes of an open file by storing them as chunks and then making one catalog commit.
+//! Publishes the changes of an open file by storing them as chunks and then making one catalog
+//! commit.
 //!
-//! Writes continue during a commit. The changes being stored are frozen in their own layer, and new writes go
-//! to a layer above it. If the commit fails, no changes are lost, and the next commit stores them.
+//! Writes continue during a commit. The changes being stored are frozen in their own layer, and new
+//! writes go to a layer above it. If the commit fails, no changes are lost, and the next commit
+//! stores them.
 
 use super::data::layer::{BackingStore, Fragment, Layer};
 use super::data::{Base, is_unreadable_content, walk};
@@ -17,8 +19,8 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Maximum number of committed bytes that an append stream keeps in memory. Beyond this, the next append
-/// rereads them from the chunk store.
+/// Maximum number of committed bytes that an append stream keeps in memory. Beyond this, the next
+/// append rereads them from the chunk store.
 const MAX_RETAINED_TAIL_BYTES: u64 = 64 * 1024;
 
 /// Maximum number of commit attempts if the file's name keeps being removed or taken.
@@ -44,7 +46,8 @@ struct Snapshot {
     layer: Arc<Layer>,
     base: Base,
     staged: StagingSnapshot,
-    /// The start offset and bytes of the append stream, which buffers the data at the end of the file.
+    /// The start offset and bytes of the append stream, which buffers the data at the end of the
+    /// file.
     stream_tail: (u64, Vec<u8>),
     mtime: Timestamp,
     lease: Arc<Lease>,
@@ -97,11 +100,12 @@ impl ChunkIo for SnapshotIo<'_> {
 }
 
 impl WorkingFile {
-    /// Commits the file's changes, and returns false if there are none. Concurrent writes are left for the
-    /// next commit. An unlinked file is not committed, because no frontend could see the result.
+    /// Commits the file's changes, and returns false if there are none. Concurrent writes are left
+    /// for the next commit. An unlinked file is not committed, because no frontend could see the
+    /// result.
     ///
-    /// If existing content is unreadable, the commit still succeeds as long as the new data shares no chunk
-    /// with it, as with an append.
+    /// If existing content is unreadable, the commit still succeeds as long as the new data shares
+    /// no chunk with it, as with an append.
     ///
     /// # Errors
     /// `NoSpace` and other store errors. The changes remain readable and uncommitted.
@@ -117,8 +121,8 @@ impl WorkingFile {
         result
     }
 
-    /// Stores the changes for use in a separate file, substituting zeros for unreadable content. Returns
-    /// `None` if there are no changes. The changes remain uncommitted in this file.
+    /// Stores the changes for use in a separate file, substituting zeros for unreadable content.
+    /// Returns `None` if there are no changes. The changes remain uncommitted in this file.
     pub(super) fn salvage(&self) -> Result<Option<StoredChanges>> {
         let _guard = self.commit_lock.lock();
         if self.is_saved() {
@@ -140,8 +144,8 @@ impl WorkingFile {
         if self.is_published(durability) {
             return Ok(false);
         }
-        // Pin before checking for removal, so that the versions that are current at the time of the check are
-        // not purged.
+        // Pin before checking for removal, so that the versions that are current at the time of the
+        // check are not purged.
         let pin = self.shared.drive.commits().pin_snapshot();
         if self.is_removed()? {
             return Ok(false);
@@ -154,8 +158,8 @@ impl WorkingFile {
         });
         let (manifest, root) = published.inspect_err(|_| self.unfreeze())?;
         let Some(root) = root else {
-            // The file was removed, so the catalog does not refer to the new chunks. The changes stay
-            // uncommitted, and the lease protects their chunks.
+            // The file was removed, so the catalog does not refer to the new chunks. The changes
+            // stay uncommitted, and the lease protects their chunks.
             self.set_base(&snapshot, manifest);
             return Ok(false);
         };
@@ -166,8 +170,8 @@ impl WorkingFile {
         Ok(true)
     }
 
-    /// Returns true if there is nothing to publish. On close, also marks a version published by an earlier
-    /// fsync as final rather than interim.
+    /// Returns true if there is nothing to publish. On close, also marks a version published by an
+    /// earlier fsync as final rather than interim.
     fn is_published(&self, durability: Durability) -> bool {
         let mut data = self.data.lock();
         let is_clean = data.is_clean();
@@ -177,7 +181,8 @@ impl WorkingFile {
         is_clean
     }
 
-    /// Stores the changes as chunks without publishing them, to keep the layers and the staging file small.
+    /// Stores the changes as chunks without publishing them, to keep the layers and the staging
+    /// file small.
     ///
     /// # Errors
     /// Same as [`WorkingFile::commit`].
@@ -196,8 +201,8 @@ impl WorkingFile {
         self.data.lock().is_clean() || self.is_removed().unwrap_or(false)
     }
 
-    /// Returns true if the file's last name was removed locally, so that no frontend can see its content.
-    /// Returns false for a file that the server removed, because local changes revive it.
+    /// Returns true if the file's last name was removed locally, so that no frontend can see its
+    /// content. Returns false for a file that the server removed, because local changes revive it.
     pub(super) fn is_removed(&self) -> Result<bool> {
         let catalog = self.shared.drive.catalog();
         let Some(id) = self.commit_target() else {
@@ -209,9 +214,9 @@ impl WorkingFile {
         Ok(node.nlink == 0 && !self.shared.drive.is_removed_on_server(id)?)
     }
 
-    /// Returns the operation that revives a file that the server removed, under its old name or a free
-    /// numbered name. Returns `None` if the server did not remove it. `name_conflicts` counts the previous
-    /// attempts that found the name taken.
+    /// Returns the operation that revives a file that the server removed, under its old name or a
+    /// free numbered name. Returns `None` if the server did not remove it. `name_conflicts` counts
+    /// the previous attempts that found the name taken.
     fn revive_op(&self, name_conflicts: u32) -> Result<Option<Op>> {
         let catalog = self.shared.drive.catalog();
         if !self.shared.drive.is_removed_on_server(self.id)? {
@@ -227,8 +232,8 @@ impl WorkingFile {
             .is_ok_and(|folder| folder.nlink > 0)
         {
             node.parent = NodeId::ROOT;
-            // The file is revived in the root, where this device's rules may hide its old name. In that case,
-            // start with a numbered name.
+            // The file is revived in the root, where this device's rules may hide its old name. In
+            // that case, start with a numbered name.
             first_number = first_number.max(u32::from(self.shared.drive.tree().is_hidden(&node)));
         }
         for number in first_number..=MAX_NUMBERED_NAMES {
@@ -360,8 +365,8 @@ impl WorkingFile {
                 .chain(deferred)
                 .chain([content])
                 .collect();
-            // Locks were checked when the file was opened for writing, and no lock can have been acquired
-            // since then.
+            // Locks were checked when the file was opened for writing, and no lock can have been
+            // acquired since then.
             match self
                 .shared
                 .drive
@@ -371,7 +376,8 @@ impl WorkingFile {
                 Ok(committed) => {
                     self.live.lock().mark_published();
                     if is_revived {
-                        // Notify the kernel, which does not expect this name because no process created it.
+                        // Notify the kernel, which does not expect this name because no process
+                        // created it.
                         self.shared.drive.subscribers().notify(&committed.changes);
                     }
                     return Ok(true);
@@ -380,8 +386,8 @@ impl WorkingFile {
                 Err(error) if error.kind() == ErrorKind::Exists && is_revived => {
                     name_conflicts += 1
                 }
-                // The file was removed after the initial check. If the server removed it, the next attempt
-                // revives it. A local removal is final.
+                // The file was removed after the initial check. If the server removed it, the next
+                // attempt revives it. A local removal is final.
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     if self.is_removed()? {
                         return Ok(false);
@@ -451,8 +457,8 @@ impl WorkingFile {
         self.live
             .lock()
             .record_commit(data.size - data.hole_bytes, has_newer_changes);
-        // Another frontend may already have published a newer version, so recheck the catalog on the next
-        // access.
+        // Another frontend may already have published a newer version, so recheck the catalog on
+        // the next access.
         self.stale.store(true, Ordering::Release);
     }
 }

@@ -14,12 +14,12 @@ use std::sync::atomic::Ordering;
 const MAX_OPEN_ATTEMPTS: u32 = 3;
 
 impl Mount {
-    /// Creates and opens a file. If opened for writing, the file is a draft that other frontends cannot see
-    /// until [`Mount::flush`], [`Mount::fsync`] or [`Mount::release`] publishes it.
+    /// Creates and opens a file. If opened for writing, the file is a draft that other frontends
+    /// cannot see until [`Mount::flush`], [`Mount::fsync`] or [`Mount::release`] publishes it.
     ///
     /// # Errors
-    /// `Exists`; `NotFound` if the parent does not exist; `NotADirectory` if the parent is not a folder;
-    /// `Locked`.
+    /// `Exists`; `NotFound` if the parent does not exist; `NotADirectory` if the parent is not a
+    /// folder; `Locked`.
     pub fn create(
         &self,
         actor: &Actor,
@@ -44,8 +44,8 @@ impl Mount {
             &mut new_node,
             umask,
         )?;
-        // Mark the file as in use before the commit. If another frontend replaced the draft, it would be lost
-        // permanently.
+        // Mark the file as in use before the commit. If another frontend replaced the draft, it
+        // would be lost permanently.
         let _writing = flags
             .is_modifying()
             .then(|| self.drive.files_in_use().mark_writing(id));
@@ -72,7 +72,8 @@ impl Mount {
             // Mark the file dirty, so that closing publishes it even if nothing is written.
             let mut data = file.data.lock();
             data.generation += 1;
-            // Do this before releasing the lock, because `sync_all` may publish the file right away.
+            // Do this before releasing the lock, because `sync_all` may publish the file right
+            // away.
             file.live.lock().mark_created();
         }
         Ok((node, self.table.add(OpenHandle { file, flags })))
@@ -81,9 +82,9 @@ impl Mount {
     /// Opens a file without fetching any content.
     ///
     /// # Errors
-    /// `NotFound`; `Conflict` if another frontend removed the file; `IsADirectory` or `Invalid` if the node
-    /// is not a file. When opening for writing: `Locked`, `ReadOnly`, or `Unavailable` on a device that has
-    /// not yet received node ids from its server.
+    /// `NotFound`; `Conflict` if another frontend removed the file; `IsADirectory` or `Invalid` if
+    /// the node is not a file. When opening for writing: `Locked`, `ReadOnly`, or `Unavailable` on
+    /// a device that has not yet received node ids from its server.
     pub fn open(&self, actor: &Actor, id: NodeId, flags: OpenFlags) -> Result<Handle> {
         if flags.is_modifying() {
             self.drive.check_writable()?;
@@ -94,12 +95,12 @@ impl Mount {
             let handle = self.open_handle(id, flags)?;
             match self.prepare_handle(actor, handle, tries == MAX_OPEN_ATTEMPTS) {
                 Ok(true) => return Ok(handle),
-                // Another frontend just replaced the file, and other handles may be keeping the old content.
-                // Open it again.
+                // Another frontend just replaced the file, and other handles may be keeping the old
+                // content. Open it again.
                 Ok(false) => drop(self.release(handle)),
                 Err(error) => {
-                    // The caller gets no handle, so release it here. The original error is more useful than a
-                    // release error.
+                    // The caller gets no handle, so release it here. The original error is more
+                    // useful than a release error.
                     let _ = self.release(handle);
                     return Err(error);
                 }
@@ -107,22 +108,22 @@ impl Mount {
         }
     }
 
-    /// Checks that a handle may change its file, and truncates the file if the flags demand it. Returns false
-    /// if the file was replaced in the meantime, unless `is_last_attempt` is set.
+    /// Checks that a handle may change its file, and truncates the file if the flags demand it.
+    /// Returns false if the file was replaced in the meantime, unless `is_last_attempt` is set.
     fn prepare_handle(&self, actor: &Actor, handle: Handle, is_last_attempt: bool) -> Result<bool> {
         let open = self.table.handle(handle)?;
         let file = &open.file;
         if open.flags.is_modifying() {
-            // Check only after registering as a writer, so that this open and a concurrent lock request
-            // cannot miss each other. Any commit that passed its check earlier has now finished, and must be
-            // picked up before writing.
+            // Check only after registering as a writer, so that this open and a concurrent lock
+            // request cannot miss each other. Any commit that passed its check earlier has now
+            // finished, and must be picked up before writing.
             self.drive.locks().check_after_commits(actor, file.id)?;
             if !is_last_attempt && file.is_replaced() {
                 return Ok(false);
             }
-            // Such a commit may also have removed the file or an ancestor, in which case later writes would
-            // be lost. A device only finds out later, and then revives the file. Read `unlinked_locally`
-            // last, because that flag is set before this mount removes the file.
+            // Such a commit may also have removed the file or an ancestor, in which case later
+            // writes would be lost. A device only finds out later, and then revives the file. Read
+            // `unlinked_locally` last, because that flag is set before this mount removes the file.
             let is_gone = file.is_removed()?
                 || (!self.shared.is_mirror && !is_in_tree(self.drive.catalog(), file.id)?);
             if is_gone && !file.unlinked_locally.load(Ordering::Acquire) {
@@ -164,8 +165,8 @@ impl Mount {
         Ok(Arc::new(WorkingFile::new(self.shared.clone(), node, pin)))
     }
 
-    /// Returns true if a write through `handle` may have to wait, either for a server or for space on a
-    /// device's full disk. `offset` is the offset of the write, or `None` for an append.
+    /// Returns true if a write through `handle` may have to wait, either for a server or for space
+    /// on a device's full disk. `offset` is the offset of the write, or `None` for an append.
     pub fn may_wait(&self, handle: Handle, offset: Option<u64>) -> bool {
         self.drive.chunks().has_waiting_writer()
             || self
@@ -174,12 +175,12 @@ impl Mount {
                 .is_ok_and(|open| open.file.may_wait(offset))
     }
 
-    /// Writes `data` at `offset`. Returns the number of bytes written, which is less than the length of
-    /// `data` only if writing the rest failed.
+    /// Writes `data` at `offset`. Returns the number of bytes written, which is less than the
+    /// length of `data` only if writing the rest failed.
     ///
     /// # Errors
-    /// `Invalid` for an invalid handle; `TooLarge`; `NoSpace`; store errors, including those from storing the
-    /// data of earlier writes.
+    /// `Invalid` for an invalid handle; `TooLarge`; `NoSpace`; store errors, including those from
+    /// storing the data of earlier writes.
     pub fn write(&self, handle: Handle, offset: u64, data: &[u8]) -> Result<usize> {
         self.table.writer(handle)?.file.write(Some(offset), data)
     }
@@ -193,8 +194,8 @@ impl Mount {
         self.table.writer(handle)?.file.write(None, data)
     }
 
-    /// Publishes all changes to the file, as on close(2). On return, they are visible to other frontends and
-    /// survive a process crash.
+    /// Publishes all changes to the file, as on close(2). On return, they are visible to other
+    /// frontends and survive a process crash.
     ///
     /// # Errors
     /// `NoSpace` and other store errors. The changes remain readable, and later calls retry.
@@ -219,15 +220,15 @@ impl Mount {
         self.drive.chunks().sync()
     }
 
-    /// Closes a handle. The last writing handle publishes any changes that [`Mount::flush`] has not already
-    /// published at close(2). Other handles do not publish, because the kernel sends a release some time
-    /// after the close, when another process may be in the middle of writing.
+    /// Closes a handle. The last writing handle publishes any changes that [`Mount::flush`] has not
+    /// already published at close(2). Other handles do not publish, because the kernel sends a
+    /// release some time after the close, when another process may be in the middle of writing.
     ///
     /// # Errors
-    /// Same as [`Mount::flush`]. The handle is closed regardless. Unpublished changes are kept, and other
-    /// frontends cannot modify the file until they are stored. Storing is retried by [`Mount::sync_all`] and
-    /// [`UnsavedFiles::retry`](crate::UnsavedFiles::retry), on the next close of the file, and after another
-    /// file is stored successfully.
+    /// Same as [`Mount::flush`]. The handle is closed regardless. Unpublished changes are kept, and
+    /// other frontends cannot modify the file until they are stored. Storing is retried by
+    /// [`Mount::sync_all`] and [`UnsavedFiles::retry`](crate::UnsavedFiles::retry), on the next
+    /// close of the file, and after another file is stored successfully.
     pub fn release(&self, handle: Handle) -> Result<()> {
         if self.try_close_reader(handle) {
             return Ok(());
@@ -240,8 +241,8 @@ impl Mount {
         } else {
             Ok(false)
         };
-        // Allow other frontends to modify the file only now, since the commit above would have overwritten
-        // their change.
+        // Allow other frontends to modify the file only now, since the commit above would have
+        // overwritten their change.
         self.close(open);
         if result.as_ref().is_ok_and(|stored| *stored) {
             // A successful commit suggests that space is available again.
@@ -251,8 +252,8 @@ impl Mount {
         if is_writer { result.map(drop) } else { Ok(()) }
     }
 
-    /// Closes a read-only handle if its file has no unpublished changes. Otherwise does nothing and returns
-    /// false, and the caller must use [`Mount::release`]. Never waits for a server.
+    /// Closes a read-only handle if its file has no unpublished changes. Otherwise does nothing and
+    /// returns false, and the caller must use [`Mount::release`]. Never waits for a server.
     pub fn try_close_reader(&self, handle: Handle) -> bool {
         let Ok(open) = self.table.handle(handle) else {
             return false;
@@ -312,8 +313,8 @@ impl Mount {
         result.and(self.drive.chunks().sync())
     }
 
-    /// Publishes a draft that is about to get another name, so that other frontends see a file under that
-    /// name.
+    /// Publishes a draft that is about to get another name, so that other frontends see a file
+    /// under that name.
     ///
     /// # Errors
     /// Store errors; `Conflict` if the draft changed concurrently.
@@ -326,8 +327,8 @@ impl Mount {
         {
             return Ok(());
         }
-        // There are no local changes. Either the file was published after `node` was read, or its creator has
-        // not opened it yet, or its last close failed and the changes were discarded.
+        // There are no local changes. Either the file was published after `node` was read, or its
+        // creator has not opened it yet, or its last close failed and the changes were discarded.
         let node = match self.drive.catalog().node(node.id) {
             Ok(node) if node.draft => node,
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),

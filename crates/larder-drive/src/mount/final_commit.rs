@@ -1,8 +1,9 @@
-//! The final commit before unmounting, which must not lose changes just because other content is unreadable.
+//! The final commit before unmounting, which must not lose changes just because other content is
+//! unreadable.
 //!
-//! Storing a write in the middle of a chunk requires the rest of that chunk. If the chunk is damaged or
-//! cannot be fetched from the server, the changes are saved in a separate file, with zeros in place of the
-//! missing content.
+//! Storing a write in the middle of a chunk requires the rest of that chunk. If the chunk is
+//! damaged or cannot be fetched from the server, the changes are saved in a separate file, with
+//! zeros in place of the missing content.
 
 use super::Mount;
 use super::data::is_unreadable_content;
@@ -14,8 +15,8 @@ impl Mount {
     /// Publishes the changes of all files durably, as the last step of a mount.
     ///
     /// # Errors
-    /// Returns the first error. The other files are published nevertheless. If changes had to go into a
-    /// separate file, the error names that file.
+    /// Returns the first error. The other files are published nevertheless. If changes had to go
+    /// into a separate file, the error names that file.
     pub fn final_sync(&self) -> Result<()> {
         self.publish_all(|file, cause| {
             if is_unreadable_content(&cause) {

@@ -1,9 +1,9 @@
-//! Maps large node ids to 32-bit inode numbers. 32-bit applications cannot open or list files with larger
-//! inode numbers, and nodes created on devices have larger ids.
+//! Maps large node ids to 32-bit inode numbers. 32-bit applications cannot open or list files with
+//! larger inode numbers, and nodes created on devices have larger ids.
 //!
-//! Ids below 2^31 map to themselves. Each block of 65,536 higher ids is assigned the next free block of
-//! numbers on first use. The mapping is stored in the catalog, so inode numbers and NFS file handles are
-//! stable across restarts.
+//! Ids below 2^31 map to themselves. Each block of 65,536 higher ids is assigned the next free
+//! block of numbers on first use. The mapping is stored in the catalog, so inode numbers and NFS
+//! file handles are stable across restarts.
 
 use crate::{Actor, Drive, Frontend};
 use larder_core::{NodeId, Result};
@@ -18,8 +18,9 @@ use std::sync::{Arc, Weak};
 const BLOCK_BITS: u32 = 16;
 /// The first id block that needs remapping.
 const FIRST_REMAPPED_BLOCK: u64 = 1 << (31 - BLOCK_BITS);
-/// Maximum number of remapped blocks (2 billion nodes). Further nodes use their id as their inode number. The
-/// last numbers below 2^32 are reserved for the `inodes` module, which assigns them to replaced files.
+/// Maximum number of remapped blocks (2 billion nodes). Further nodes use their id as their inode
+/// number. The last numbers below 2^32 are reserved for the `inodes` module, which assigns them to
+/// replaced files.
 const MAX_BLOCKS: usize = (1 << 15) - 256;
 
 /// A drive's mapping between blocks of node ids and blocks of inode numbers.
@@ -100,8 +101,8 @@ impl IdBlocks {
             return None;
         }
         let number = map.add(block);
-        // Store under the lock, so that an older, shorter list cannot overwrite this one. If storing fails,
-        // the next mount may use different numbers.
+        // Store under the lock, so that an older, shorter list cannot overwrite this one. If
+        // storing fails, the next mount may use different numbers.
         if let Err(error) = self.store(&map.blocks) {
             tracing::warn!(%error, "failed to store the inode number map");
         }

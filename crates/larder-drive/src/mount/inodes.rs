@@ -1,10 +1,10 @@
-//! The inode numbers of a kernel mount. A node keeps the number from `id_blocks` until its content is
-//! replaced while it is open.
+//! The inode numbers of a kernel mount. A node keeps the number from `id_blocks` until its content
+//! is replaced while it is open.
 //!
-//! The kernel associates cached pages, size and memory mappings with an inode, and a process must keep seeing
-//! the content that it opened. Content written by another frontend therefore gets a new inode number, as if a
-//! new file had been renamed over the old file. The old number refers to the old content until the kernel
-//! forgets it.
+//! The kernel associates cached pages, size and memory mappings with an inode, and a process must
+//! keep seeing the content that it opened. Content written by another frontend therefore gets a new
+//! inode number, as if a new file had been renamed over the old file. The old number refers to the
+//! old content until the kernel forgets it.
 //!
 //! See `docs/decisions/0040-new-inode-for-replaced-content.md`.
 
@@ -18,12 +18,12 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 
-/// The inode numbers assigned to replacement content. The numbers from `id_blocks` do not reach this range
-/// until the server itself has created 4 billion nodes. The first 16 million numbers in the range fit in 32
-/// bits.
+/// The inode numbers assigned to replacement content. The numbers from `id_blocks` do not reach
+/// this range until the server itself has created 4 billion nodes. The first 16 million numbers in
+/// the range fit in 32 bits.
 const REPLACEMENT_RANGE: Range<u64> = 0xFF00_0000..1 << RANGE_BITS;
-/// Maximum number of renumbered nodes, at about 200 bytes each. Beyond this, the oldest revert to their
-/// original numbers, and the kernel has to look them up again.
+/// Maximum number of renumbered nodes, at about 200 bytes each. Beyond this, the oldest revert to
+/// their original numbers, and the kernel has to look them up again.
 const MAX_RENUMBERED: usize = 65_536;
 
 /// The number of a file in a kernel mount: st_ino, and the node id of FUSE.
@@ -142,7 +142,8 @@ impl Inodes {
         std::mem::take(&mut self.state.write().needs_lookup)
     }
 
-    /// Gives the node a new inode number, leaving the old number to the content that `file` has open.
+    /// Gives the node a new inode number, leaving the old number to the content that `file` has
+    /// open.
     pub(super) fn replace(&self, file: &Arc<WorkingFile>) {
         let id = file.id;
         let node = file.replaced_node();
@@ -171,8 +172,8 @@ impl Inodes {
             .store(state.current.len(), Ordering::Release);
     }
 
-    /// Returns the open file of replaced content, if a handle has it open, and the node at the time of the
-    /// replacement.
+    /// Returns the open file of replaced content, if a handle has it open, and the node at the time
+    /// of the replacement.
     pub(super) fn replaced(&self, inode: Inode) -> Option<(Option<Arc<WorkingFile>>, Node)> {
         let state = self.state.read();
         state
@@ -197,7 +198,8 @@ impl Inodes {
         }
     }
 
-    /// Drops replaced content of `id` that is not needed any more. Call it after a handle was closed.
+    /// Drops replaced content of `id` that is not needed any more. Call it after a handle was
+    /// closed.
     pub(super) fn on_close(&self, id: NodeId) {
         if self.renumbered.load(Ordering::Acquire) == 0 {
             return;
@@ -227,8 +229,9 @@ impl InodeMaps {
         }
     }
 
-    /// Reverts the oldest renumbered nodes to their `original` numbers until the limit is met. Skips nodes
-    /// whose original number still refers to replaced content. The kernel bounds how many of those exist.
+    /// Reverts the oldest renumbered nodes to their `original` numbers until the limit is met.
+    /// Skips nodes whose original number still refers to replaced content. The kernel bounds how
+    /// many of those exist.
     fn enforce_limit(&mut self, original: impl Fn(NodeId) -> Inode) {
         while self.current.len() > MAX_RENUMBERED {
             let can_revert =

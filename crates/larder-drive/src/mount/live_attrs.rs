@@ -1,5 +1,6 @@
-//! The in-memory attributes of an open file that are not committed yet, or never will be because the file is
-//! unlinked. The `overlay` method applies them on top of the catalog's attributes for stat(2).
+//! The in-memory attributes of an open file that are not committed yet, or never will be because
+//! the file is unlinked. The `overlay` method applies them on top of the catalog's attributes for
+//! stat(2).
 
 use larder_core::{Error, ErrorKind, ManifestRoot, Node, NodeContent, NodeId, Result, Timestamp};
 use larder_store::Catalog;
@@ -49,7 +50,8 @@ impl LiveAttrs {
         };
     }
 
-    /// Marks the file as newly created by this mount. Other frontends cannot see it before its first commit.
+    /// Marks the file as newly created by this mount. Other frontends cannot see it before its
+    /// first commit.
     pub fn mark_created(&mut self) {
         self.deferred = Some(Attrs::default());
     }
@@ -95,7 +97,8 @@ impl LiveAttrs {
         self.dirty = true;
     }
 
-    /// Registers attributes that were just committed, so that the commit of the content does not undo them.
+    /// Registers attributes that were just committed, so that the commit of the content does not
+    /// undo them.
     pub fn record_attrs(&mut self, attrs: &Attrs, now: Timestamp) {
         if let Some(mtime) = attrs.mtime {
             self.mtime = mtime;
@@ -132,8 +135,8 @@ impl LiveAttrs {
         Ok(())
     }
 
-    /// Keeps a copy of `node`, which is about to lose a name. If that is its last name, `xattrs` holds its
-    /// extended attributes.
+    /// Keeps a copy of `node`, which is about to lose a name. If that is its last name, `xattrs`
+    /// holds its extended attributes.
     pub fn store_unlinked(&mut self, node: Node, xattrs: UnlinkedXattrs) {
         (self.node, self.xattrs) = (node, xattrs);
     }
@@ -143,9 +146,9 @@ impl LiveAttrs {
         self.mtime
     }
 
-    /// Returns the ctime of a node with uncommitted changes, given its ctime in the catalog. If another
-    /// frontend changed the node after the last local change, the result is one nanosecond later than
-    /// `stored`, so that the other frontend notices the commit.
+    /// Returns the ctime of a node with uncommitted changes, given its ctime in the catalog. If
+    /// another frontend changed the node after the last local change, the result is one nanosecond
+    /// later than `stored`, so that the other frontend notices the commit.
     pub fn ctime_after(&self, stored: Timestamp) -> Timestamp {
         if stored > self.ctime {
             Timestamp(stored.0.saturating_add(1))
@@ -154,14 +157,14 @@ impl LiveAttrs {
         }
     }
 
-    /// Returns the mtime that another frontend has set or is about to set. A commit must preserve it if the
-    /// catalog contains it by the time of the commit.
+    /// Returns the mtime that another frontend has set or is about to set. A commit must preserve
+    /// it if the catalog contains it by the time of the commit.
     pub fn external_mtime(&self) -> Option<Timestamp> {
         self.external_mtime
     }
 
-    /// Registers a commit of content and times. If `has_newer_changes` is true, the file was written to
-    /// during the commit and stays dirty.
+    /// Registers a commit of content and times. If `has_newer_changes` is true, the file was
+    /// written to during the commit and stays dirty.
     pub fn record_commit(&mut self, allocated_bytes: u64, has_newer_changes: bool) {
         self.allocated_bytes = allocated_bytes;
         self.dirty = has_newer_changes;
@@ -199,8 +202,8 @@ impl LiveAttrs {
         }
     }
 
-    /// Records that another frontend is about to set attributes. Its mtime overrides the mtime of earlier
-    /// local writes.
+    /// Records that another frontend is about to set attributes. Its mtime overrides the mtime of
+    /// earlier local writes.
     pub fn expect_external_attrs(&mut self, attrs: &Attrs) {
         self.external_mtime = attrs.mtime.or(self.external_mtime);
     }
@@ -260,8 +263,9 @@ impl UnlinkedXattrs {
     /// Sets or removes an attribute.
     ///
     /// # Errors
-    /// `Exists` or `NotFound` if the attribute's presence does not match the mode; `Invalid` for a name or
-    /// value that is too long; `NoSpace` if the total size would exceed [`MAX_UNLINKED_XATTR_BYTES`].
+    /// `Exists` or `NotFound` if the attribute's presence does not match the mode; `Invalid` for a
+    /// name or value that is too long; `NoSpace` if the total size would exceed
+    /// [`MAX_UNLINKED_XATTR_BYTES`].
     pub fn set(&mut self, Xattr { name, value, mode }: Xattr<'_>) -> Result<()> {
         let exists = self.0.contains_key(name);
         let Some(value) = value else {

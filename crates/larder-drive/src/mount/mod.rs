@@ -1,23 +1,27 @@
-//! The live view of a drive for a kernel mount, which includes the unpublished changes of open files.
+//! The live view of a drive for a kernel mount, which includes the unpublished changes of open
+//! files.
 //!
-//! Within a mount, POSIX semantics apply. Every handle sees every write immediately, and an unlinked file
-//! stays usable until its last handle is closed. Other frontends see only complete, committed versions. A new
-//! version is published on fsync(2) and close(2) ([`Mount::fsync`], [`Mount::flush`], [`Mount::release`]).
+//! Within a mount, POSIX semantics apply. Every handle sees every write immediately, and an
+//! unlinked file stays usable until its last handle is closed. Other frontends see only complete,
+//! committed versions. A new version is published on fsync(2) and close(2) ([`Mount::fsync`],
+//! [`Mount::flush`], [`Mount::release`]).
 //!
-//! Another frontend may replace a file that is open for reading. Existing handles keep the content that they
-//! opened, and the next open gets the new content under a new [`Inode`]. Replacing a file that is open for
-//! writing is rejected (see [`crate::FilesInUse`]).
+//! Another frontend may replace a file that is open for reading. Existing handles keep the content
+//! that they opened, and the next open gets the new content under a new [`Inode`]. Replacing a file
+//! that is open for writing is rejected (see [`crate::FilesInUse`]).
 //!
-//! A device only learns of a replacement on the server after the fact. Its writers then keep the old content,
-//! and their later changes are published as a separate file next to the original. Unpublished changes made
-//! before that point are committed with their base version, and the server responds with a conflict.
+//! A device only learns of a replacement on the server after the fact. Its writers then keep the
+//! old content, and their later changes are published as a separate file next to the original.
+//! Unpublished changes made before that point are committed with their base version, and the server
+//! responds with a conflict.
 //!
-//! The kernel handles permission checks (`default_permissions`), path resolution, locks and the page cache.
-//! The FUSE adapter clears set-id bits when a non-root user writes, as inode(7) requires, by calling
-//! [`Mount::set_attrs`] with the new mode (see `FUSE_HANDLE_KILLPRIV_V2` and `FUSE_WRITE_KILL_SUIDGID`).
+//! The kernel handles permission checks (`default_permissions`), path resolution, locks and the
+//! page cache. The FUSE adapter clears set-id bits when a non-root user writes, as inode(7)
+//! requires, by calling [`Mount::set_attrs`] with the new mode (see `FUSE_HANDLE_KILLPRIV_V2` and
+//! `FUSE_WRITE_KILL_SUIDGID`).
 //!
-//! Written data may use up to 80 MiB of memory across all files ([`MAX_MEMORY_BYTES`]). Beyond that, and for
-//! random writes, each open file uses a sparse staging file on the store's disk.
+//! Written data may use up to 80 MiB of memory across all files ([`MAX_MEMORY_BYTES`]). Beyond
+//! that, and for random writes, each open file uses a sparse staging file on the store's disk.
 //!
 //! See `docs/design/mounts.md` and `docs/design/sync.md`.
 
@@ -144,8 +148,8 @@ pub enum RenameFlags {
     NoReplace,
     /// RENAME_EXCHANGE.
     Exchange,
-    /// `RENAME_WHITEOUT`: leaves a character device with device number 0 at the old name. overlayfs uses this
-    /// to mark a lower-layer file as deleted.
+    /// `RENAME_WHITEOUT`: leaves a character device with device number 0 at the old name. overlayfs
+    /// uses this to mark a lower-layer file as deleted.
     Whiteout {
         /// Whether an existing target is replaced. False if `RENAME_NOREPLACE` is also set.
         replace: bool,
@@ -165,8 +169,9 @@ impl RenameFlags {
 /// Modes of fallocate(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Allocate {
-    /// Extends the file to at least the end of the range, and counts holes in the range as allocated. The
-    /// space must be available, but is not reserved on disk, so other writers may use it first.
+    /// Extends the file to at least the end of the range, and counts holes in the range as
+    /// allocated. The space must be available, but is not reserved on disk, so other writers may
+    /// use it first.
     Extend,
     /// `FALLOC_FL_KEEP_SIZE`: like `Extend`, but does not change the file size.
     KeepSize,
@@ -284,8 +289,8 @@ impl Drive {
 }
 
 impl Mount {
-    /// Returns the nonzero number that identifies this mount in an [`crate::Actor`] or a [`CommitEvent`]. It
-    /// is unique within the drive.
+    /// Returns the nonzero number that identifies this mount in an [`crate::Actor`] or a
+    /// [`CommitEvent`]. It is unique within the drive.
     pub fn number(&self) -> u64 {
         self.shared.mount
     }

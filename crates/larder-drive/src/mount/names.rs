@@ -17,16 +17,18 @@ const SET_GID: u16 = 0o2000;
 const MAX_SYMLINK_TARGET_BYTES: usize = 4095;
 
 impl Mount {
-    /// Returns the node that `name` in `parent` leads to, with the live size and times of an open file.
+    /// Returns the node that `name` in `parent` leads to, with the live size and times of an open
+    /// file.
     ///
     /// # Errors
-    /// `NotFound`; `NotADirectory`; `Conflict` if the name was replaced during each of 100 attempts.
+    /// `NotFound`; `NotADirectory`; `Conflict` if the name was replaced during each of 100
+    /// attempts.
     pub fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
         retry_on_conflict(is_concurrent_change, || self.try_lookup(parent, name))
     }
 
-    /// Makes one lookup attempt. Fails with `Conflict` if the node is removed concurrently, because the name
-    /// may then refer to another node.
+    /// Makes one lookup attempt. Fails with `Conflict` if the node is removed concurrently, because
+    /// the name may then refer to another node.
     fn try_lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
         let close_count = self.table.close_count();
         let node = self.drive.catalog().lookup(parent, name)?;
@@ -45,8 +47,8 @@ impl Mount {
         }
     }
 
-    /// Like [`Mount::lookup`], but never waits for a server. Returns `None` if the name is not known locally
-    /// or the file is open.
+    /// Like [`Mount::lookup`], but never waits for a server. Returns `None` if the name is not
+    /// known locally or the file is open.
     pub fn lookup_local(&self, parent: NodeId, name: &Name) -> Option<Node> {
         let close_count = self.table.close_count();
         let node = self.drive.catalog().lookup_local(parent, name).ok()?;
@@ -55,7 +57,8 @@ impl Mount {
         (!was_open).then_some(node)
     }
 
-    /// Returns up to `limit` entries after the name `after`, in byte order of their names, including drafts.
+    /// Returns up to `limit` entries after the name `after`, in byte order of their names,
+    /// including drafts.
     ///
     /// # Errors
     /// `NotFound`, `NotADirectory`.
@@ -77,8 +80,8 @@ impl Mount {
         Ok(entries)
     }
 
-    /// Returns the initial attributes of a new node. In a set-gid folder, it inherits the group; a new folder
-    /// also inherits the set-gid bit. Source: inode(7), S_ISGID.
+    /// Returns the initial attributes of a new node. In a set-gid folder, it inherits the group; a
+    /// new folder also inherits the set-gid bit. Source: inode(7), S_ISGID.
     pub(super) fn new_node(
         &self,
         actor: &Actor,
@@ -112,8 +115,9 @@ impl Mount {
     /// Creates a node without opening it.
     ///
     /// # Errors
-    /// `Exists`; `NotFound` if the parent does not exist; `NotADirectory` if the parent is not a folder;
-    /// `NameTooLong` for a symlink target that is empty, is longer than 4095 bytes or contains NUL; `Locked`.
+    /// `Exists`; `NotFound` if the parent does not exist; `NotADirectory` if the parent is not a
+    /// folder; `NameTooLong` for a symlink target that is empty, is longer than 4095 bytes or
+    /// contains NUL; `Locked`.
     pub fn make(
         &self,
         actor: &Actor,
@@ -166,8 +170,8 @@ impl Mount {
         self.node(node)
     }
 
-    /// Removes a name that does not refer to a folder, and returns the node as it was before. An open file
-    /// stays usable until its last handle is closed.
+    /// Removes a name that does not refer to a folder, and returns the node as it was before. An
+    /// open file stays usable until its last handle is closed.
     ///
     /// # Errors
     /// `NotFound`; `IsADirectory`; `Locked`.
@@ -183,9 +187,10 @@ impl Mount {
         self.remove(actor, parent, name, Unlink::EmptyFolder)
     }
 
-    /// Deletes the file or folder that a desktop wants to move to `to` in its [trash](desktop_trash), along
-    /// with the desktop's record of it. Returns the names that a real move would have left, and their nodes.
-    /// The caller must check [`desktop_trash::should_delete`] first.
+    /// Deletes the file or folder that a desktop wants to move to `to` in its
+    /// [trash](desktop_trash), along with the desktop's record of it. Returns the names that a real
+    /// move would have left, and their nodes. The caller must check
+    /// [`desktop_trash::should_delete`] first.
     ///
     /// # Errors
     /// `NotFound`; `Locked`.
@@ -207,8 +212,8 @@ impl Mount {
     }
 
     fn remove(&self, actor: &Actor, parent: NodeId, name: &Name, mode: Unlink) -> Result<Node> {
-        // Retry on conflicts. The kernel serializes the calls of local processes, but other frontends and
-        // files that are being closed can still interfere.
+        // Retry on conflicts. The kernel serializes the calls of local processes, but other
+        // frontends and files that are being closed can still interfere.
         let removed = retry_on_conflict(is_concurrent_change, || {
             let node = self.lookup(parent, name)?;
             let expect = vec![Expect::Name(parent, name.clone(), Some(node.id))];
@@ -232,15 +237,15 @@ impl Mount {
             Err(error) => error.kind() == ErrorKind::NotFound,
         };
         let unsaved = self.drive.unsaved();
-        // If another hard link remains, the file still exists and its data is still unsaved, so keep it on
-        // the list.
+        // If another hard link remains, the file still exists and its data is still unsaved, so
+        // keep it on the list.
         if unsaved.contains(id) && is_gone() {
             unsaved.remove(id);
         }
     }
 
-    /// Commits `ops`, which remove a name of `removed`. If that is the last name of an open file, the file
-    /// lives on until its last handle is closed.
+    /// Commits `ops`, which remove a name of `removed`. If that is the last name of an open file,
+    /// the file lives on until its last handle is closed.
     fn commit_removal(
         &self,
         actor: &Actor,
@@ -254,8 +259,8 @@ impl Mount {
             let xattrs = is_last
                 .then(|| UnlinkedXattrs::read(self.drive.catalog(), node.id))
                 .transpose()?;
-            // Keep a copy of the node and its attributes, because the catalog deletes a draft together with
-            // its name.
+            // Keep a copy of the node and its attributes, because the catalog deletes a draft
+            // together with its name.
             file.live
                 .lock()
                 .store_unlinked(node.clone(), xattrs.unwrap_or_default());
@@ -268,12 +273,12 @@ impl Mount {
         result.map(drop)
     }
 
-    /// Renames a node. Any drafts involved are published first. Otherwise a name that referred to a published
-    /// file could come to refer to a draft, and would vanish for other frontends.
+    /// Renames a node. Any drafts involved are published first. Otherwise a name that referred to a
+    /// published file could come to refer to a draft, and would vanish for other frontends.
     ///
     /// # Errors
-    /// `NotFound`; `Exists` unless [`RenameFlags::replace`]; `IsADirectory`, `NotADirectory` and `NotEmpty`
-    /// as in rename(2); `Invalid` for moving a folder into itself; `Locked`.
+    /// `NotFound`; `Exists` unless [`RenameFlags::replace`]; `IsADirectory`, `NotADirectory` and
+    /// `NotEmpty` as in rename(2); `Invalid` for moving a folder into itself; `Locked`.
     pub fn rename(
         &self,
         actor: &Actor,
@@ -290,8 +295,8 @@ impl Mount {
         Ok(())
     }
 
-    /// Attempts the rename once and returns the nodes that the two names referred to. Fails with `Conflict`
-    /// if one of the names changes before the commit.
+    /// Attempts the rename once and returns the nodes that the two names referred to. Fails with
+    /// `Conflict` if one of the names changes before the commit.
     fn try_rename(
         &self,
         actor: &Actor,
@@ -330,7 +335,8 @@ impl Mount {
         Ok(node_ids)
     }
 
-    /// Returns the operation that creates a whiteout. Source: WHITEOUT_MODE and WHITEOUT_DEV of the kernel.
+    /// Returns the operation that creates a whiteout. Source: WHITEOUT_MODE and WHITEOUT_DEV of the
+    /// kernel.
     fn whiteout_op(&self, actor: &Actor, location: Location) -> Result<Op> {
         let (parent, name) = location;
         let content = NodeContent::Device(0);

@@ -1,8 +1,8 @@
 //! Loads the manifests of open files, and enforces their shared memory budget.
 //!
-//! A read needs only the pages that cover its range, while a write needs all pages. Only clean files have
-//! their manifests evicted, since those can be reloaded. A dirty file keeps its manifest so that it can be
-//! saved.
+//! A read needs only the pages that cover its range, while a write needs all pages. Only clean
+//! files have their manifests evicted, since those can be reloaded. A dirty file keeps its manifest
+//! so that it can be saved.
 
 use super::data::OpenFileData;
 use super::working_file::{OpenFileGuard, WHOLE_FILE, WorkingFile, unlocked};
@@ -17,8 +17,8 @@ use std::sync::atomic::Ordering;
 const MAX_LOADED_EXTENTS: usize = 1 << 20;
 /// The memory that one extent takes: its id, its length and its position.
 const EXTENT_BYTES: usize = 48;
-/// Manifests with up to this many loaded extents (51 KiB) are exempt from the budget, so that single-page
-/// files of about 256 MiB can always be written.
+/// Manifests with up to this many loaded extents (51 KiB) are exempt from the budget, so that
+/// single-page files of about 256 MiB can always be written.
 const MAX_EXEMPT_EXTENTS: usize = MAX_ROOT_EXTENTS + PAGE_EXTENTS;
 
 /// Returns the bytes charged to the budget for this many extents.
@@ -31,8 +31,8 @@ fn charged_bytes(extents: usize) -> usize {
 }
 
 impl OpenFileData {
-    /// Replaces the manifest. This may exceed the memory budget, because a change is never undone for lack of
-    /// memory.
+    /// Replaces the manifest. This may exceed the memory budget, because a change is never undone
+    /// for lack of memory.
     pub fn set_manifest(&mut self, manifest: LazyManifest) {
         self.manifest = Some(Arc::new(manifest));
         self.update_reservation();
@@ -44,8 +44,8 @@ impl OpenFileData {
         Ok(())
     }
 
-    /// Sets the reservation to the manifest's current size, releasing any memory reserved for pages not yet
-    /// loaded.
+    /// Sets the reservation to the manifest's current size, releasing any memory reserved for pages
+    /// not yet loaded.
     fn update_reservation(&mut self) {
         self.manifest_memory.set(
             self.manifest
@@ -61,7 +61,8 @@ impl WorkingFile {
         self.lock_range_with_context(range, ReadContext::default())
     }
 
-    /// Like [`WorkingFile::lock_range`], but returns `None` if manifest pages would have to be loaded.
+    /// Like [`WorkingFile::lock_range`], but returns `None` if manifest pages would have to be
+    /// loaded.
     pub fn try_lock_range(&self, range: &Range<u64>) -> Result<Option<OpenFileGuard<'_>>> {
         let mut data = self.lock_current()?;
         if data.manifest.is_none() {
@@ -87,8 +88,8 @@ impl WorkingFile {
     /// Like [`WorkingFile::lock_range`], on behalf of the reader in `context`.
     ///
     /// # Errors
-    /// Same as [`WorkingFile::lock_range`]; `Denied` if pages must be fetched and the reader is a file
-    /// indexer, which may not trigger downloads.
+    /// Same as [`WorkingFile::lock_range`]; `Denied` if pages must be fetched and the reader is a
+    /// file indexer, which may not trigger downloads.
     pub fn lock_range_with_context(
         &self,
         range: &Range<u64>,
@@ -127,8 +128,8 @@ impl WorkingFile {
                         .pages(node, &manifest, range, context)
                 })
             });
-            // The lock was released in the meantime, so the file may have switched to another version, or
-            // more of its pages may have been loaded.
+            // The lock was released in the meantime, so the file may have switched to another
+            // version, or more of its pages may have been loaded.
             drop(manifest);
             let expanded = pages.and_then(|pages| match &mut data.manifest {
                 Some(manifest) => {
@@ -142,9 +143,9 @@ impl WorkingFile {
 
     /// Reserves `bytes` for the manifest, including the pages about to be loaded.
     ///
-    /// If the budget is exhausted, a reader drops its own manifest and returns false, so that the caller
-    /// starts over with only the pages that it needs. A writer evicts other files' manifests, and fails
-    /// before changing anything if that is not enough.
+    /// If the budget is exhausted, a reader drops its own manifest and returns false, so that the
+    /// caller starts over with only the pages that it needs. A writer evicts other files'
+    /// manifests, and fails before changing anything if that is not enough.
     fn reserve_memory(
         &self,
         data: &mut OpenFileGuard<'_>,
@@ -170,7 +171,8 @@ impl WorkingFile {
                 Ok(false)
             };
         }
-        // Exceed the budget, because written bytes must be saved, and because a read needs only a few pages.
+        // Exceed the budget, because written bytes must be saved, and because a read needs only a
+        // few pages.
         data.manifest_memory.set(bytes);
         Ok(true)
     }

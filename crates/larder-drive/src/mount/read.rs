@@ -1,4 +1,5 @@
-//! Reads an open file, combining its unpublished changes, local chunks and chunks fetched from the server.
+//! Reads an open file, combining its unpublished changes, local chunks and chunks fetched from the
+//! server.
 
 use super::data::OpenFileData;
 use super::data::layer::{BackingStore, Fragment};
@@ -15,12 +16,13 @@ use std::sync::Arc;
 
 /// The result of [`Mount::start_read`].
 pub enum StartedRead {
-    /// The bytes that were read, as a list of slices. They are fewer than requested only at the end of the
-    /// file.
+    /// The bytes that were read, as a list of slices. They are fewer than requested only at the end
+    /// of the file.
     Done(Vec<Bytes>),
     /// Chunks are missing on this device.
     Partial(PartialRead),
-    /// The read must be done with [`Mount::read_with_context`], on a thread that may block on the server.
+    /// The read must be done with [`Mount::read_with_context`], on a thread that may block on the
+    /// server.
     Blocked,
 }
 
@@ -44,8 +46,8 @@ enum ReadPart {
 }
 
 impl Mount {
-    /// Reads up to `len` bytes at `offset`, and returns them as a list of slices. Returns fewer bytes only at
-    /// the end of the file.
+    /// Reads up to `len` bytes at `offset`, and returns them as a list of slices. Returns fewer
+    /// bytes only at the end of the file.
     ///
     /// # Errors
     /// `Invalid` for an unknown handle; `Corrupt`; store errors.
@@ -56,8 +58,8 @@ impl Mount {
     /// Like [`Mount::read`], on behalf of the reader in `context`.
     ///
     /// # Errors
-    /// Same as [`Mount::read`]; `Denied` if data must be fetched and the reader is a file indexer, which may
-    /// not trigger downloads.
+    /// Same as [`Mount::read`]; `Denied` if data must be fetched and the reader is a file indexer,
+    /// which may not trigger downloads.
     pub fn read_with_context(
         &self,
         handle: Handle,
@@ -94,12 +96,12 @@ fn to_range(offset: u64, len: usize) -> Range<u64> {
 }
 
 impl PartialRead {
-    /// Fetches the missing chunks, and then calls `callback` on the thread that received the last one.
-    /// `callback` must not read from a mount itself.
+    /// Fetches the missing chunks, and then calls `callback` on the thread that received the last
+    /// one. `callback` must not read from a mount itself.
     ///
     /// # Errors
-    /// `callback` gets `Unavailable` if the server does not respond in time, `Denied` if the reader is a file
-    /// indexer, or `Corrupt`.
+    /// `callback` gets `Unavailable` if the server does not respond in time, `Denied` if the reader
+    /// is a file indexer, or `Corrupt`.
     pub fn fetch_missing(
         mut self,
         context: ReadContext,
@@ -201,8 +203,8 @@ impl WorkingFile {
         read.finish(&ChunkBodies::new())
     }
 
-    /// Collects the locally available parts of a range whose manifest pages are loaded. Each chunk is looked
-    /// up only once.
+    /// Collects the locally available parts of a range whose manifest pages are loaded. Each chunk
+    /// is looked up only once.
     fn gather(
         self: &Arc<Self>,
         data: OpenFileGuard<'_>,
@@ -285,8 +287,8 @@ impl WorkingFile {
         Ok(read)
     }
 
-    /// Returns the chunks that a reader of `range` will probably read next, or the manifest pages that list
-    /// them.
+    /// Returns the chunks that a reader of `range` will probably read next, or the manifest pages
+    /// that list them.
     fn upcoming(&self, data: &OpenFileData, range: Range<u64>) -> Chunks {
         let mut chunks = Chunks::new();
         if let Some(ahead) = self.read_ahead.lock().read(&range, data.size) {
@@ -344,8 +346,8 @@ fn add_chunk(chunks: &mut Chunks, fragment: &Fragment) {
         return;
     };
     if chunks.iter().all(|(other, _)| *other != id) {
-        // A fragment that stands for an unloaded manifest page does not have the length of the page, so
-        // assume the maximum.
+        // A fragment that stands for an unloaded manifest page does not have the length of the
+        // page, so assume the maximum.
         chunks.push((
             id,
             if chunk_len == u32::MAX {

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl WorkingFile {
-    /// A cheap check that does not query the catalog. If it returns false, [`WorkingFile::is_replaced`] is
-    /// definitely false.
+    /// A cheap check that does not query the catalog. If it returns false,
+    /// [`WorkingFile::is_replaced`] is definitely false.
     pub fn may_be_replaced(&self) -> bool {
-        // Return true while the data is locked, because the reader that holds the lock may have cleared
-        // `stale` without having set `replaced` yet.
+        // Return true while the data is locked, because the reader that holds the lock may have
+        // cleared `stale` without having set `replaced` yet.
         let data = self.data.try_lock();
         data.is_none()
             || self.stale.load(Ordering::Acquire)
@@ -40,20 +40,21 @@ impl WorkingFile {
                 .is_ok_and(|node| content_differs(&node, &data))
     }
 
-    /// Returns true if the open handles keep their content when another frontend replaces the file. `writers`
-    /// is the number of writable handles. On a server, a file that is open for writing cannot be replaced.
+    /// Returns true if the open handles keep their content when another frontend replaces the file.
+    /// `writers` is the number of writable handles. On a server, a file that is open for writing
+    /// cannot be replaced.
     pub fn keeps_replaced_content(&self, writers: usize) -> bool {
         writers == 0 || self.shared.is_mirror
     }
 
-    /// Returns the node with its live attributes, or [`OpenFileState::Replaced`] if the node has new content
-    /// that the open handles will not see.
+    /// Returns the node with its live attributes, or [`OpenFileState::Replaced`] if the node has
+    /// new content that the open handles will not see.
     pub fn state(&self, writers: usize) -> Result<OpenFileState> {
         let data = self
             .keeps_replaced_content(writers)
             .then(|| self.data.lock());
-        // Lock the live attributes before reading the node. A commit between the two steps is then harmless,
-        // because it only moves those attributes into the catalog.
+        // Lock the live attributes before reading the node. A commit between the two steps is then
+        // harmless, because it only moves those attributes into the catalog.
         let live = self.live.lock();
         let mut node = self.shared.drive.catalog().node(self.id)?;
         let is_replaced = self.replaced.load(Ordering::Acquire);
@@ -65,8 +66,9 @@ impl WorkingFile {
         Ok(OpenFileState::Open(Box::new(node)))
     }
 
-    /// Moves the file's snapshot pin forward to the present, if no older version is needed. Otherwise a file
-    /// that stays open because the disk is full would prevent purging the history that fills the disk.
+    /// Moves the file's snapshot pin forward to the present, if no older version is needed.
+    /// Otherwise a file that stays open because the disk is full would prevent purging the history
+    /// that fills the disk.
     pub fn renew_pin(&self) {
         let catalog = self.shared.drive.catalog();
         // Pin before the checks, so that the versions that they find are not purged.
@@ -90,8 +92,8 @@ impl WorkingFile {
         self.writers.load(Ordering::Acquire) == 0 && self.data.lock().is_clean()
     }
 
-    /// Returns the node as the open handles see it after its content was replaced. To them, it looks like an
-    /// unlinked file.
+    /// Returns the node as the open handles see it after its content was replaced. To them, it
+    /// looks like an unlinked file.
     pub fn replaced_node(&self) -> Node {
         let data = self.data.lock();
         let mut node = self.live.lock().unlinked_node();
@@ -114,14 +116,15 @@ impl Mount {
         &self.table.inodes
     }
 
-    /// If another frontend has replaced an open file, leaves the old [`Inode`] to the open handles and
-    /// assigns the node a new number.
+    /// If another frontend has replaced an open file, leaves the old [`Inode`] to the open handles
+    /// and assigns the node a new number.
     pub fn refresh(&self, id: NodeId) {
         self.table.refresh(id);
     }
 
-    /// Returns an inode's attributes for stat(2). For current content, this matches [`Mount::node`]. For
-    /// replaced content, returns the former node as unlinked, with the current owner and mode.
+    /// Returns an inode's attributes for stat(2). For current content, this matches
+    /// [`Mount::node`]. For replaced content, returns the former node as unlinked, with the current
+    /// owner and mode.
     ///
     /// # Errors
     /// `NotFound`; `Conflict` for an unknown inode.
@@ -151,12 +154,12 @@ impl Mount {
         }
     }
 
-    /// Opens the content of an inode, as [`Mount::open`] does. Replaced content can only be opened for
-    /// reading, and only while a handle has it open or the history has it.
+    /// Opens the content of an inode, as [`Mount::open`] does. Replaced content can only be opened
+    /// for reading, and only while a handle has it open or the history has it.
     ///
     /// # Errors
-    /// Same as [`Mount::open`]; `Conflict` if the content was replaced: the caller has to look up the name
-    /// again.
+    /// Same as [`Mount::open`]; `Conflict` if the content was replaced: the caller has to look up
+    /// the name again.
     pub fn open_inode(&self, actor: &Actor, inode: Inode, flags: OpenFlags) -> Result<Handle> {
         if let InodeTarget::Current(id) = self.inodes().find(inode) {
             let handle = self.open(actor, id, flags)?;
@@ -190,8 +193,8 @@ impl Mount {
         let pin = self.drive.commits().pin_snapshot();
         // A device needs no check: it requests the chunks of a version from its server.
         if !self.drive.is_remote() {
-            // Read the node before its earlier versions, because a concurrent commit may move its current
-            // content into the history.
+            // Read the node before its earlier versions, because a concurrent commit may move its
+            // current content into the history.
             let mut is_retained =
                 self.drive.catalog().node(node.id)?.manifest_root() == node.manifest_root();
             for old in versions(self.drive.catalog(), node.id) {
@@ -209,8 +212,8 @@ impl Mount {
         Ok(file)
     }
 
-    /// Sets the size of an inode's content through `handle`, which has it open for writing. Returns the new
-    /// attributes.
+    /// Sets the size of an inode's content through `handle`, which has it open for writing. Returns
+    /// the new attributes.
     ///
     /// # Errors
     /// `Invalid` for a wrong handle; `TooLarge`; `NoSpace`; same as [`Mount::inode_node`].

@@ -1,7 +1,7 @@
 //! Publishes writes to replaced content as a separate file, `NAME (kept N)`, next to the original.
 //!
-//! If another device replaces a file that is open for writing in this mount, the writers continue with the
-//! old content. Their changes are never lost, and never overwrite the new content.
+//! If another device replaces a file that is open for writing in this mount, the writers continue
+//! with the old content. Their changes are never lost, and never overwrite the new content.
 //!
 //! See `docs/decisions/0042-open-writers-keep-their-content.md`.
 
@@ -40,8 +40,8 @@ pub(super) struct SeparateFile {
 }
 
 impl WorkingFile {
-    /// Returns the node that changes are committed to, or `None` if the next commit has to create a separate
-    /// file.
+    /// Returns the node that changes are committed to, or `None` if the next commit has to create a
+    /// separate file.
     pub(super) fn commit_target(&self) -> Option<NodeId> {
         if self.replaced.load(Ordering::Acquire) {
             *self.separate_file.lock()
@@ -50,8 +50,9 @@ impl WorkingFile {
         }
     }
 
-    /// Returns true if changes must go to a separate file, because another frontend replaced the open content
-    /// or the file was purged. A device may purge a file that was opened after the server removed its folder.
+    /// Returns true if changes must go to a separate file, because another frontend replaced the
+    /// open content or the file was purged. A device may purge a file that was opened after the
+    /// server removed its folder.
     pub(super) fn is_separate(&self) -> Result<bool> {
         let is_gone =
             || Ok::<_, Error>(existing(self.shared.drive.catalog().node(self.id))?.is_none());
@@ -61,8 +62,8 @@ impl WorkingFile {
         Ok(self.replaced.load(Ordering::Acquire))
     }
 
-    /// For a file missing from the catalog, returns true if it was purged rather than unlinked. Unlinking a
-    /// draft deletes it outright, possibly before its creator has opened it.
+    /// For a file missing from the catalog, returns true if it was purged rather than unlinked.
+    /// Unlinking a draft deletes it outright, possibly before its creator has opened it.
     pub(super) fn was_purged(&self) -> bool {
         !self.unlinked_locally.load(Ordering::Acquire) && !self.live.lock().was_draft()
     }
@@ -70,7 +71,8 @@ impl WorkingFile {
     /// Returns the node whose id must be used to request this file's chunks from the server.
     pub(super) fn source_node(&self) -> NodeId {
         let copy = *self.separate_file.lock();
-        // Until the server has the separate file, missing content is in the history of the original one.
+        // Until the server has the separate file, missing content is in the history of the original
+        // one.
         let is_uploaded = |copy: &NodeId| {
             self.shared
                 .drive
@@ -80,8 +82,8 @@ impl WorkingFile {
         copy.filter(is_uploaded).unwrap_or(self.id)
     }
 
-    /// Calls `read` with the node from which the server can serve this file's content. On failure, tries the
-    /// other candidate (the original or the separate file).
+    /// Calls `read` with the node from which the server can serve this file's content. On failure,
+    /// tries the other candidate (the original or the separate file).
     pub(super) fn with_source_node<T>(&self, read: impl Fn(NodeId) -> Result<T>) -> Result<T> {
         let first = self.source_node();
         let other = if first == self.id {
@@ -90,14 +92,15 @@ impl WorkingFile {
             Some(self.id)
         };
         match (read(first), other) {
-            // The server may have an older version of the separate file, because it is written repeatedly.
+            // The server may have an older version of the separate file, because it is written
+            // repeatedly.
             (Err(error), Some(other)) if !affects_both(error.kind()) => read(other),
             (result, _) => result,
         }
     }
 
-    /// Publishes changes to replaced content in a separate file. Later changes go into the same file, unless
-    /// someone else has changed it.
+    /// Publishes changes to replaced content in a separate file. Later changes go into the same
+    /// file, unless someone else has changed it.
     ///
     /// # Errors
     /// Store errors; `Exists` if no name is free.
@@ -147,13 +150,13 @@ impl WorkingFile {
         // Like any file that is open for writing, it must not be modified by other frontends.
         let writing = self.shared.drive.files_in_use().mark_writing(copy);
         *self.separate_file_guard.lock() = Some(writing);
-        // Notify this mount too. The kernel knows the separate file as a different inode, and does not expect
-        // it to change.
+        // Notify this mount too. The kernel knows the separate file as a different inode, and does
+        // not expect it to change.
         self.shared.drive.subscribers().notify(&committed.changes);
     }
 
-    /// Returns the separate file whose content is `base`, if there is one. If an earlier commit of this file
-    /// caused a conflict, the conflict copy serves as the separate file.
+    /// Returns the separate file whose content is `base`, if there is one. If an earlier commit of
+    /// this file caused a conflict, the conflict copy serves as the separate file.
     fn find_separate_file(&self, base: &ManifestRoot) -> Result<Option<Node>> {
         let catalog = self.shared.drive.catalog();
         let separate_file = *self.separate_file.lock();
@@ -180,8 +183,8 @@ impl WorkingFile {
             .find(|copy| copy.nlink > 0 && copy.manifest_root() == Some(base)))
     }
 
-    /// Creates a sibling file with the same owner and permissions, for content that cannot be published in
-    /// this file.
+    /// Creates a sibling file with the same owner and permissions, for content that cannot be
+    /// published in this file.
     ///
     /// # Errors
     /// Store errors; `Exists` if no name is free.
@@ -211,8 +214,8 @@ impl WorkingFile {
         };
         let actor = self.commit_actor();
         let id = catalog.new_id()?;
-        // On a server, the unchanged chunks may exist only on a host device, so register the new content as
-        // derived from device-hosted content.
+        // On a server, the unchanged chunks may exist only on a host device, so register the new
+        // content as derived from device-hosted content.
         let drive = &self.shared.drive;
         drive.hosted().register_derived(root, || {
             Ok(drive
@@ -279,7 +282,8 @@ pub(super) fn numbered_name(name: &Name, number: u32) -> Result<Name> {
     let suffix = format!(" (kept {number})");
     let bytes = name.as_bytes();
     let max_len = bytes.len().min(MAX_NAME_BYTES - suffix.len());
-    // Cutting a character in half would make the name invalid UTF-8, which some clients do not show.
+    // Cutting a character in half would make the name invalid UTF-8, which some clients do not
+    // show.
     let len = std::str::from_utf8(bytes).map_or(max_len, |text| text.floor_char_boundary(max_len));
     Name::new([&bytes[..len], suffix.as_bytes()].concat())
 }

@@ -1,6 +1,6 @@
-//! fallocate(2), lseek(2) and copy_file_range(2) for open files. Allocations and copies change what a range
-//! refers to, and the `commit` module publishes such a change like any write. Allocating checks free space
-//! but does not reserve it.
+//! fallocate(2), lseek(2) and copy_file_range(2) for open files. Allocations and copies change what
+//! a range refers to, and the `commit` module publishes such a change like any write. Allocating
+//! checks free space but does not reserve it.
 
 use super::data::layer::{BackingStore, Fragment};
 use super::working_file::{MAX_FILE_BYTES, WHOLE_FILE, WorkingFile, too_large_error};
@@ -18,8 +18,8 @@ impl Mount {
     /// Allocates a range of the file, punches a hole in it, or zeroes it. Source: fallocate(2).
     ///
     /// # Errors
-    /// `Invalid` for an empty range or an invalid handle; `TooLarge`; `NoSpace` if the range does not fit on
-    /// the disk; `QuotaExceeded`.
+    /// `Invalid` for an empty range or an invalid handle; `TooLarge`; `NoSpace` if the range does
+    /// not fit on the disk; `QuotaExceeded`.
     pub fn allocate(&self, handle: Handle, offset: u64, len: u64, mode: Allocate) -> Result<()> {
         let open = self.table.writer(handle)?;
         if len == 0 {
@@ -33,8 +33,8 @@ impl Mount {
         )
     }
 
-    /// Returns the start of the next data or hole, at or after `offset`. There is a hole at the end of every
-    /// file. Source: lseek(2).
+    /// Returns the start of the next data or hole, at or after `offset`. There is a hole at the end
+    /// of every file. Source: lseek(2).
     ///
     /// # Errors
     /// `Invalid` if `offset` is at or after the end, or if no data follows.
@@ -45,8 +45,8 @@ impl Mount {
     /// Like [`Mount::seek`], on behalf of the reader in `context`.
     ///
     /// # Errors
-    /// Same as [`Mount::seek`]; `Denied` if data must be fetched and the reader is a file indexer, which may
-    /// not trigger downloads.
+    /// Same as [`Mount::seek`]; `Denied` if data must be fetched and the reader is a file indexer,
+    /// which may not trigger downloads.
     pub fn seek_with_context(
         &self,
         handle: Handle,
@@ -60,15 +60,16 @@ impl Mount {
             .seek(offset, target, context)
     }
 
-    /// Copies up to `len` bytes between open files, or within one file, like copy_file_range(2). Returns the
-    /// number of bytes copied.
+    /// Copies up to `len` bytes between open files, or within one file, like copy_file_range(2).
+    /// Returns the number of bytes copied.
     ///
-    /// Chunks are copied by reference. Data that has not been chunked yet is read and written, a few MiB per
-    /// call at most, so a copy may be short even before the end of the source.
+    /// Chunks are copied by reference. Data that has not been chunked yet is read and written, a
+    /// few MiB per call at most, so a copy may be short even before the end of the source.
     ///
     /// # Errors
-    /// `Invalid` for overlapping ranges or a bad handle; `TooLarge`; `NoSpace`; `Unsupported` if the first
-    /// bytes have to be downloaded, in which case the kernel falls back to reading and writing.
+    /// `Invalid` for overlapping ranges or a bad handle; `TooLarge`; `NoSpace`; `Unsupported` if
+    /// the first bytes have to be downloaded, in which case the kernel falls back to reading and
+    /// writing.
     pub fn copy_range(&self, from: FileOffset, to: FileOffset, len: u64) -> Result<u64> {
         let source = self.table.handle(from.handle)?;
         let target = self.table.writer(to.handle)?;
@@ -115,11 +116,11 @@ impl Mount {
         Ok(copied)
     }
 
-    /// Returns the chunks of `parts` that this device lacks, but that a copy may refer to because the server
-    /// has just confirmed that it stores them.
+    /// Returns the chunks of `parts` that this device lacks, but that a copy may refer to because
+    /// the server has just confirmed that it stores them.
     ///
-    /// Until the copy is pushed, only its source keeps these chunks alive. The result is therefore empty
-    /// while uploads are paused, or if the copy would exceed a quota.
+    /// Until the copy is pushed, only its source keeps these chunks alive. The result is therefore
+    /// empty while uploads are paused, or if the copy would exceed a quota.
     fn confirm_on_server(&self, source: NodeId, parts: &[CopyPart]) -> Result<HashSet<ChunkId>> {
         let drive = &self.drive;
         let mut confirmed = HashSet::new();
@@ -162,10 +163,11 @@ impl Mount {
     }
 }
 
-/// Minimum size of a copy that refers to chunks on the server. On a home connection, downloading less than
-/// this is faster than the round trip that confirms the chunks.
+/// Minimum size of a copy that refers to chunks on the server. On a home connection, downloading
+/// less than this is faster than the round trip that confirms the chunks.
 const MIN_REMOTE_COPY_BYTES: u64 = 256 << 10;
-/// Maximum number of staged bytes that one copy call reads into memory. The caller continues from there.
+/// Maximum number of staged bytes that one copy call reads into memory. The caller continues from
+/// there.
 const MAX_STAGED_COPY_BYTES: u64 = 4 << 20;
 
 /// A part of a file to copy: bytes, or a reference to stored content.
@@ -189,7 +191,8 @@ impl WorkingFile {
             let data = self.lock_all()?;
             let needed = data.holes_in(offset, end) + end.saturating_sub(offset.max(data.size));
             drop(data);
-            // Check without holding the file's lock, because the check may wait for garbage collection.
+            // Check without holding the file's lock, because the check may wait for garbage
+            // collection.
             self.shared.drive.quota().check_room(needed)?;
             self.shared.drive.chunks().check_space(needed)?;
         }
@@ -271,8 +274,8 @@ impl WorkingFile {
         }
     }
 
-    /// Returns the parts to copy from `from` to `to`, stopping early at the end of the file or at the read
-    /// limit. The returned lease protects any uncommitted chunks among them.
+    /// Returns the parts to copy from `from` to `to`, stopping early at the end of the file or at
+    /// the read limit. The returned lease protects any uncommitted chunks among them.
     fn copy_parts(&self, from: u64, to: u64) -> Result<(Vec<CopyPart>, Option<Arc<Lease>>)> {
         let mut data = self.lock_all()?;
         self.wait_for_chunking(&mut data);

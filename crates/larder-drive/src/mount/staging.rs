@@ -1,6 +1,6 @@
-//! The staging area of an open file, which holds random writes until they are committed. Staged bytes keep
-//! their file offset. Small amounts stay in memory, and larger amounts go to an anonymous sparse file. The
-//! page cache keeps that file fast, and writeback bounds its memory use.
+//! The staging area of an open file, which holds random writes until they are committed. Staged
+//! bytes keep their file offset. Small amounts stay in memory, and larger amounts go to an
+//! anonymous sparse file. The page cache keeps that file fast, and writeback bounds its memory use.
 
 use super::budget::{Budget, Reservation};
 use crate::drive::temp_file::{self, StagingDir, staging_error};
@@ -24,8 +24,8 @@ enum Storage {
     File(Arc<File>),
 }
 
-/// A view of a staging area that can be read without holding the open file's lock. Later writes may become
-/// visible through it.
+/// A view of a staging area that can be read without holding the open file's lock. Later writes may
+/// become visible through it.
 #[derive(Clone)]
 pub(super) enum StagingSnapshot {
     Memory(Arc<Vec<u8>>),
@@ -77,8 +77,8 @@ impl Staging {
         }
     }
 
-    /// Returns the `len` bytes at offset `at`. Reads from a staging file are deferred, so that they can
-    /// happen without holding the open file's lock.
+    /// Returns the `len` bytes at offset `at`. Reads from a staging file are deferred, so that they
+    /// can happen without holding the open file's lock.
     ///
     /// # Errors
     /// `Corrupt` if the bytes were never staged.

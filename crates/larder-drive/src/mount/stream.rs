@@ -1,16 +1,16 @@
 //! The append stream at the end of a file, which turns sequential writes directly into chunks.
 //!
-//! The stream is double-buffered. Appends fill one block while the previous block is split into chunks,
-//! hashed and stored. The bytes at the end of a block do not form a complete chunk yet, so they are carried
-//! over to space reserved at the front of the next block (its headroom).
+//! The stream is double-buffered. Appends fill one block while the previous block is split into
+//! chunks, hashed and stored. The bytes at the end of a block do not form a complete chunk yet, so
+//! they are carried over to space reserved at the front of the next block (its headroom).
 
 use super::budget::{Budget, Reservation};
 use larder_core::chunker::{self, MAX_BYTES};
 use larder_core::{ChunkId, Result};
 use std::sync::Arc;
 
-/// The size at which a block is chunked. Large enough to amortize the carried-over bytes (under 1 MiB) and
-/// the thread wakeup, and small enough to fit eight streams in the budget.
+/// The size at which a block is chunked. Large enough to amortize the carried-over bytes (under
+/// 1 MiB) and the thread wakeup, and small enough to fit eight streams in the budget.
 const BLOCK_BYTES: usize = 2 * MAX_BYTES;
 /// Headroom at the front of a block for the remainder of the previous block.
 const HEADROOM_BYTES: usize = MAX_BYTES;
@@ -83,7 +83,8 @@ pub(super) struct AppendStream {
 /// The chunks produced from a block, in order, with their lengths.
 pub(super) type ChunkList = Vec<(ChunkId, usize)>;
 
-/// Splits `bytes` into chunks, and stores the chunks whose boundaries cannot be affected by later bytes.
+/// Splits `bytes` into chunks, and stores the chunks whose boundaries cannot be affected by later
+/// bytes.
 pub(super) fn split_into_chunks(
     bytes: &[u8],
     mut put: impl FnMut(&ChunkId, &[u8]) -> Result<()>,
@@ -101,8 +102,8 @@ pub(super) fn split_into_chunks(
 }
 
 impl AppendStream {
-    /// Starts a stream at `start`, a chunk boundary, with `tail`, the bytes that follow it in the file.
-    /// Returns `None` if there is no memory.
+    /// Starts a stream at `start`, a chunk boundary, with `tail`, the bytes that follow it in the
+    /// file. Returns `None` if there is no memory.
     pub fn new(budget: &Arc<Budget>, start: u64, tail: &[u8]) -> Option<Self> {
         let mut filling = Block::new(budget, 0, 0)?;
         filling.append(tail).then_some(())?;
@@ -152,8 +153,8 @@ impl AppendStream {
         self.dirty = true;
     }
 
-    /// Drops everything after `end`, which must not be before the start. No block may be in the middle of
-    /// chunking.
+    /// Drops everything after `end`, which must not be before the start. No block may be in the
+    /// middle of chunking.
     pub fn truncate(&mut self, end: u64) {
         if end < self.filling_start()
             && let Some(block) = self.chunking.take()
@@ -165,8 +166,8 @@ impl AppendStream {
         self.dirty = true;
     }
 
-    /// Drops everything before `start`, which must not be after the end. No block may be in the middle of
-    /// chunking.
+    /// Drops everything before `start`, which must not be after the end. No block may be in the
+    /// middle of chunking.
     pub fn trim(&mut self, start: u64) {
         self.filling.from += (start - self.start) as usize;
         self.start = start;
@@ -190,8 +191,8 @@ impl AppendStream {
         ]
     }
 
-    /// Swaps out the full block for chunking. Returns `None` if the previous block is not done yet, or if
-    /// there is no memory for another block.
+    /// Swaps out the full block for chunking. Returns `None` if the previous block is not done yet,
+    /// or if there is no memory for another block.
     pub fn rotate(&mut self, budget: &Arc<Budget>) -> Option<Arc<Block>> {
         if self.is_chunking() {
             return None;
@@ -236,7 +237,8 @@ impl AppendStream {
         self.chunking = None;
         self.start += chunked_bytes as u64;
         self.filling.prepend(&block.pending()[chunked_bytes..]);
-        // Reuse the buffer, unless it belongs to the stream's first block and never grew to full size.
+        // Reuse the buffer, unless it belongs to the stream's first block and never grew to full
+        // size.
         self.spare = Arc::try_unwrap(block)
             .ok()
             .filter(|block| block.bytes.len() >= BLOCK_CAPACITY);

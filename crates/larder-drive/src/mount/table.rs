@@ -1,5 +1,5 @@
-//! The table of open files and their handles, including closed files whose changes are not saved yet. Sharded
-//! so that operations on different files rarely contend.
+//! The table of open files and their handles, including closed files whose changes are not saved
+//! yet. Sharded so that operations on different files rarely contend.
 
 use super::working_file::{OpenFileState, WorkingFile};
 use super::{Handle, Inodes, OpenFlags};
@@ -14,11 +14,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 /// The number of shards, which is more than the number of threads that a mount uses.
 const SHARDS: usize = 32;
-/// Maximum number of closed files retained because their last commit failed. Beyond this, changes are
-/// discarded.
+/// Maximum number of closed files retained because their last commit failed. Beyond this, changes
+/// are discarded.
 const MAX_UNSAVED_FILES: usize = 256;
-/// Number of recently closed files to remember. If more are closed during a listing, all of its nodes are
-/// reread.
+/// Number of recently closed files to remember. If more are closed during a listing, all of its
+/// nodes are reread.
 const MAX_CLOSED_FILES: usize = 1024;
 
 /// The open file behind a handle.
@@ -32,15 +32,15 @@ struct Slot {
     handles: usize,
     /// The number of handles that change the file.
     writers: usize,
-    /// Blocks other frontends from modifying the file. Held while there are writers and until the file is
-    /// saved, because the commit would otherwise overwrite a version that another frontend had published in
-    /// the meantime.
+    /// Blocks other frontends from modifying the file. Held while there are writers and until the
+    /// file is saved, because the commit would otherwise overwrite a version that another frontend
+    /// had published in the meantime.
     write_guard: Option<WriteGuard>,
 }
 
 impl Slot {
-    /// Releases the write guard if the file has no writers and is saved. Returns true if the slot can be
-    /// dropped.
+    /// Releases the write guard if the file has no writers and is saved. Returns true if the slot
+    /// can be dropped.
     fn drop_saved(&mut self) -> bool {
         let saved = self.writers == 0 && self.file.is_saved();
         if saved {
@@ -60,7 +60,8 @@ struct Shard {
 }
 
 impl Shard {
-    /// Returns the slot of `file`; `None` for replaced content that was opened again after its last close.
+    /// Returns the slot of `file`; `None` for replaced content that was opened again after its last
+    /// close.
     fn slot_mut(&mut self, file: &Arc<WorkingFile>) -> Option<&mut Slot> {
         let is_same = |slot: &&mut Slot| Arc::ptr_eq(&slot.file, file);
         let current = self.current.get_mut(&file.id).into_iter();
@@ -142,9 +143,9 @@ impl OpenFileTable {
         self.closed.lock().count
     }
 
-    /// Returns true if the file may have been modified and closed since [`OpenFileTable::close_count`]
-    /// returned `closes`. If so, a node read from the catalog in between may be missing changes that
-    /// processes have already seen.
+    /// Returns true if the file may have been modified and closed since
+    /// [`OpenFileTable::close_count`] returned `closes`. If so, a node read from the catalog in
+    /// between may be missing changes that processes have already seen.
     pub fn was_closed(&self, id: NodeId, closes: u64) -> bool {
         let closed = self.closed.lock();
         let newly_closed = (closed.count - closes) as usize;
@@ -161,9 +162,9 @@ impl OpenFileTable {
         &self.files[id.0 as usize % SHARDS]
     }
 
-    /// Returns an open file's node with its live attributes, or `None` if the file is not open. If another
-    /// frontend replaced the content, detaches the old content and returns the new node, so that a caller
-    /// never pairs the size of one version with the inode number of the other.
+    /// Returns an open file's node with its live attributes, or `None` if the file is not open. If
+    /// another frontend replaced the content, detaches the old content and returns the new node, so
+    /// that a caller never pairs the size of one version with the inode number of the other.
     pub fn live_node(&self, id: NodeId) -> Result<Option<Node>> {
         if self.count.load(Ordering::SeqCst) == 0 {
             return Ok(None);
@@ -182,8 +183,8 @@ impl OpenFileTable {
         }
     }
 
-    /// If another frontend replaced the file, detaches the old content for its handles. Later opens get the
-    /// new content.
+    /// If another frontend replaced the file, detaches the old content for its handles. Later opens
+    /// get the new content.
     pub fn refresh(&self, id: NodeId) {
         if self.count.load(Ordering::SeqCst) > 0 {
             self.detach_replaced(&mut self.shard(id).lock(), id);
@@ -203,14 +204,16 @@ impl OpenFileTable {
             return;
         };
         slot.file.replaced.store(true, Ordering::Release);
-        // A file without a handle is only waiting to be saved, so it needs no inode number of its own.
+        // A file without a handle is only waiting to be saved, so it needs no inode number of its
+        // own.
         if slot.handles > 0 {
             self.inodes.replace(&slot.file);
         }
-        // Decrement last. Callers that see no open files skip the lock, and must get the new inode number
-        // together with the new content.
+        // Decrement last. Callers that see no open files skip the lock, and must get the new inode
+        // number together with the new content.
         self.count.fetch_sub(1, Ordering::AcqRel);
-        // Release the write guard, because the detached handles do not write to the node's new content.
+        // Release the write guard, because the detached handles do not write to the node's new
+        // content.
         slot.write_guard = None;
         files.detached.push(slot);
     }
@@ -225,8 +228,8 @@ impl OpenFileTable {
         }
     }
 
-    /// Adds a handle to the open file of a node. If the node is not open yet, `load_file` opens it. Pass
-    /// `files_in_use` for a handle that changes the file, to register it as a writer.
+    /// Adds a handle to the open file of a node. If the node is not open yet, `load_file` opens it.
+    /// Pass `files_in_use` for a handle that changes the file, to register it as a writer.
     ///
     /// # Errors
     /// Errors from `load_file`, which must not commit.
@@ -236,11 +239,11 @@ impl OpenFileTable {
         files_in_use: Option<&FilesInUse>,
         load_file: impl FnOnce() -> Result<Arc<WorkingFile>>,
     ) -> Result<Arc<WorkingFile>> {
-        // `load_file` reads the node under the lock, and from now on every lookup takes the lock. A later
-        // commit therefore finds the file in this table and marks it as stale.
+        // `load_file` reads the node under the lock, and from now on every lookup takes the lock. A
+        // later commit therefore finds the file in this table and marks it as stale.
         let mut files = self.shard(id).lock();
-        // A read-only open is allowed to get the old content until the other frontend's commit returns, so
-        // the cheap check in `may_be_replaced` is enough for it.
+        // A read-only open is allowed to get the old content until the other frontend's commit
+        // returns, so the cheap check in `may_be_replaced` is enough for it.
         if files
             .current
             .get(&id)
@@ -278,8 +281,8 @@ impl OpenFileTable {
         Ok(slot.file.clone())
     }
 
-    /// Unregisters a writer whose handle is about to be closed; `is_writer` is false for a handle that only
-    /// read. Returns true if no writer is left: the caller then has to save the file.
+    /// Unregisters a writer whose handle is about to be closed; `is_writer` is false for a handle
+    /// that only read. Returns true if no writer is left: the caller then has to save the file.
     pub fn unregister_writer(&self, file: &Arc<WorkingFile>, is_writer: bool) -> bool {
         let mut files = self.shard(file.id).lock();
         let Some(slot) = files.slot_mut(file) else {
@@ -290,8 +293,8 @@ impl OpenFileTable {
         slot.writers == 0
     }
 
-    /// Removes a handle from the file. A file without handles that is not saved is kept to be saved later, up
-    /// to [`MAX_UNSAVED_FILES`] files.
+    /// Removes a handle from the file. A file without handles that is not saved is kept to be saved
+    /// later, up to [`MAX_UNSAVED_FILES`] files.
     pub fn close(&self, file: &Arc<WorkingFile>) {
         let id = file.id;
         let mut files = self.shard(id).lock();
@@ -323,8 +326,8 @@ impl OpenFileTable {
         }
     }
 
-    /// Drops the closed files of a node that were retained because of unsaved changes, if they have since
-    /// been saved or unlinked.
+    /// Drops the closed files of a node that were retained because of unsaved changes, if they have
+    /// since been saved or unlinked.
     pub fn drop_saved(&self, id: NodeId) {
         let mut files = self.shard(id).lock();
         let Shard { current, detached } = &mut *files;
@@ -349,9 +352,9 @@ impl OpenFileTable {
         self.files_where(|slot| slot.handles == 0)
     }
 
-    /// Retries saving the files whose last close failed. Stops at the first failure, because the next file
-    /// would probably wait for the same disk or server. Starts with the least-retried files, so that a file
-    /// that always fails cannot starve the others.
+    /// Retries saving the files whose last close failed. Stops at the first failure, because the
+    /// next file would probably wait for the same disk or server. Starts with the least-retried
+    /// files, so that a file that always fails cannot starve the others.
     pub fn save_unsaved(&self) {
         let mut files = self.unsaved();
         files.sort_by_cached_key(|file| file.retries.load(Ordering::Relaxed));
@@ -364,8 +367,8 @@ impl OpenFileTable {
         }
     }
 
-    /// Like [`OpenFileTable::save_unsaved`], but first unpins history that no open file needs. On a device,
-    /// that history may be using the space that the unsaved files need.
+    /// Like [`OpenFileTable::save_unsaved`], but first unpins history that no open file needs. On a
+    /// device, that history may be using the space that the unsaved files need.
     pub fn retry_unsaved(&self) {
         self.all().iter().for_each(|file| file.renew_pin());
         self.save_unsaved();

@@ -1,4 +1,5 @@
-//! The background thread that splits full stream blocks into chunks, so that writers only have to copy bytes.
+//! The background thread that splits full stream blocks into chunks, so that writers only have to
+//! copy bytes.
 
 use crate::{Stoppable, Worker};
 use std::sync::Arc;
@@ -11,8 +12,8 @@ const QUEUE_CAPACITY: usize = 4;
 pub(super) struct Queue<Job>(SyncSender<Option<Job>>);
 
 impl<Job: Send + 'static> Queue<Job> {
-    /// Creates the queue and starts a thread that calls `process` for each job. If the thread cannot be
-    /// started, writers chunk their own blocks.
+    /// Creates the queue and starts a thread that calls `process` for each job. If the thread
+    /// cannot be started, writers chunk their own blocks.
     pub fn start(process: fn(Job)) -> (Option<Worker<Self>>, Arc<Self>) {
         let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
         let queue = Arc::new(Queue(sender));

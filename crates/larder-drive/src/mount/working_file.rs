@@ -1,9 +1,9 @@
-//! The state of an open file. All handles of a node share one `WorkingFile`, so each sees every write
-//! immediately.
+//! The state of an open file. All handles of a node share one `WorkingFile`, so each sees every
+//! write immediately.
 //!
-//! Lock order: `commit_lock`, `publish_lock`, `data`, `live`. The `data` lock is held for memory copies and
-//! page cache calls. It is released to read, split or store chunks, except when there is no memory for a
-//! second stream block.
+//! Lock order: `commit_lock`, `publish_lock`, `data`, `live`. The `data` lock is held for memory
+//! copies and page cache calls. It is released to read, split or store chunks, except when there is
+//! no memory for a second stream block.
 
 use super::budget::Budget;
 use super::data::layer::BackingStore;
@@ -23,16 +23,17 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 
-/// Maximum file size in a mount, matching ext4. Staged bytes keep their offset in the staging file, which may
-/// itself be on ext4.
+/// Maximum file size in a mount, matching ext4. Staged bytes keep their offset in the staging file,
+/// which may itself be on ext4.
 pub(super) const MAX_FILE_BYTES: u64 = (1 << 44) - 4096;
 /// The range of a whole file.
 pub(super) const WHOLE_FILE: Range<u64> = 0..u64::MAX;
-/// Above this many changed ranges (about 24 MiB of memory), changes are stored as chunks without waiting for
-/// a commit. Randomly rewriting a 1 GiB file in 4 KiB writes produces at most 66,000 ranges.
+/// Above this many changed ranges (about 24 MiB of memory), changes are stored as chunks without
+/// waiting for a commit. Randomly rewriting a 1 GiB file in 4 KiB writes produces at most 66,000
+/// ranges.
 const MAX_CHANGED_RANGES: usize = 256 * 1024;
-/// Above this many staged bytes, changes are stored as chunks without waiting for a commit. Bounds the size
-/// of staging files.
+/// Above this many staged bytes, changes are stored as chunks without waiting for a commit. Bounds
+/// the size of staging files.
 const MAX_STAGED_BYTES: u64 = 1 << 30;
 
 /// The state that all open files of a mount share.
@@ -72,19 +73,21 @@ pub(super) struct WorkingFile {
     pub publish_lock: Mutex<()>,
     /// Set when another frontend may have published a new version.
     pub stale: AtomicBool,
-    /// Set when another frontend has published a version while local handles keep the old content, or when
-    /// the file was purged. Changes are then published as a separate file.
+    /// Set when another frontend has published a version while local handles keep the old content,
+    /// or when the file was purged. Changes are then published as a separate file.
     pub replaced: AtomicBool,
-    /// Set when this mount removes the last name. As POSIX specifies, processes can then still open the file
-    /// through their descriptors, also for writing.
+    /// Set when this mount removes the last name. As POSIX specifies, processes can then still open
+    /// the file through their descriptors, also for writing.
     pub unlinked_locally: AtomicBool,
-    /// The separate file that receives the changes after the content was replaced, once that file exists.
+    /// The separate file that receives the changes after the content was replaced, once that file
+    /// exists.
     pub separate_file: Mutex<Option<NodeId>>,
     /// Marks the separate file as open for writing.
     pub separate_file_guard: Mutex<Option<WriteGuard>>,
     /// The number of handles that change the file.
     pub writers: AtomicUsize,
-    /// The uid that most recently opened the file for writing. History attributes the content to this user.
+    /// The uid that most recently opened the file for writing. History attributes the content to
+    /// this user.
     pub writer_uid: AtomicU32,
     /// The number of retries to save the file since its last close.
     pub retries: AtomicUsize,
@@ -155,14 +158,14 @@ impl WorkingFile {
     /// Locks the data, brings it up to date, and loads the whole manifest.
     ///
     /// # Errors
-    /// Errors from reading the manifest; `OutOfMemory` if the manifests of all open files exceed their
-    /// budget.
+    /// Errors from reading the manifest; `OutOfMemory` if the manifests of all open files exceed
+    /// their budget.
     pub fn lock_all(&self) -> Result<OpenFileGuard<'_>> {
         self.lock_range(&WHOLE_FILE)
     }
 
-    /// Returns true if a write may have to fetch something or wait for the lock. `at` is the offset of the
-    /// write, or `None` for an append.
+    /// Returns true if a write may have to fetch something or wait for the lock. `at` is the offset
+    /// of the write, or `None` for an append.
     pub fn may_wait(&self, at: Option<u64>) -> bool {
         self.data.try_lock().is_none_or(|data| {
             let lacks_pages = match &data.manifest {
@@ -186,8 +189,8 @@ impl WorkingFile {
             .record(self.id, std::ptr::from_ref(self).addr(), failure);
     }
 
-    /// Switches to the version that another frontend published. If local handles must keep their old content,
-    /// only marks the file as replaced.
+    /// Switches to the version that another frontend published. If local handles must keep their
+    /// old content, only marks the file as replaced.
     pub fn sync_with_catalog(&self, data: &mut OpenFileData) -> Result<()> {
         if self.replaced.load(Ordering::Acquire) {
             return Ok(());
@@ -207,8 +210,8 @@ impl WorkingFile {
         Ok(())
     }
 
-    /// Like [`WorkingFile::lock_all`], before a change that may add ranges. If there are too many changed
-    /// ranges or staged bytes, first stores them as chunks.
+    /// Like [`WorkingFile::lock_all`], before a change that may add ranges. If there are too many
+    /// changed ranges or staged bytes, first stores them as chunks.
     pub fn lock_for_change(&self) -> Result<OpenFileGuard<'_>> {
         let mut data = self.lock_all()?;
         if data.live.len() > MAX_CHANGED_RANGES || data.exceeds_staged_limit(MAX_STAGED_BYTES) {
@@ -219,7 +222,8 @@ impl WorkingFile {
         Ok(data)
     }
 
-    /// Waits until no stream block is being chunked. A block that could not be stored stays in memory.
+    /// Waits until no stream block is being chunked. A block that could not be stored stays in
+    /// memory.
     pub fn wait_for_chunking(&self, data: &mut OpenFileGuard<'_>) {
         while data.stream.as_ref().is_some_and(|stream| stream.in_flight) {
             data.manifest_users += 1;
@@ -228,7 +232,8 @@ impl WorkingFile {
         }
     }
 
-    /// Waits until every full stream block has been chunked, retrying any block that could not be stored.
+    /// Waits until every full stream block has been chunked, retrying any block that could not be
+    /// stored.
     ///
     /// # Errors
     /// Store errors if the retry also fails.
@@ -258,8 +263,8 @@ impl WorkingFile {
         })
     }
 
-    /// Chunks a block on the worker thread. On error the block is kept, and the next write or commit retries
-    /// it.
+    /// Chunks a block on the worker thread. On error the block is kept, and the next write or
+    /// commit retries it.
     pub fn chunk_on_worker(ChunkJob { file, block, lease }: ChunkJob) {
         let chunked = catch_unwind(AssertUnwindSafe(|| file.chunk_block(&lease, &block)));
         let chunked = chunked.unwrap_or_else(|_| Err(Error::internal("storing a chunk panicked")));
@@ -273,8 +278,8 @@ impl WorkingFile {
             .clone()
     }
 
-    /// Writes `bytes` at offset `at`, or at the end of the file if `at` is `None`. Returns the number of
-    /// bytes written.
+    /// Writes `bytes` at offset `at`, or at the end of the file if `at` is `None`. Returns the
+    /// number of bytes written.
     ///
     /// # Errors
     /// `NoSpace`; `TooLarge` beyond [`MAX_FILE_BYTES`]; errors from reading the file's last chunk.
@@ -283,7 +288,8 @@ impl WorkingFile {
         for part in bytes.chunks(MAX_WRITE_BYTES) {
             match self.write_one(at.map(|at| at + written as u64), part) {
                 Err(error) if written == 0 => return Err(error),
-                // Report the part that was written. The caller retries the rest, and gets the error then.
+                // Report the part that was written. The caller retries the rest, and gets the error
+                // then.
                 Err(_) => break,
                 Ok(()) => written += part.len(),
             }
@@ -331,7 +337,8 @@ impl WorkingFile {
                     .as_ref()
                     .is_some_and(|stream| stream.is_full() && !stream.is_chunking())
                 {
-                    // If storing fails, the bytes are kept, and the next write or commit reports the error.
+                    // If storing fails, the bytes are kept, and the next write or commit reports
+                    // the error.
                     let _ = self.chunk_full_block(data);
                 }
                 return Ok(());
@@ -351,8 +358,8 @@ impl WorkingFile {
 
     /// Chunks a full block on the worker if it is idle, or else on this thread.
     fn chunk_full_block(self: &Arc<Self>, data: &mut OpenFileGuard<'_>) -> Result<()> {
-        // Chunking releases the lock. Bump the generation so that a commit in progress does not assume that
-        // the stream is unchanged.
+        // Chunking releases the lock. Bump the generation so that a commit in progress does not
+        // assume that the stream is unchanged.
         data.generation += 1;
         let lease = self.lease(data);
         let budget = data.budget.clone();
@@ -413,8 +420,8 @@ impl WorkingFile {
         if size > MAX_FILE_BYTES {
             return Err(too_large_error("truncate"));
         }
-        // Truncating to zero needs no pages of the old manifest, which is important because they may be only
-        // on the server.
+        // Truncating to zero needs no pages of the old manifest, which is important because they
+        // may be only on the server.
         let mut data = if size == 0 {
             self.lock_range(&(0..0))?
         } else {
@@ -429,8 +436,8 @@ impl WorkingFile {
         Ok(())
     }
 
-    /// Records a change to the data. Call this before releasing the lock, so that a commit that finishes
-    /// later sees that more changes exist.
+    /// Records a change to the data. Call this before releasing the lock, so that a commit that
+    /// finishes later sees that more changes exist.
     pub fn record_change(&self, data: &mut OpenFileData) {
         data.generation += 1;
         self.live.lock().record_write(

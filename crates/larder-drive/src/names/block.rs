@@ -1,5 +1,6 @@
-//! A block of a few hundred consecutive names, packed into a few allocations. The `sorted` module picks the
-//! block for each name. It must check `has_room` before inserting, because text offsets are 16 bits wide.
+//! A block of a few hundred consecutive names, packed into a few allocations. The `sorted` module
+//! picks the block for each name. It must check `has_room` before inserting, because text offsets
+//! are 16 bits wide.
 
 use larder_core::{Location, Name, NodeId};
 use memchr::memmem::Finder;
@@ -100,8 +101,8 @@ impl NameBlock {
         }
     }
 
-    /// Returns true if this block should be merged with `next`, because one is empty or together they are
-    /// less than half full.
+    /// Returns true if this block should be merged with `next`, because one is empty or together
+    /// they are less than half full.
     pub(super) fn should_merge(&self, next: &Self) -> bool {
         let is_short = |left: &StringTable, right: &StringTable| {
             left.bytes.len() + right.bytes.len() < MAX_TEXT_BYTES / 2
@@ -128,7 +129,8 @@ impl NameBlock {
             .all(|word| word.find(self.folded.get(index)).is_some())
     }
 
-    /// Iterates over the indexes, starting at `from`, of the names that contain the normalized `text`.
+    /// Iterates over the indexes, starting at `from`, of the names that contain the normalized
+    /// `text`.
     pub(super) fn find(&self, text: &Finder<'_>, from: usize) -> impl Iterator<Item = usize> {
         let mut offset = self.folded.start(from);
         std::iter::from_fn(move || {
@@ -140,7 +142,8 @@ impl NameBlock {
     }
 }
 
-/// Concatenated NUL-terminated strings. Names never contain NUL, so a match cannot span two strings.
+/// Concatenated NUL-terminated strings. Names never contain NUL, so a match cannot span two
+/// strings.
 #[derive(Default)]
 struct StringTable {
     bytes: Vec<u8>,
@@ -149,8 +152,8 @@ struct StringTable {
 }
 
 impl StringTable {
-    /// Returns the start offset of the string with the given index, or the total length if the index is one
-    /// past the end.
+    /// Returns the start offset of the string with the given index, or the total length if the
+    /// index is one past the end.
     fn start(&self, index: usize) -> usize {
         index
             .checked_sub(1)

@@ -1,11 +1,11 @@
-//! Case and accent folding for search and sorting. Names and queries go through the same function. Its output
-//! is never persisted, so it can change without a store format change.
+//! Case and accent folding for search and sorting. Names and queries go through the same function.
+//! Its output is never persisted, so it can change without a store format change.
 
 use unicode_normalization::UnicodeNormalization;
 use unicode_normalization::char::canonical_combining_class;
 
-/// Folds the case and strips the accents of a name or query. Folding a substring yields a substring of the
-/// folded whole.
+/// Folds the case and strips the accents of a name or query. Folding a substring yields a substring
+/// of the folded whole.
 pub(crate) fn folded(name: &[u8]) -> Vec<u8> {
     if name.is_ascii() {
         return name.to_ascii_lowercase();
@@ -16,12 +16,13 @@ pub(crate) fn folded(name: &[u8]) -> Vec<u8> {
         .nfkd()
         .filter(|character| canonical_combining_class(*character) == 0)
     {
-        // Uppercasing maps `ß` to `SS` and unifies all forms of sigma. It leaves `ẞ` unchanged, so lowercase
-        // first.
+        // Uppercasing maps `ß` to `SS` and unifies all forms of sigma. It leaves `ẞ` unchanged, so
+        // lowercase first.
         let upper = character.to_lowercase().flat_map(char::to_uppercase);
         for character in upper.flat_map(char::to_lowercase) {
             match character {
-                // Unicode does not decompose these characters, but people search for them by these spellings.
+                // Unicode does not decompose these characters, but people search for them by these
+                // spellings.
                 'æ' => folded.push_str("ae"),
                 'œ' => folded.push_str("oe"),
                 'ø' => folded.push('o'),

@@ -1,5 +1,5 @@
-//! Limits the total memory used by the search indexes of all projects on a server. An evicted index is
-//! rebuilt by the project's next search.
+//! Limits the total memory used by the search indexes of all projects on a server. An evicted index
+//! is rebuilt by the project's next search.
 
 use super::{IndexState, NameIndex};
 use crate::indexing::{EvictableIndex, IndexMemory};

@@ -1,11 +1,12 @@
 //! An in-memory index for case- and accent-insensitive substring search over a project's names.
 //!
-//! The first search builds the index. Commits do not update it. Instead, each search first applies the new
-//! entries from the change feed. Names in deleted folders are kept, because the feed does not repeat them
-//! when the folder is restored. Callers must therefore check that each match is still in the tree.
+//! The first search builds the index. Commits do not update it. Instead, each search first applies
+//! the new entries from the change feed. Names in deleted folders are kept, because the feed does
+//! not repeat them when the folder is restored. Callers must therefore check that each match is
+//! still in the tree.
 //!
-//! `sorted` stores the names in the blocks defined by `block`, `folding` folds case and accents, and
-//! `memory` limits the total size across projects.
+//! `sorted` stores the names in the blocks defined by `block`, `folding` folds case and accents,
+//! and `memory` limits the total size across projects.
 //!
 //! See `docs/decisions/0260-in-memory-name-search.md`.
 
@@ -30,8 +31,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-/// Maximum number of pages of names and changes that one search reads. Any index that fits in memory needs
-/// fewer.
+/// Maximum number of pages of names and changes that one search reads. Any index that fits in
+/// memory needs fewer.
 const MAX_PAGES: usize = 100_000;
 /// Maximum number of change feed pages to replay. Beyond this, rebuilding the index is faster.
 const MAX_CHANGE_PAGES: usize = 256;
@@ -55,8 +56,8 @@ struct IndexState {
     cursor: Option<Cursor>,
     /// True once all names were read.
     is_complete: bool,
-    /// The number of names minus the number of nodes after the initial scan. These extra names are hard
-    /// links.
+    /// The number of names minus the number of nodes after the initial scan. These extra names are
+    /// hard links.
     extra_links: u64,
     /// The node count when the index last exceeded the memory limit, or 0 if it has not.
     nodes_when_too_large: u64,
@@ -80,20 +81,20 @@ impl NameIndex {
         })
     }
 
-    /// Returns up to `limit` names that contain every word of `text`, starting after `after` and ordered by
-    /// folder and name bytes. Reflects every commit that finished before this call.
+    /// Returns up to `limit` names that contain every word of `text`, starting after `after` and
+    /// ordered by folder and name bytes. Reflects every commit that finished before this call.
     ///
     /// # Errors
-    /// `Unsupported` on a device, or if there are too many names; `Unavailable` if other projects need the
-    /// memory or the request is canceled; catalog errors.
+    /// `Unsupported` on a device, or if there are too many names; `Unavailable` if other projects
+    /// need the memory or the request is canceled; catalog errors.
     pub(crate) fn find(
         self: &Arc<Self>,
         text: &str,
         after: Option<&Location>,
         limit: usize,
     ) -> Result<Vec<Location>> {
-        // Wait in a way that can be canceled, because the first search of a large project holds the lock for
-        // seconds.
+        // Wait in a way that can be canceled, because the first search of a large project holds the
+        // lock for seconds.
         let mut state = loop {
             stop::check()?;
             if let Some(state) = self.state.try_lock_for(CANCEL_CHECK_INTERVAL) {
@@ -110,8 +111,8 @@ impl NameIndex {
         if state.is_outdated(nodes) {
             *state = IndexState::default();
         }
-        // The project was too large last time and has not shrunk by a tenth. Another attempt would be slow,
-        // fail again, and evict the indexes of other projects.
+        // The project was too large last time and has not shrunk by a tenth. Another attempt would
+        // be slow, fail again, and evict the indexes of other projects.
         if state.nodes_when_too_large > 0 && nodes > state.nodes_when_too_large / 10 * 9 {
             return Err(memory::too_many_names());
         }
@@ -150,8 +151,8 @@ impl NameIndex {
         ))
     }
 
-    /// Reads the next page of the initial scan of all names or, once that scan is complete, the next page of
-    /// changes. Returns true if the index is up to date.
+    /// Reads the next page of the initial scan of all names or, once that scan is complete, the
+    /// next page of changes. Returns true if the index is up to date.
     fn read_page(&self, state: &mut IndexState) -> Result<bool> {
         let Some(cursor) = &state.cursor else {
             // Take the cursor before reading any name, so that no change is missed.
@@ -186,8 +187,9 @@ impl NameIndex {
         match change {
             CatalogChange::Linked { parent, name, .. } => names.insert(&(*parent, name.clone())),
             CatalogChange::Unlinked { parent, name, .. } => {
-                // The feed also reports the removal of a draft folder that was never published, and another
-                // node may have that name. If the lookup fails, keep the name, which only costs memory.
+                // The feed also reports the removal of a draft folder that was never published, and
+                // another node may have that name. If the lookup fails, keep the name, which only
+                // costs memory.
                 let is_gone = self
                     .catalog
                     .lookup_local(*parent, name)

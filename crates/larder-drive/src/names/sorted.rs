@@ -1,5 +1,5 @@
-//! A project's names in catalog order, by folder and then by name bytes. They are split into blocks, so that
-//! a change moves only a few KiB.
+//! A project's names in catalog order, by folder and then by name bytes. They are split into
+//! blocks, so that a change moves only a few KiB.
 
 use super::block::NameBlock;
 use super::folding::folded;
@@ -56,8 +56,8 @@ impl SortedNames {
         let folded = folded(location.1.as_bytes());
         if !block.has_room(&location.1, &folded) {
             let length = block.len();
-            // When appending after the last name, start a new block instead of splitting, so that names that
-            // arrive in order fill whole blocks.
+            // When appending after the last name, start a new block instead of splitting, so that
+            // names that arrive in order fill whole blocks.
             let is_last = position == length && number + 1 == self.blocks.len();
             let middle = if is_last { length } else { length / 2 };
             let rest = self.blocks[number].split_off(middle);
@@ -91,7 +91,8 @@ impl SortedNames {
         }
     }
 
-    /// Returns up to `limit` names that contain every word of the normalized `text`, starting after `after`.
+    /// Returns up to `limit` names that contain every word of the normalized `text`, starting after
+    /// `after`.
     pub(super) fn find(
         &self,
         text: &[u8],
@@ -107,7 +108,8 @@ impl SortedNames {
             .split(u8::is_ascii_whitespace)
             .filter(|word| !word.is_empty());
         let mut words: Vec<Finder<'_>> = words.take(MAX_WORDS).map(Finder::new).collect();
-        // Scan for the longest word, which is probably the rarest, and check only its matches for the others.
+        // Scan for the longest word, which is probably the rarest, and check only its matches for
+        // the others.
         words.sort_by_key(|word| Reverse(word.needle().len()));
         let longest = if words.is_empty() {
             Finder::new("")
@@ -144,7 +146,8 @@ mod tests {
     use std::collections::BTreeSet;
     use std::ops::Bound;
 
-    /// Returns one of 4,000 names in a few folders. The lengths vary, so that some blocks fill up quickly.
+    /// Returns one of 4,000 names in a few folders. The lengths vary, so that some blocks fill up
+    /// quickly.
     fn location(random: &mut Random) -> Location {
         let number = random.below(4000);
         let text = format!("{}{number}\u{c4}", "x".repeat(number as usize % 200));

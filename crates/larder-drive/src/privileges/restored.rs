@@ -1,7 +1,8 @@
-//! Finds privileged files in the deleted trees that a commit restores, before the commit takes any lock.
+//! Finds privileged files in the deleted trees that a commit restores, before the commit takes any
+//! lock.
 //!
-//! The `privileges` module strips those privileges in the same commit. While it holds its lock, it then only
-//! has to scan trees that were deleted after this search.
+//! The `privileges` module strips those privileges in the same commit. While it holds its lock, it
+//! then only has to scan trees that were deleted after this search.
 
 use super::{has_capabilities, mode_without_set_id};
 use crate::Actor;
@@ -19,8 +20,9 @@ pub(crate) struct RestoredPrivileges<'a> {
 }
 
 impl<'a> RestoredPrivileges<'a> {
-    /// Finds the files that would lose privileges if `actor` committed `ops`. Scans whole trees, so callers
-    /// must not hold locks. The result stays valid, because nothing is added to a deleted tree.
+    /// Finds the files that would lose privileges if `actor` committed `ops`. Scans whole trees, so
+    /// callers must not hold locks. The result stays valid, because nothing is added to a deleted
+    /// tree.
     pub(crate) fn find(catalog: &'a dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<Self> {
         let mut files = HashMap::new();
         for op in ops.iter().filter(|_| !actor.keeps_privileges) {
@@ -53,8 +55,8 @@ impl<'a> RestoredPrivileges<'a> {
     }
 }
 
-/// Returns the node at the location if the location is inside a deleted folder, because moving the node out
-/// of that folder restores it.
+/// Returns the node at the location if the location is inside a deleted folder, because moving the
+/// node out of that folder restores it.
 pub(super) fn restored_by_move(
     catalog: &dyn Catalog,
     (parent, name): &Location,

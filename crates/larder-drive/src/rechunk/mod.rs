@@ -1,26 +1,29 @@
-//! Splits new and modified files into chunks, reusing unchanged chunks. After a change, rechunking continues
-//! only until a cut coincides with an old chunk boundary.
+//! Splits new and modified files into chunks, reusing unchanged chunks. After a change, rechunking
+//! continues only until a cut coincides with an old chunk boundary.
 
 use crate::fragment::{BackingStore, Fragment};
 use larder_core::chunker::{self, MAX_BYTES, MIN_BYTES};
 use larder_core::{ChunkId, Result};
 
-/// Holes that are shorter than this and follow data are stored as zeros in that data's chunk. A separate
-/// chunk for every few pages would cost more than the holes save.
+/// Holes that are shorter than this and follow data are stored as zeros in that data's chunk. A
+/// separate chunk for every few pages would cost more than the holes save.
 const MIN_HOLE_BYTES: u64 = MIN_BYTES as u64;
-/// Once a file has this many extents, data between two holes is padded to at least [`MIN_ISLAND_BYTES`].
+/// Once a file has this many extents, data between two holes is padded to at least
+/// [`MIN_ISLAND_BYTES`].
 const PADDING_THRESHOLD_EXTENTS: u64 = 65_536;
-/// Minimum size of a chunk between two holes (an "island") in a file with that many extents, enforced by zero
-/// padding. Servers reject manifests with more than 262,144 extents that average less than 2 KiB.
+/// Minimum size of a chunk between two holes (an "island") in a file with that many extents,
+/// enforced by zero padding. Servers reject manifests with more than 262,144 extents that average
+/// less than 2 KiB.
 const MIN_ISLAND_BYTES: u64 = 8 << 10;
-/// Maximum number of unchanged bytes to read after a change while looking for an old boundary. After that, a
-/// cut is forced at the start of the next old chunk. Chunks produced by another implementation may never
-/// share a boundary with ours.
+/// Maximum number of unchanged bytes to read after a change while looking for an old boundary.
+/// After that, a cut is forced at the start of the next old chunk. Chunks produced by another
+/// implementation may never share a boundary with ours.
 const MAX_RESYNC_BYTES: u64 = 8 * MAX_BYTES as u64;
 /// Maximum number of bytes per read.
 const MAX_READ_BYTES: u64 = 2 * MAX_BYTES as u64;
 
-/// The storage behind a [`Rechunker`]: reads old content, stores chunks and lists them in the new manifest.
+/// The storage behind a [`Rechunker`]: reads old content, stores chunks and lists them in the new
+/// manifest.
 pub(crate) trait ChunkIo {
     /// Appends the bytes of `fragment`, which is never a hole, to `buffer`.
     fn read(&mut self, fragment: Fragment, buffer: &mut Vec<u8>) -> Result<()>;
@@ -41,10 +44,11 @@ pub(crate) struct Rechunker<M> {
     /// Buffered bytes. Those before the index `cut` have already been stored.
     pending: Vec<u8>,
     cut: usize,
-    /// An unchanged chunk that is below the minimum size because it was the last chunk of its file. It is
-    /// held back, and is reused unless new bytes follow it.
+    /// An unchanged chunk that is below the minimum size because it was the last chunk of its file.
+    /// It is held back, and is reused unless new bytes follow it.
     deferred_small_chunk: Option<Fragment>,
-    /// Bytes of unchanged chunks that were read since the last change without meeting an old boundary.
+    /// Bytes of unchanged chunks that were read since the last change without meeting an old
+    /// boundary.
     resync_bytes: u64,
     /// Number of extents so far.
     extent_count: u64,
@@ -81,8 +85,8 @@ impl<M: ChunkIo> Rechunker<M> {
         }
     }
 
-    /// Forces a chunk boundary here, so that no surrounding bytes have to be read to find a content-defined
-    /// boundary.
+    /// Forces a chunk boundary here, so that no surrounding bytes have to be read to find a
+    /// content-defined boundary.
     pub(crate) fn force_boundary(&mut self) -> Result<()> {
         self.resolve_small_chunk(false)?;
         self.flush()
@@ -100,8 +104,8 @@ impl<M: ChunkIo> Rechunker<M> {
                 bytes = rest;
             }
         }
-        // Do not drop the stored bytes on every call, because doing so moves the remaining bytes to the
-        // front.
+        // Do not drop the stored bytes on every call, because doing so moves the remaining bytes to
+        // the front.
         if self.cut >= MAX_BYTES || self.is_buffer_empty() {
             self.pending.drain(..self.cut);
             self.cut = 0;
@@ -125,8 +129,8 @@ impl<M: ChunkIo> Rechunker<M> {
         self.extent_count >= PADDING_THRESHOLD_EXTENTS
     }
 
-    /// Appends a hole to the manifest. `id` identifies the kind of hole. In a file with many extents, the
-    /// first bytes of the hole may instead be used to pad a short chunk before it.
+    /// Appends a hole to the manifest. `id` identifies the kind of hole. In a file with many
+    /// extents, the first bytes of the hole may instead be used to pad a short chunk before it.
     fn add_hole(&mut self, id: ChunkId, len_bytes: u64) -> Result<()> {
         let pending_bytes = (self.pending.len() - self.cut) as u64;
         let is_island = self.has_many_extents() && (1..MIN_ISLAND_BYTES).contains(&pending_bytes);
@@ -168,8 +172,8 @@ impl<M: ChunkIo> Rechunker<M> {
             .map_or(Ok(()), |id| self.io.push_extent(id, fragment.len))
     }
 
-    /// Buffers the bytes of `fragment`, and stores the chunks whose boundaries cannot be affected by later
-    /// bytes.
+    /// Buffers the bytes of `fragment`, and stores the chunks whose boundaries cannot be affected
+    /// by later bytes.
     fn feed(&mut self, fragment: Fragment) -> Result<()> {
         if fragment.backing == BackingStore::Staged {
             self.resync_bytes = 0;
@@ -191,8 +195,8 @@ impl<M: ChunkIo> Rechunker<M> {
         Ok(())
     }
 
-    /// Handles an unchanged chunk that follows changed bytes. The chunk is reused if a cut falls on its
-    /// start.
+    /// Handles an unchanged chunk that follows changed bytes. The chunk is reused if a cut falls on
+    /// its start.
     fn resync(&mut self, fragment: Fragment) -> Result<()> {
         self.cut_stable_chunks()?;
         if self.is_buffer_empty() {

@@ -155,8 +155,8 @@ fn rechunking_reads_little_even_if_boundaries_never_align() {
     assert_eq!(result.manifest.size_bytes(), 1048 * len_bytes);
 }
 
-/// Rechunks a file of `count` short records separated by holes, and returns its manifest. `fragment` returns
-/// the fragment for the record at a given offset.
+/// Rechunks a file of `count` short records separated by holes, and returns its manifest.
+/// `fragment` returns the fragment for the record at a given offset.
 fn records(count: u64, fragment: impl Fn(u64) -> Fragment) -> Manifest {
     let content = vec![7; 14];
     let mut rechunker = Rechunker::new(Records {

@@ -87,7 +87,8 @@ impl Server {
             .id
     }
 
-    /// Creates a file that has a hole between two chunks. Returns the first chunk and the hash of the file.
+    /// Creates a file that has a hole between two chunks. Returns the first chunk and the hash of
+    /// the file.
     fn put_sparse(&self, file: &str, hole_mib: usize) -> (ChunkId, ChunkId) {
         let mut random = Random::new(1);
         let [start, end] = [MIB, MIB / 3].map(|length| random.bytes(length));

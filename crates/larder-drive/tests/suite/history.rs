@@ -1,5 +1,5 @@
-//! Tests that deleted and moved nodes can be found by their former path, and that restoring a folder also
-//! restores the entries deleted along with it.
+//! Tests that deleted and moved nodes can be found by their former path, and that restoring a
+//! folder also restores the entries deleted along with it.
 
 mod bulk;
 mod clock;
@@ -278,8 +278,8 @@ fn a_deleted_folder_is_found_under_a_reused_name() {
         .expect("path has versions");
     assert_eq!(versions.len(), 1);
     assert!(versions[0].deleted);
-    // The old folder is never merged with the new one. It can be restored next to the new folder, and its
-    // file can be restored into the new folder.
+    // The old folder is never merged with the new one. It can be restored next to the new folder,
+    // and its file can be restored into the new folder.
     assert_eq!(
         error_kind(f.restore("/d", RestorePoint::Version(1), None)),
         ErrorKind::Exists

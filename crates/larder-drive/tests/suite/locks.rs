@@ -1,5 +1,5 @@
-//! Tests locks on a tree: what they cover, who may release them, and how clocks, limits and restarts affect
-//! them.
+//! Tests locks on a tree: what they cover, who may release them, and how clocks, limits and
+//! restarts affect them.
 
 mod model;
 
@@ -224,8 +224,8 @@ fn lock_rejected_by_a_failing_disk_stays_gone_after_a_restart() {
         .acquire(&actor("ed"), request)
         .expect_err("the disk fails");
     assert!(is_free(&drive));
-    // Simulate a reboot. After a power failure, the record could belong to a lock that was granted, so it is
-    // honored.
+    // Simulate a reboot. After a power failure, the record could belong to a lock that was granted,
+    // so it is honored.
     assert!(!is_free(&open(&Clock::manual(start))));
     faults.clear();
     assert!(is_free(&open(&clock)));

@@ -1,4 +1,5 @@
-//! Tests which set-id bits, capabilities and device numbers survive each operation through each frontend.
+//! Tests which set-id bits, capabilities and device numbers survive each operation through each
+//! frontend.
 
 mod deleted;
 
@@ -11,7 +12,8 @@ use larder_store::catalog::{Attrs, NewNode, XattrMode};
 use larder_store::{Durability, Op};
 use std::sync::Arc;
 
-/// The tested modes: set-uid, set-gid, both, and the bit for mandatory locking, which grants nothing.
+/// The tested modes: set-uid, set-gid, both, and the bit for mandatory locking, which grants
+/// nothing.
 const MODES: [u16; 4] = [0o4755, 0o2755, 0o6711, 0o2644];
 
 /// The actors, named after the frontend they use.
@@ -112,7 +114,8 @@ fn commit(drive: &Drive, caller: Caller, ops: Vec<Op>) -> larder_core::Result<()
         .map(drop)
 }
 
-/// Creates an executable with the given mode and with capabilities, as root would in the server's mount.
+/// Creates an executable with the given mode and with capabilities, as root would in the server's
+/// mount.
 fn create_executable(drive: &Arc<Drive>, parent: NodeId, text: &str, mode: u16) -> NodeId {
     let create_op = create(
         drive,
@@ -154,7 +157,8 @@ fn check(drive: &Drive, id: NodeId, mode: u16, is_kept: bool, label: &str) {
     assert_eq!(is_capable(drive, id), is_kept, "{label}: capabilities");
 }
 
-/// Applies `change` to an executable for every actor and mode, and checks the node that `change` returns.
+/// Applies `change` to an executable for every actor and mode, and checks the node that `change`
+/// returns.
 fn check_all_callers(
     label: &str,
     keeps_privileges: fn(Caller) -> bool,
@@ -627,8 +631,8 @@ fn concurrent_changes_do_not_restore_privileges() {
             scope.spawn(|| {
                 commit(&drive, Caller::Dav, vec![put(&theirs)]).expect("the content is stored")
             });
-            // This chmod would preserve the set-id bits that it reads, but must not once another user has
-            // replaced the content.
+            // This chmod would preserve the set-id bits that it reads, but must not once another
+            // user has replaced the content.
             scope.spawn(|| {
                 commit(&drive, Caller::ApiEditor, vec![mode(0o4711)])
                     .expect("the change is committed")

@@ -1,4 +1,5 @@
-//! Tests several projects in one store: their quotas, copies between them, and the state they share.
+//! Tests several projects in one store: their quotas, copies between them, and the state they
+//! share.
 
 mod hosted;
 
@@ -22,8 +23,8 @@ const ROOT: NodeId = NodeId::ROOT;
 const SECOND: i64 = 1_000_000_000;
 const DAY: i64 = 24 * 3600 * SECOND;
 
-/// A server with two projects: `home`, which keeps history for 30 days, and `photos`, which keeps it for one
-/// day.
+/// A server with two projects: `home`, which keeps history for 30 days, and `photos`, which keeps
+/// it for one day.
 struct Server {
     chunks: Arc<MemoryChunks>,
     projects: Projects<MemoryChunks>,

@@ -77,8 +77,8 @@ impl Fixture {
             .is_ok()
     }
 
-    /// Attempts a random change to random names and nodes, including deleted ones. Many of these changes
-    /// fail.
+    /// Attempts a random change to random names and nodes, including deleted ones. Many of these
+    /// changes fail.
     fn change(&self, random: &mut Random) -> bool {
         let new_id = self.drive.catalog().new_id().expect("an id is reserved");
         let node = |random: &mut Random| {

@@ -1,4 +1,5 @@
-//! Tests that no call shows an excluded node, and that no change to visible nodes affects a hidden one.
+//! Tests that no call shows an excluded node, and that no change to visible nodes affects a hidden
+//! one.
 
 use larder_core::{DrivePath, ErrorKind, Name, NodeId, Result, Timestamp};
 use larder_device_proto::RulesRecord;
@@ -29,7 +30,8 @@ pub(crate) fn name(text: &str) -> Name {
     Name::new(text).expect("the name is valid")
 }
 
-/// Creates a drive with the nodes of `tree`, in which folders end in a slash, and filters it by `rules`.
+/// Creates a drive with the nodes of `tree`, in which folders end in a slash, and filters it by
+/// `rules`.
 pub(crate) fn fixture(rules: &str, tree: &[&str]) -> Fixture {
     let clock = Clock::manual(Timestamp(0));
     let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0)).expect("catalog opens");
@@ -363,7 +365,8 @@ fn per_request_view_matches_the_regular_view_at_any_depth() {
             .map(|entry| entry.name.to_string())
             .collect::<Vec<_>>()
     };
-    // Visit the folders from the top down, then from the bottom up, and then alternating between both ends.
+    // Visit the folders from the top down, then from the bottom up, and then alternating between
+    // both ends.
     let alternating = (0..=DEPTH).map(|depth| if depth % 2 == 0 { depth } else { DEPTH - depth });
     for depth in (0..=DEPTH).chain((0..=DEPTH).rev()).chain(alternating) {
         assert_eq!(
@@ -382,8 +385,8 @@ fn per_request_view_matches_the_regular_view_at_any_depth() {
     }
 }
 
-/// Applies `rules` and returns the names that subscribers are notified of, prefixed with `+` if they appear
-/// and `-` if they disappear.
+/// Applies `rules` and returns the names that subscribers are notified of, prefixed with `+` if
+/// they appear and `-` if they disappear.
 fn reported(f: &Fixture, rules: &str, version: u64) -> Vec<String> {
     let changed = Arc::new(Mutex::new(Vec::new()));
     let sink = changed.clone();

@@ -211,8 +211,8 @@ fn a_large_folder_is_read_once_for_all_orders() {
         (Some(count - 1), count - 1)
     );
     for by in ORDERS {
-        // Allow only enough reads for the change feed and one file. Reading the whole folder would take ten
-        // calls.
+        // Allow only enough reads for the change feed and one file. Reading the whole folder would
+        // take ten calls.
         server
             .faults
             .fail(StoreCall::Read, 4, u64::MAX, ErrorKind::Internal);

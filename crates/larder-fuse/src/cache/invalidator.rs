@@ -1,28 +1,30 @@
 //! Invalidates the kernel's caches after changes made through other frontends.
 //!
-//! The kernel caches names, attributes and pages for a long time ([`crate::replies::TTL`]), so it must be
-//! notified of every outside commit. A notification blocks while the kernel is handling requests for the same
-//! folder. A dedicated thread therefore sends them, and the commit callback only adds to a bounded queue.
-//! That thread never drops file pages, because a read can hold them for as long as a server is unresponsive.
-//! [`crate::cache::pages`] drops them instead.
+//! The kernel caches names, attributes and pages for a long time ([`crate::replies::TTL`]), so it
+//! must be notified of every outside commit. A notification blocks while the kernel is handling
+//! requests for the same folder. A dedicated thread therefore sends them, and the commit callback
+//! only adds to a bounded queue. That thread never drops file pages, because a read can hold them
+//! for as long as a server is unresponsive. [`crate::cache::pages`] drops them instead.
 //!
-//! If another frontend replaces the content of an open file, the new content gets a new inode number
-//! (`larder_drive::Inode`), and the kernel only has to look up the name again. Processes that have the old
-//! inode open keep its pages and size.
+//! If another frontend replaces the content of an open file, the new content gets a new inode
+//! number (`larder_drive::Inode`), and the kernel only has to look up the name again. Processes
+//! that have the old inode open keep its pages and size.
 //!
-//! A reply computed before a commit can reach the kernel after the notification, and must not undo the
-//! invalidation. For known inodes, the kernel discards such replies based on attribute versions. A reply that
-//! creates a name or inode holds the kernel's folder lock until it is applied, and entry notifications take
-//! the same lock. So before each inode notification, we invalidate an impossible name in the parent folder as
-//! a barrier. See `fuse_reverse_inval_entry` and `fuse_change_attributes` in the kernel's fs/fuse.
+//! A reply computed before a commit can reach the kernel after the notification, and must not undo
+//! the invalidation. For known inodes, the kernel discards such replies based on attribute
+//! versions. A reply that creates a name or inode holds the kernel's folder lock until it is
+//! applied, and entry notifications take the same lock. So before each inode notification, we
+//! invalidate an impossible name in the parent folder as a barrier. See `fuse_reverse_inval_entry`
+//! and `fuse_change_attributes` in the kernel's fs/fuse.
 //!
-//! Changes through the mount itself also alter folder attributes, and the kernel then drops its cached copy.
-//! A reply computed earlier could bring the old attributes back permanently. To make the kernel discard such
-//! replies, we notify it of each such change before responding to the request.
+//! Changes through the mount itself also alter folder attributes, and the kernel then drops its
+//! cached copy. A reply computed earlier could bring the old attributes back permanently. To make
+//! the kernel discard such replies, we notify it of each such change before responding to the
+//! request.
 //!
-//! The kernel may reuse its cached listing of a folder if no entry has changed, through any frontend, since
-//! the folder was last opened. Otherwise, opening the folder drops the listing. See `fuse_dir_open` and
-//! `fuse_readdir_cached` in fs/fuse.
+//! The kernel may reuse its cached listing of a folder if no entry has changed, through any
+//! frontend, since the folder was last opened. Otherwise, opening the folder drops the listing. See
+//! `fuse_dir_open` and `fuse_readdir_cached` in fs/fuse.
 
 use crate::cache::notifier::KernelNotifier;
 use crate::cache::pages::PageDropQueue;
@@ -35,17 +37,18 @@ use std::collections::HashSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Maximum number of folders tracked as having a valid cached listing, at 8 bytes each. On overflow, the
-/// kernel rereads all listings.
+/// Maximum number of folders tracked as having a valid cached listing, at 8 bytes each. On
+/// overflow, the kernel rereads all listings.
 const MAX_LISTED_FOLDERS: usize = 1 << 20;
-/// How long to wait for room in the page drop queue before invalidating everything again. A full queue drains
-/// in about this time.
+/// How long to wait for room in the page drop queue before invalidating everything again. A full
+/// queue drains in about this time.
 const QUEUE_FULL_WAIT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 struct InvalidatorState {
     changes: StaleQueue,
-    /// Number of commits recorded. `commits_sent` counts the commits that have been sent to the kernel.
+    /// Number of commits recorded. `commits_sent` counts the commits that have been sent to the
+    /// kernel.
     commits_seen: u64,
     commits_sent: u64,
     is_shut_down: bool,
@@ -114,15 +117,16 @@ impl Invalidator {
         for change in event.changes {
             state.changes.push(change, event.changes);
         }
-        // The kernel does not cache records, so a commit that changes only records needs no notification.
+        // The kernel does not cache records, so a commit that changes only records needs no
+        // notification.
         let has_stale = !state.changes.is_empty();
         state.commits_seen += u64::from(has_stale);
         drop(state);
         self.changed.notify_all();
     }
 
-    /// Makes the kernel discard pending replies about the nodes and folders whose names this mount has just
-    /// changed. Drops no pages, so it never blocks.
+    /// Makes the kernel discard pending replies about the nodes and folders whose names this mount
+    /// has just changed. Drops no pages, so it never blocks.
     fn record_own_commit(&self, changes: &[CatalogChange]) {
         let Some(notifier) = self.notifier.get() else {
             return;
@@ -152,22 +156,22 @@ impl Invalidator {
         state.changes.contains(id) || self.pages.is_pending(id)
     }
 
-    /// Makes the kernel request the attributes of a node again, because they may be older than the content
-    /// that is about to be read.
+    /// Makes the kernel request the attributes of a node again, because they may be older than the
+    /// content that is about to be read.
     pub(crate) fn expire_attributes(&self, id: NodeId) {
         if let Some(notifier) = self.notifier.get() {
             notifier.invalidate_attributes(id);
         }
     }
 
-    /// Records that a folder was moved, which invalidates all cached listings. Which nodes are shown below a
-    /// folder may depend on its path.
+    /// Records that a folder was moved, which invalidates all cached listings. Which nodes are
+    /// shown below a folder may depend on its path.
     pub(crate) fn on_folder_moved(&self) {
         self.state.lock().listed_folders.clear();
     }
 
-    /// Records that a folder is being opened. Returns true if no name in it has changed since it was last
-    /// opened.
+    /// Records that a folder is being opened. Returns true if no name in it has changed since it
+    /// was last opened.
     pub(crate) fn mark_listed(&self, folder: NodeId) -> bool {
         let listed_folders = &mut self.state.lock().listed_folders;
         if listed_folders.len() >= MAX_LISTED_FOLDERS {
@@ -180,8 +184,8 @@ impl Invalidator {
     pub(crate) fn on_open(&self, inode: Inode) {
         let mut state = self.state.lock();
         state.open.add(inode);
-        // A full invalidation in progress would miss this file. Invalidating its name does not drop an open
-        // file's pages, and the list of open files has already been taken.
+        // A full invalidation in progress would miss this file. Invalidating its name does not drop
+        // an open file's pages, and the list of open files has already been taken.
         if state.changes.is_invalidating_all()
             && let Some(notifier) = self.notifier.get()
             && let InodeTarget::Current(id) = notifier.inodes().find(inode)
@@ -206,9 +210,9 @@ impl Invalidator {
         self.state.lock().open.contains(&inode)
     }
 
-    /// Waits until the kernel has been notified of everything recorded so far, except for pages held by
-    /// reads. Waits up to `timeout` for names and attributes, and up to `timeout` again for pages. Returns
-    /// false on timeout.
+    /// Waits until the kernel has been notified of everything recorded so far, except for pages
+    /// held by reads. Waits up to `timeout` for names and attributes, and up to `timeout` again for
+    /// pages. Returns false on timeout.
     pub(crate) fn flush(&self, timeout: Duration) -> bool {
         let mut state = self.state.lock();
         let commits_seen = state.commits_seen;
@@ -278,8 +282,8 @@ impl Invalidator {
         invalidated: &mut HashSet<(NodeId, bool)>,
     ) -> bool {
         match stale {
-            // Send the delete notification, which inotify watchers see, only for files. A folder may be
-            // restored, and the kernel never revives a folder that was reported as deleted.
+            // Send the delete notification, which inotify watchers see, only for files. A folder
+            // may be restored, and the kernel never revives a folder that was reported as deleted.
             Stale::Entry {
                 parent,
                 name,
@@ -322,17 +326,19 @@ impl Invalidator {
             notifier.barrier(node.parent);
         }
         if node.is_some_and(|node| node.is_folder()) {
-            // A folder's pages hold its listing, and are never held by a read that is waiting for a server.
+            // A folder's pages hold its listing, and are never held by a read that is waiting for a
+            // server.
             notifier.invalidate_pages(notifier.inodes().current(id));
         } else {
             notifier.invalidate_attributes(id);
         }
-        // Queue the file's pages to be dropped if its content changed, unless it was renumbered. A new inode
-        // has no cached pages.
+        // Queue the file's pages to be dropped if its content changed, unless it was renumbered. A
+        // new inode has no cached pages.
         !content_changed || renumbered.contains(&id) || self.pages.push(id)
     }
 
-    /// Invalidates the content of the inodes in `open`. Returns false if the page drop queue stays full.
+    /// Invalidates the content of the inodes in `open`. Returns false if the page drop queue stays
+    /// full.
     fn invalidate_open(
         &self,
         open: &[Inode],
@@ -343,7 +349,8 @@ impl Invalidator {
             if let InodeTarget::Current(id) = notifier.inodes().find(*inode) {
                 (drive.refresh)(id);
                 notifier.invalidate_attributes(id);
-                // The file is open for writing and kept its inode, so its old pages must be dropped.
+                // The file is open for writing and kept its inode, so its old pages must be
+                // dropped.
                 if notifier.inodes().current(id) == *inode && !self.pages.push(id) {
                     self.pages.flush(QUEUE_FULL_WAIT);
                     if !self.pages.push(id) {

@@ -1,5 +1,5 @@
-//! Sends cache invalidations to the kernel, each one immediately. It is not an error if the kernel has
-//! nothing cached.
+//! Sends cache invalidations to the kernel, each one immediately. It is not an error if the kernel
+//! has nothing cached.
 
 use crate::mount::mountinfo::{self, DeviceNumber};
 use fuser::{INodeNo, Notifier};
@@ -9,8 +9,8 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 
-/// A name that no entry can have. Invalidating it acts as a barrier that waits for the folder's pending
-/// requests.
+/// A name that no entry can have. Invalidating it acts as a barrier that waits for the folder's
+/// pending requests.
 const NO_NAME: &[u8] = b"/";
 /// An offset that invalidates attributes but no pages. Source: fuse_reverse_inval_inode.
 const ATTRIBUTES_ONLY: i64 = -1;
@@ -37,8 +37,8 @@ impl KernelNotifier {
             None,
         );
         let (kernel, our_socket) = pair.expect("the sockets are created");
-        // Length, operation (FUSE_INIT) and protocol version. Source: struct fuse_in_header and struct
-        // fuse_init_in in include/uapi/linux/fuse.h.
+        // Length, operation (FUSE_INIT) and protocol version. Source: struct fuse_in_header and
+        // struct fuse_init_in in include/uapi/linux/fuse.h.
         let mut init = [0_u32; 26];
         (init[0], init[1], init[10], init[11]) = (104, 26, 7, 31);
         rustix::io::write(&kernel, &init.map(u32::to_ne_bytes).concat())
@@ -76,8 +76,8 @@ impl KernelNotifier {
         }
     }
 
-    /// Drops the last name of a deleted file. Unlike [`KernelNotifier::invalidate_entry`], this notifies
-    /// inotify watchers.
+    /// Drops the last name of a deleted file. Unlike [`KernelNotifier::invalidate_entry`], this
+    /// notifies inotify watchers.
     pub(crate) fn notify_deleted(&self, parent: NodeId, name: &Name, node: NodeId) {
         let [folder, inode] = [parent, node].map(|id| INodeNo(self.inodes.current(id).0));
         let os_name = OsStr::from_bytes(name.as_bytes());
@@ -91,7 +91,8 @@ impl KernelNotifier {
         self.invalidate_entry(folder, NO_NAME);
     }
 
-    /// Drops the attributes of a node, and makes the kernel discard pending replies about it. Never blocks.
+    /// Drops the attributes of a node, and makes the kernel discard pending replies about it. Never
+    /// blocks.
     pub(crate) fn invalidate_attributes(&self, id: NodeId) {
         self.inval(self.inodes.current(id), ATTRIBUTES_ONLY);
     }
@@ -107,12 +108,12 @@ impl KernelNotifier {
         }
     }
 
-    /// Makes the kernel look up a node's names again after its inode number has changed. Hard links are not
-    /// tracked, so for a node with several names, every name in the mount is invalidated. Returns false if
-    /// the kernel does not support that.
+    /// Makes the kernel look up a node's names again after its inode number has changed. Hard links
+    /// are not tracked, so for a node with several names, every name in the mount is invalidated.
+    /// Returns false if the kernel does not support that.
     ///
-    /// Looking up a folder again would unmount anything mounted inside it. If such submounts exist, the other
-    /// names therefore stay cached.
+    /// Looking up a folder again would unmount anything mounted inside it. If such submounts exist,
+    /// the other names therefore stay cached.
     pub(crate) fn invalidate_renumbered(&self, node: &Node) -> bool {
         if let Some(name) = &node.name {
             self.invalidate_entry(node.parent, name.as_bytes());

@@ -1,9 +1,10 @@
 //! Drops the kernel's cached pages of files that other frontends have changed.
 //!
-//! Dropping pages blocks on any page held by a pending read, which may itself be waiting for a server. A
-//! dedicated thread therefore does the dropping, and defers each file until its reads have completed. In the
-//! meantime, new opens of the file bypass the page cache ([`PageDropQueue::is_pending`]). A file that was
-//! replaced while open needs none of this, because its new content has a new inode.
+//! Dropping pages blocks on any page held by a pending read, which may itself be waiting for a
+//! server. A dedicated thread therefore does the dropping, and defers each file until its reads
+//! have completed. In the meantime, new opens of the file bypass the page cache
+//! ([`PageDropQueue::is_pending`]). A file that was replaced while open needs none of this, because
+//! its new content has a new inode.
 
 use larder_core::{NodeId, RefCounts};
 use larder_drive::Inode;
@@ -15,8 +16,8 @@ use std::time::Duration;
 
 /// Maximum number of queued files, at 16 bytes each.
 const MAX_QUEUED: usize = 65_536;
-/// Number of pending-read counters. Inodes share counters, which is harmless: a collision only makes them
-/// wait for each other's reads.
+/// Number of pending-read counters. Inodes share counters, which is harmless: a collision only
+/// makes them wait for each other's reads.
 const COUNTERS: usize = 1024;
 
 #[derive(Default)]
@@ -26,8 +27,8 @@ struct PageQueue {
     deferred: Vec<NodeId>,
     /// The number of times that each node is in `queue`, in `deferred`, or being processed.
     pending: RefCounts<NodeId>,
-    /// The number of nodes ever queued. `processed` counts how many of them have been processed or deferred,
-    /// which happens in queue order.
+    /// The number of nodes ever queued. `processed` counts how many of them have been processed or
+    /// deferred, which happens in queue order.
     pushed: u64,
     processed: u64,
     is_shut_down: bool,
@@ -66,8 +67,8 @@ impl Drop for PendingRead {
             .counter(self.inode)
             .fetch_sub(1, Ordering::SeqCst);
         if reads_before == 1 && self.pages.deferred_count.load(Ordering::SeqCst) > 0 {
-            // Taking the lock ensures that a thread which saw the old count is waiting by now and gets the
-            // signal.
+            // Taking the lock ensures that a thread which saw the old count is waiting by now and
+            // gets the signal.
             drop(self.pages.state.lock());
             self.pages.changed.notify_all();
         }
@@ -110,8 +111,8 @@ impl PageDropQueue {
         self.state.lock().pending.contains(&id)
     }
 
-    /// Waits until every node queued so far has been processed, or deferred because of pending reads. Returns
-    /// false if that takes longer than `timeout`.
+    /// Waits until every node queued so far has been processed, or deferred because of pending
+    /// reads. Returns false if that takes longer than `timeout`.
     pub(crate) fn flush(&self, timeout: Duration) -> bool {
         let mut state = self.state.lock();
         let pushed = state.pushed;
@@ -128,8 +129,8 @@ impl PageDropQueue {
         self.changed.notify_all();
     }
 
-    /// Calls `drop_pages` for each queued node until [`PageDropQueue::shut_down`]. `inode` returns the inode
-    /// number of a node.
+    /// Calls `drop_pages` for each queued node until [`PageDropQueue::shut_down`]. `inode` returns
+    /// the inode number of a node.
     pub(crate) fn run(&self, inode: impl Fn(NodeId) -> Inode, drop_pages: impl Fn(Inode)) {
         let mut state = self.state.lock();
         while !state.is_shut_down {
@@ -144,8 +145,8 @@ impl PageDropQueue {
         }
     }
 
-    /// Takes a node that has no pending reads. The second value is true if the node came straight from the
-    /// queue, and false if it had been deferred.
+    /// Takes a node that has no pending reads. The second value is true if the node came straight
+    /// from the queue, and false if it had been deferred.
     fn next(
         &self,
         state: &mut PageQueue,
@@ -163,7 +164,8 @@ impl PageDropQueue {
         }
         while let Some(id) = state.queue.pop_front() {
             state.deferred.push(id);
-            // Publish before checking, so that a read that finishes after the check wakes this thread.
+            // Publish before checking, so that a read that finishes after the check wakes this
+            // thread.
             self.deferred_count
                 .store(state.deferred.len(), Ordering::SeqCst);
             if !self.has_pending_reads(inode(id)) {

@@ -1,20 +1,20 @@
-//! The queue of pending kernel invalidations, which `invalidator` fills and drains. A change stays pending
-//! until the kernel has been notified, even after it has been dequeued.
+//! The queue of pending kernel invalidations, which `invalidator` fills and drains. A change stays
+//! pending until the kernel has been notified, even after it has been dequeued.
 
 use larder_core::{Name, NodeId, RefCounts};
 use larder_store::CatalogChange;
 use std::collections::VecDeque;
 
 /// Maximum number of queued changes. On overflow, everything is invalidated by listing the root and
-/// invalidating each of its names, which also drops everything below them. Names that were deleted from the
-/// root cannot be listed, so changes to root entries stay queued, up to the same limit.
+/// invalidating each of its names, which also drops everything below them. Names that were deleted
+/// from the root cannot be listed, so changes to root entries stay queued, up to the same limit.
 const MAX_QUEUED: usize = 65_536;
 
 /// Something that the kernel may have cached and that has changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Stale {
-    /// `name` in `parent` now refers to another node or to nothing. If the name was removed, `removed` is its
-    /// former node.
+    /// `name` in `parent` now refers to another node or to nothing. If the name was removed,
+    /// `removed` is its former node.
     Entry {
         parent: NodeId,
         name: Name,
@@ -37,8 +37,8 @@ pub(crate) struct StaleQueue {
 }
 
 impl StaleQueue {
-    /// Queues the cache entries that `change` has made stale. `commit_changes` contains all changes of the
-    /// same commit.
+    /// Queues the cache entries that `change` has made stale. `commit_changes` contains all changes
+    /// of the same commit.
     pub(crate) fn push(&mut self, change: &CatalogChange, commit_changes: &[CatalogChange]) {
         if self.queue.len() >= MAX_QUEUED && !self.all_stale {
             self.mark_all_stale();
@@ -93,8 +93,8 @@ impl StaleQueue {
     }
 
     /// Takes the queued changes. The second value is true if everything must be invalidated. Call
-    /// [`StaleQueue::mark_sent`] afterwards. Until then, [`StaleQueue::contains`] still returns true for the
-    /// nodes that were taken.
+    /// [`StaleQueue::mark_sent`] afterwards. Until then, [`StaleQueue::contains`] still returns
+    /// true for the nodes that were taken.
     pub(crate) fn take(&mut self) -> (VecDeque<Stale>, bool) {
         self.is_invalidating_all = std::mem::take(&mut self.all_stale);
         (std::mem::take(&mut self.queue), self.is_invalidating_all)
@@ -119,7 +119,8 @@ impl StaleQueue {
     }
 }
 
-/// Returns true if `change` removes a name from a node that gets a new name elsewhere in `commit_changes`.
+/// Returns true if `change` removes a name from a node that gets a new name elsewhere in
+/// `commit_changes`.
 pub(crate) fn is_moved(change: &CatalogChange, commit_changes: &[CatalogChange]) -> bool {
     let CatalogChange::Unlinked { node, .. } = change else {
         return false;

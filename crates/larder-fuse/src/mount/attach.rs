@@ -1,8 +1,8 @@
-//! Opens and closes the FUSE connection, using mount(2) if this process is allowed to, and the setuid helper
-//! `fusermount3` otherwise.
+//! Opens and closes the FUSE connection, using mount(2) if this process is allowed to, and the
+//! setuid helper `fusermount3` otherwise.
 //!
-//! fuser's own mount support is not used, because it does not distinguish a busy mount point from a missing
-//! one, and does not escape commas in the source.
+//! fuser's own mount support is not used, because it does not distinguish a busy mount point from a
+//! missing one, and does not escape commas in the source.
 
 use crate::FuseOptions;
 use crate::mount::mount_point::MountPoint;
@@ -80,8 +80,8 @@ pub fn may_mount() -> bool {
         .is_some_and(|mask| mask >> SYS_ADMIN_BIT & 1 == 1)
 }
 
-/// Returns true if each thread can have its own descriptor for `connection`. This is not possible under
-/// qemu-user, or if root has passed the connection to a user who may not open `/dev/fuse`.
+/// Returns true if each thread can have its own descriptor for `connection`. This is not possible
+/// under qemu-user, or if root has passed the connection to a user who may not open `/dev/fuse`.
 pub(crate) fn can_clone(connection: &OwnedFd) -> bool {
     let Ok(clone) = rustix::fs::open("/dev/fuse", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty())
     else {
@@ -126,9 +126,9 @@ pub(crate) fn mount_directly(point: &MountPoint, options: &FuseOptions) -> Resul
     Ok(device)
 }
 
-/// Makes the file system at `mountpoint` writable while this mount point stays read-only, so that bind mounts
-/// of it can be writable. Mounting read-write first and then restricting the mount would fail if a process
-/// started writing in between.
+/// Makes the file system at `mountpoint` writable while this mount point stays read-only, so that
+/// bind mounts of it can be writable. Mounting read-write first and then restricting the mount
+/// would fail if a process started writing in between.
 fn allow_writes_elsewhere(mountpoint: &Path) -> std::io::Result<()> {
     let point = MountPoint::open(mountpoint)?;
     let context = rustix::mount::fspick(CWD, point.fd_path(), FsPickFlags::FSPICK_CLOEXEC)?;
@@ -169,7 +169,8 @@ pub(crate) fn remount(mountpoint: &Path, options: &FuseOptions) -> Result<()> {
 }
 
 fn mount_flags(options: &FuseOptions) -> MountFlags {
-    // Do not update access times, because a commit per file would cost more than reading a small file.
+    // Do not update access times, because a commit per file would cost more than reading a small
+    // file.
     let mut flags = MountFlags::NOATIME;
     flags.set(MountFlags::RDONLY, options.read_only);
     flags.set(MountFlags::NOSUID, !options.suid);
@@ -183,7 +184,8 @@ fn mount_flags(options: &FuseOptions) -> MountFlags {
 /// util/fusermount.c.
 pub(crate) fn mount_with_fusermount(mountpoint: &Path, options: &FuseOptions) -> Result<OwnedFd> {
     let to_error = |e: Errno| Error::io("socket for fusermount3", e.into());
-    // The sockets are not close-on-exec, because `fusermount3` inherits its end by descriptor number.
+    // The sockets are not close-on-exec, because `fusermount3` inherits its end by descriptor
+    // number.
     let (ours, theirs) = rustix::net::socketpair(
         AddressFamily::UNIX,
         SocketType::STREAM,
@@ -261,8 +263,9 @@ fn receive_fd(socket: &OwnedFd) -> rustix::io::Result<Option<OwnedFd>> {
     Ok(device)
 }
 
-/// Calls umount(2) on `mountpoint`, which must not contain symlinks. Fails if a path component has become a
-/// symlink, so that a user who can rename an ancestor cannot redirect the call to another mount.
+/// Calls umount(2) on `mountpoint`, which must not contain symlinks. Fails if a path component has
+/// become a symlink, so that a user who can rename an ancestor cannot redirect the call to another
+/// mount.
 pub(crate) fn unmount_at(mountpoint: &Path, flags: UnmountFlags) -> rustix::io::Result<()> {
     let flags = flags | UnmountFlags::NOFOLLOW;
     let (Some(parent), Some(name)) = (mountpoint.parent(), mountpoint.file_name()) else {
@@ -277,7 +280,8 @@ pub(crate) fn unmount_at(mountpoint: &Path, flags: UnmountFlags) -> rustix::io::
     }
 }
 
-/// Unmounts. If `lazily` is true, a busy mount is detached, and is released once no process uses it any more.
+/// Unmounts. If `lazily` is true, a busy mount is detached, and is released once no process uses it
+/// any more.
 ///
 /// # Errors
 /// `Conflict` if the mount is busy.
@@ -327,13 +331,13 @@ fn unmount_with_fusermount(mountpoint: &Path, lazily: bool) -> Result<()> {
     })
 }
 
-/// The `abort` control file of a FUSE connection. Aborting fails all pending requests, and later accesses get
-/// ENOTCONN.
+/// The `abort` control file of a FUSE connection. Aborting fails all pending requests, and later
+/// accesses get ENOTCONN.
 pub(crate) struct AbortFile(pub(super) OwnedFd);
 
 impl AbortFile {
-    /// Opens the abort file of connection `minor`. Returns `None` if permission is denied or, for non-root
-    /// users, if `fusectl` is not mounted. systemd normally mounts it.
+    /// Opens the abort file of connection `minor`. Returns `None` if permission is denied or, for
+    /// non-root users, if `fusectl` is not mounted. systemd normally mounts it.
     pub(crate) fn open(minor: u32) -> Option<Self> {
         let flags = OFlags::WRONLY | OFlags::CLOEXEC;
         let path = format!("{minor}/abort");

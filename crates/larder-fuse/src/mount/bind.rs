@@ -12,13 +12,13 @@ use crate::mount::{attach, mount_stack};
 use larder_core::{Error, Result};
 use std::path::Path;
 
-/// Bind mounts the drive at `first` onto `dir`. The two mounts can differ in `ro`, `noexec`, `suid` and
-/// `dev`. Does nothing if `dir` is already such a mount.
+/// Bind mounts the drive at `first` onto `dir`. The two mounts can differ in `ro`, `noexec`, `suid`
+/// and `dev`. Does nothing if `dir` is already such a mount.
 ///
 /// # Errors
-/// `Exists` if this user may not create bind mounts, if the options are incompatible with the first mount, or
-/// if another live mount is at `dir`; `NotEmpty` if the mount would hide files; `Conflict` if the first mount
-/// is gone; errors from mount(2).
+/// `Exists` if this user may not create bind mounts, if the options are incompatible with the first
+/// mount, or if another live mount is at `dir`; `NotEmpty` if the mount would hide files;
+/// `Conflict` if the first mount is gone; errors from mount(2).
 pub fn bind_mount(first: &Path, dir: &Path, options: &FuseOptions) -> Result<()> {
     let to_error = |e| Error::io(format!("mount at {}", dir.display()), e);
     let point = MountPoint::for_mount(dir)?;
@@ -62,8 +62,8 @@ fn has_flags(mount: &MountEntry, options: &FuseOptions) -> bool {
         .all(|(name, wanted)| mount.flags.iter().any(|flag| flag == name) == *wanted)
 }
 
-/// Checks that this user can create a bind mount of `first` at `dir`, and that the options shared by all
-/// mount points are compatible.
+/// Checks that this user can create a bind mount of `first` at `dir`, and that the options shared
+/// by all mount points are compatible.
 fn check_compatible(first: &MountEntry, dir: &Path, options: &FuseOptions) -> Result<()> {
     let mountpoint = first.mountpoint.display();
     let dir = dir.display();

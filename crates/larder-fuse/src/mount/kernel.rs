@@ -4,14 +4,15 @@ use fuser::{FopenFlags, InitFlags, KernelConfig};
 
 /// The largest write request in bytes. The kernel splits longer writes.
 const MAX_WRITE_BYTES: u32 = 1 << 20;
-/// Maximum number of background requests (readahead, release) in flight. The kernel's default of 12 stalls
-/// readahead.
+/// Maximum number of background requests (readahead, release) in flight. The kernel's default of 12
+/// stalls readahead.
 const MAX_BACKGROUND: u16 = 64;
 /// The read-ahead in KiB. Only root can raise the kernel's own limit of 128.
 pub(crate) const READ_AHEAD_KB: u32 = 1024;
 
-/// Returns the flags for opening a folder. The kernel caches the listing, and keeps its existing copy if
-/// `is_current` is true. Opening a folder always needs a request, because the handle identifies the cursor.
+/// Returns the flags for opening a folder. The kernel caches the listing, and keeps its existing
+/// copy if `is_current` is true. Opening a folder always needs a request, because the handle
+/// identifies the cursor.
 pub(crate) fn folder_flags(is_current: bool) -> FopenFlags {
     let keep_cache = if is_current {
         FopenFlags::FOPEN_KEEP_CACHE
@@ -24,12 +25,14 @@ pub(crate) fn folder_flags(is_current: bool) -> FopenFlags {
 /// The features to request if the kernel supports them.
 ///
 /// These are deliberately omitted:
-/// - `WRITEBACK_CACHE`: the kernel would own the size and times, but other frontends change files too.
-/// - `POSIX_LOCKS` and `FLOCK_LOCKS`: local locks stay in the kernel, where a waiting process can be
-///   interrupted. Other frontends see them through /proc/locks.
+/// - `WRITEBACK_CACHE`: the kernel would own the size and times, but other frontends change files
+///   too.
+/// - `POSIX_LOCKS` and `FLOCK_LOCKS`: local locks stay in the kernel, where a waiting process can
+///   be interrupted. Other frontends see them through /proc/locks.
 /// - `SETXATTR_EXT`: fuser rejects requests with the flag that this feature adds.
 /// - `AUTO_INVAL_DATA`: our own writes change the mtime, so each would drop the pages just written.
-/// - `EXPLICIT_INVAL_DATA`: an outside size change means different content, so the pages should be dropped.
+/// - `EXPLICIT_INVAL_DATA`: an outside size change means different content, so the pages should be
+///   dropped.
 /// - `ASYNC_DIO`: the parts of one `O_DIRECT` write at the end of a file could arrive in any order.
 const WANTED_FEATURES: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
     // For open_by_handle_at(2) and NFS. Ids are never reused.
@@ -38,16 +41,17 @@ const WANTED_FEATURES: InitFlags = InitFlags::FUSE_ATOMIC_O_TRUNC
     .union(InitFlags::FUSE_READDIRPLUS_AUTO)
     .union(InitFlags::FUSE_PARALLEL_DIROPS)
     .union(InitFlags::FUSE_CACHE_SYMLINKS)
-    // Allows mmap of a file that bypasses the page cache because it was opened just after a change through
-    // another frontend.
+    // Allows mmap of a file that bypasses the page cache because it was opened just after a change
+    // through another frontend.
     .union(InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP)
-    // Without this feature, the kernel requests the `security.capability` attribute before each write.
+    // Without this feature, the kernel requests the `security.capability` attribute before each
+    // write.
     .union(InitFlags::FUSE_HANDLE_KILLPRIV_V2)
     // The drive applies the umask, unless a default ACL replaces it.
     .union(InitFlags::FUSE_DONT_MASK);
 
-/// Negotiates the features. If `checks_permissions` is true, the kernel checks permissions, which ID-mapped
-/// mounts require.
+/// Negotiates the features. If `checks_permissions` is true, the kernel checks permissions, which
+/// ID-mapped mounts require.
 pub(crate) fn configure(config: &mut KernelConfig, checks_permissions: bool, allows_idmap: bool) {
     let mut wanted = WANTED_FEATURES;
     // With this feature, the kernel enforces both ACLs and modes.

@@ -1,5 +1,5 @@
-//! Mounting and unmounting: the mount table, mount points, stacked mounts and the supervisor process. No FUSE
-//! requests are handled here.
+//! Mounting and unmounting: the mount table, mount points, stacked mounts and the supervisor
+//! process. No FUSE requests are handled here.
 
 pub(crate) mod attach;
 pub(crate) mod bind;

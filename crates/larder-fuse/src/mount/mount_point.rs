@@ -1,5 +1,6 @@
-//! A mount point that is held open, so that a user who can rename an ancestor cannot swap it for another
-//! folder. Always mount at `MountPoint::fd_path`, because `MountPoint::path` may have been redirected.
+//! A mount point that is held open, so that a user who can rename an ancestor cannot swap it for
+//! another folder. Always mount at `MountPoint::fd_path`, because `MountPoint::path` may have been
+//! redirected.
 
 use crate::mount::mountinfo::{self, MountEntry};
 use larder_core::{Error, Result};
@@ -14,8 +15,8 @@ pub(crate) struct MountPoint {
 }
 
 impl MountPoint {
-    /// Opens the folder, following symbolic links. Sends no request to the mount point itself, because its
-    /// server may not respond, and because autofs would block the request.
+    /// Opens the folder, following symbolic links. Sends no request to the mount point itself,
+    /// because its server may not respond, and because autofs would block the request.
     pub(crate) fn open(path: &Path) -> std::io::Result<Self> {
         let folder = rustix::fs::open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
         let path = std::fs::read_link(format!("/proc/self/fd/{}", folder.as_raw_fd()))?;
@@ -47,8 +48,8 @@ impl MountPoint {
         format!("/proc/self/fd/{}", self.folder.as_raw_fd()).into()
     }
 
-    /// Returns the mount whose root is this folder, or `None` if the folder is not a mount root. See
-    /// proc_pid_fdinfo(5).
+    /// Returns the mount whose root is this folder, or `None` if the folder is not a mount root.
+    /// See proc_pid_fdinfo(5).
     pub(crate) fn mount(&self) -> std::io::Result<Option<MountEntry>> {
         let fdinfo =
             std::fs::read_to_string(format!("/proc/self/fdinfo/{}", self.folder.as_raw_fd()))?;

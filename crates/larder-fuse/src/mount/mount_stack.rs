@@ -1,9 +1,9 @@
-//! Inspects a mount point to find out whether it is a plain folder, a live mount, or a dead mount whose
-//! server has died, and which files a mount hides.
+//! Inspects a mount point to find out whether it is a plain folder, a live mount, or a dead mount
+//! whose server has died, and which files a mount hides.
 //!
-//! A dead mount stays in place, returning errors, until a new mount covers it or a user unmounts it. If it
-//! were unmounted first, applications would write into the underlying folder, and the next mount would hide
-//! those files.
+//! A dead mount stays in place, returning errors, until a new mount covers it or a user unmounts
+//! it. If it were unmounted first, applications would write into the underlying folder, and the
+//! next mount would hide those files.
 //!
 //! See `docs/decisions/0051-keep-dead-mounts.md`.
 
@@ -23,15 +23,15 @@ use std::time::Duration;
 
 /// The time after which a mount point that does not respond counts as hung.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum number of stacked dead mounts to remove from a mount point at once. Each server crash leaves at
-/// most one.
+/// Maximum number of stacked dead mounts to remove from a mount point at once. Each server crash
+/// leaves at most one.
 const MAX_STACKED_MOUNTS: usize = 1000;
 /// Maximum number of hidden entries to count.
 pub const MAX_HIDDEN_ENTRIES: usize = 1000;
 /// Maximum number of hidden entries to name in a message.
 const MAX_NAMED_ENTRIES: usize = 3;
-/// Like [`MAX_NAMED_ENTRIES`], for entries that may have been written while nothing was mounted. The limit is
-/// higher because no other message reports them.
+/// Like [`MAX_NAMED_ENTRIES`], for entries that may have been written while nothing was mounted.
+/// The limit is higher because no other message reports them.
 const MAX_NAMED_STRAY_ENTRIES: usize = 100;
 
 /// The file system type that `mount_cover` mounts.
@@ -51,13 +51,13 @@ pub(crate) enum MountpointState {
 /// A new connection to the kernel, and the folder that the mount hides.
 pub(crate) struct Attached {
     pub(crate) connection: OwnedFd,
-    /// The hidden folder. `None` if the mount covers a dead mount or an autofs trigger, or if it is inside a
-    /// tmpfs created by [`mount_cover`].
+    /// The hidden folder. `None` if the mount covers a dead mount or an autofs trigger, or if it is
+    /// inside a tmpfs created by [`mount_cover`].
     pub(crate) underlying: Option<OwnedFd>,
 }
 
-/// Checks that a mount can be made at `point`. Returns its current state and the folder that the mount will
-/// hide, which is `None` under a dead mount or an autofs trigger.
+/// Checks that a mount can be made at `point`. Returns its current state and the folder that the
+/// mount will hide, which is `None` under a dead mount or an autofs trigger.
 pub(crate) fn prepare(
     point: &MountPoint,
     options: &FuseOptions,
@@ -84,15 +84,15 @@ pub(crate) fn prepare(
     Ok((state, underlying))
 }
 
-/// Mounts at `point`. A dead mount is covered rather than unmounted first, so that nothing is written to the
-/// underlying folder in between.
+/// Mounts at `point`. A dead mount is covered rather than unmounted first, so that nothing is
+/// written to the underlying folder in between.
 pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attached> {
     attach::is_available()?;
     let mountpoint = point.path();
     let (state, underlying) = prepare(point, options)?;
     if attach::may_mount() {
-        // Do not keep the folder open inside a tmpfs from `mount_cover`, because the descriptor would keep
-        // that tmpfs busy.
+        // Do not keep the folder open inside a tmpfs from `mount_cover`, because the descriptor
+        // would keep that tmpfs busy.
         let underlying = underlying.filter(|_| !mountpoint.parent().is_some_and(is_cover));
         return Ok(Attached {
             connection: attach::mount_directly(point, options)?,
@@ -105,8 +105,8 @@ pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attache
             underlying,
         });
     }
-    // fusermount3 accesses its mount point, so it cannot cover a dead mount. Until the new mount is in place,
-    // applications may write to the underlying folder.
+    // fusermount3 accesses its mount point, so it cannot cover a dead mount. Until the new mount is
+    // in place, applications may write to the underlying folder.
     attach::unmount(mountpoint, true)?;
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let underlying = rustix::fs::open(mountpoint, flags, Mode::empty()).ok();
@@ -134,22 +134,23 @@ pub fn resolve_mount_point(path: &Path) -> Result<PathBuf> {
     Ok(MountPoint::for_mount(path)?.path().to_path_buf())
 }
 
-/// Mounts an empty tmpfs at `mountpoint`, inside which drives can be mounted. The tmpfs has room for only one
-/// small file, so that nothing is stored there by mistake.
+/// Mounts an empty tmpfs at `mountpoint`, inside which drives can be mounted. The tmpfs has room
+/// for only one small file, so that nothing is stored there by mistake.
 ///
 /// `mountpoint` must not contain symlinks. `url` is the source shown in `/proc/mounts`. Requires
 /// [`crate::may_mount`].
 ///
 /// # Errors
-/// `NotEmpty` if the folder has entries, unless `may_hide` is true; `Exists` if a live mount is there;
-/// `Unsupported` for an autofs trigger; errors from mount(2).
+/// `NotEmpty` if the folder has entries, unless `may_hide` is true; `Exists` if a live mount is
+/// there; `Unsupported` for an autofs trigger; errors from mount(2).
 pub fn mount_cover(mountpoint: &Path, url: &str, may_hide: bool) -> Result<()> {
     let to_error = |e| Error::io(format!("mount at {}", mountpoint.display()), e);
     let point = MountPoint::open(mountpoint).map_err(to_error)?;
     match probe(mountpoint)? {
         MountpointState::Free => drop(open_underlying(mountpoint, may_hide)?),
         MountpointState::Dead => {}
-        // Mounting a drive inside the folder would block on the trigger until this mount is complete.
+        // Mounting a drive inside the folder would block on the trigger until this mount is
+        // complete.
         MountpointState::Trigger => {
             let message = format!(
                 "{} cannot show several projects on demand",
@@ -170,8 +171,8 @@ pub fn mount_cover(mountpoint: &Path, url: &str, may_hide: bool) -> Result<()> {
     .map_err(|errno| to_error(errno.into()))
 }
 
-/// Returns true if a tmpfs created by [`mount_cover`] is mounted at `mountpoint`, which must not contain
-/// symlinks.
+/// Returns true if a tmpfs created by [`mount_cover`] is mounted at `mountpoint`, which must not
+/// contain symlinks.
 pub fn is_cover(mountpoint: &Path) -> bool {
     let entry = mountinfo::mounted_at(mountpoint).ok().flatten();
     entry.is_some_and(|entry| {
@@ -193,7 +194,8 @@ fn probe(mountpoint: &Path) -> Result<MountpointState> {
     }
     let (sender, response) = std::sync::mpsc::channel();
     let path = mountpoint.to_owned();
-    // A mount whose server is stopped never responds, so probe on a separate thread that is allowed to hang.
+    // A mount whose server is stopped never responds, so probe on a separate thread that is allowed
+    // to hang.
     let started = std::thread::Builder::new()
         .name("larder-stale".into())
         .spawn(move || {
@@ -222,7 +224,8 @@ fn probe(mountpoint: &Path) -> Result<MountpointState> {
     }
 }
 
-/// Returns true if the mount's server is gone. Avoids stat(2), which the kernel may serve from its cache.
+/// Returns true if the mount's server is gone. Avoids stat(2), which the kernel may serve from its
+/// cache.
 fn is_dead(path: &Path) -> bool {
     matches!(
         rustix::fs::statfs(path),
@@ -257,7 +260,8 @@ pub(crate) fn remove_dead_mounts(mountpoint: &Path) {
 /// Opens the folder that a new mount at `mountpoint` will hide.
 ///
 /// # Errors
-/// `NotADirectory`; `NotEmpty` if the folder has entries, unless `may_hide` is true; errors of reading it.
+/// `NotADirectory`; `NotEmpty` if the folder has entries, unless `may_hide` is true; errors of
+/// reading it.
 pub(crate) fn open_underlying(mountpoint: &Path, may_hide: bool) -> Result<OwnedFd> {
     let what = || format!("mount point {}", mountpoint.display());
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -306,8 +310,8 @@ fn describe_entries(names: &[OsString], max_named: usize) -> String {
     format!("{}{more} {noun} ({}{rest})", names.len(), first.join(", "))
 }
 
-/// Returns up to [`MAX_HIDDEN_ENTRIES`] entries of a folder that was opened with O_PATH, even if something is
-/// mounted over it.
+/// Returns up to [`MAX_HIDDEN_ENTRIES`] entries of a folder that was opened with O_PATH, even if
+/// something is mounted over it.
 pub(crate) fn entries(folder: &OwnedFd) -> rustix::io::Result<Vec<OsString>> {
     // The path "." stays in the opened folder and does not lead to the mount over it.
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -325,12 +329,13 @@ pub(crate) fn entries(folder: &OwnedFd) -> rustix::io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Counts the entries in the folder underneath all mounts at `mountpoint`, up to [`MAX_HIDDEN_ENTRIES`].
-/// Returns `None` without root privileges. See open_tree(2).
+/// Counts the entries in the folder underneath all mounts at `mountpoint`, up to
+/// [`MAX_HIDDEN_ENTRIES`]. Returns `None` without root privileges. See open_tree(2).
 pub fn count_hidden_entries(mountpoint: &Path) -> Option<usize> {
     let parent = mountpoint.parent()?;
     let name = mountpoint.file_name()?;
-    // Clone the surrounding mount without the mounts inside it, which exposes the underlying folder.
+    // Clone the surrounding mount without the mounts inside it, which exposes the underlying
+    // folder.
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
     let parent_mount = rustix::mount::open_tree(CWD, parent, flags).ok()?;
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;

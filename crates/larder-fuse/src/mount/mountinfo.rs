@@ -67,9 +67,9 @@ pub(crate) fn mounted_at(path: &Path) -> std::io::Result<Option<MountEntry>> {
         .rfind(|entry| entry.mountpoint == path))
 }
 
-/// Returns the paths where the drive `source` is mounted as `device`. Skips paths covered by another mount,
-/// because unmounting them would remove that other mount. The device number alone is not enough, since any
-/// file system can reuse it after an unmount.
+/// Returns the paths where the drive `source` is mounted as `device`. Skips paths covered by
+/// another mount, because unmounting them would remove that other mount. The device number alone is
+/// not enough, since any file system can reuse it after an unmount.
 pub(crate) fn mount_points(device: DeviceNumber, source: &Path) -> std::io::Result<Vec<PathBuf>> {
     let is_own = |entry: &MountEntry| {
         entry.device == device && entry.fs_type == FS_TYPE && entry.source == source
@@ -86,8 +86,8 @@ pub(crate) fn mount_points(device: DeviceNumber, source: &Path) -> std::io::Resu
         .collect())
 }
 
-/// Returns true if something is mounted inside the file system of `device`, or if the mount table cannot be
-/// read.
+/// Returns true if something is mounted inside the file system of `device`, or if the mount table
+/// cannot be read.
 pub(crate) fn has_submounts(device: DeviceNumber) -> bool {
     let Ok(entries) = entries() else { return true };
     let mount_points: Vec<&Path> = entries

@@ -1,8 +1,8 @@
-//! Lets root mount on behalf of an unprivileged server. Root passes the FUSE connection to the server over a
-//! Unix socket.
+//! Lets root mount on behalf of an unprivileged server. Root passes the FUSE connection to the
+//! server over a Unix socket.
 //!
-//! Root also passes a socket to a root-owned supervisor, which unmounts at the server's request and remounts
-//! after the server dies ([`crate::supervise`]).
+//! Root also passes a socket to a root-owned supervisor, which unmounts at the server's request and
+//! remounts after the server dies ([`crate::supervise`]).
 //!
 //! See `docs/decisions/0053-unprivileged-server.md`.
 
@@ -23,8 +23,8 @@ use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
-/// Maximum number of file descriptors that are passed with a mount: the FUSE connection, the supervisor's
-/// socket, and the hidden folder if it is known.
+/// Maximum number of file descriptors that are passed with a mount: the FUSE connection, the
+/// supervisor's socket, and the hidden folder if it is known.
 const MAX_DESCRIPTORS: usize = 3;
 
 /// A mount made by root that no server is serving yet.
@@ -47,8 +47,8 @@ pub struct MountRequest<'a> {
 }
 
 impl PassedMount {
-    /// Mounts as root, and also returns the mount point with symlinks resolved. Access to the mount blocks
-    /// until a server takes it over.
+    /// Mounts as root, and also returns the mount point with symlinks resolved. Access to the mount
+    /// blocks until a server takes it over.
     ///
     /// # Errors
     /// Same as [`crate::spawn`].
@@ -127,8 +127,8 @@ impl PassedMount {
         Ok(())
     }
 
-    /// Reads as much of a request line as is available into `bytes`, without blocking. If a mount is
-    /// attached, it is stored in `passed`.
+    /// Reads as much of a request line as is available into `bytes`, without blocking. If a mount
+    /// is attached, it is stored in `passed`.
     pub fn receive(
         socket: BorrowedFd<'_>,
         bytes: &mut [u8],
@@ -163,8 +163,8 @@ impl PassedMount {
     }
 }
 
-/// Returns the process id and the user id of the peer of a socket, as the kernel reports them. Source:
-/// unix(7).
+/// Returns the process id and the user id of the peer of a socket, as the kernel reports them.
+/// Source: unix(7).
 pub fn credentials(socket: BorrowedFd<'_>) -> std::io::Result<(u32, u32)> {
     let credentials = rustix::net::sockopt::socket_peercred(socket)?;
     let pid = u32::try_from(credentials.pid.as_raw_nonzero().get()).map_err(|_| Errno::SRCH)?;

@@ -1,12 +1,13 @@
-//! The mount supervisor, a small helper process that does what the server cannot do itself. It must never
-//! hold the FUSE connection, so that the mount fails as soon as its server is gone.
+//! The mount supervisor, a small helper process that does what the server cannot do itself. It must
+//! never hold the FUSE connection, so that the mount fails as soon as its server is gone.
 //!
-//! A killed server can hang, because a thread that is notifying the kernel waits uninterruptibly for a
-//! request that only the server could handle. That thread keeps the connection open and the data directory
-//! locked. The supervisor then aborts the connection, which leaves a dead mount in place.
+//! A killed server can hang, because a thread that is notifying the kernel waits uninterruptibly
+//! for a request that only the server could handle. That thread keeps the connection open and the
+//! data directory locked. The supervisor then aborts the connection, which leaves a dead mount in
+//! place.
 //!
-//! An unprivileged server gets its supervisor from root ([`crate::PassedMount`]). That supervisor also
-//! unmounts at the server's request, and remounts after the server dies.
+//! An unprivileged server gets its supervisor from root ([`crate::PassedMount`]). That supervisor
+//! also unmounts at the server's request, and remounts after the server dies.
 //!
 //! See `docs/decisions/0051-keep-dead-mounts.md`.
 
@@ -57,8 +58,8 @@ pub(crate) struct SupervisedMount {
     pub(crate) source: PathBuf,
     /// The first mount point.
     pub(crate) mountpoint: PathBuf,
-    /// The arguments with which this binary is run to remount once the server is back. The mount point is
-    /// appended. Empty if the server mounts and unmounts by itself.
+    /// The arguments with which this binary is run to remount once the server is back. The mount
+    /// point is appended. Empty if the server mounts and unmounts by itself.
     pub(crate) remount_args: Vec<OsString>,
 }
 
@@ -113,8 +114,8 @@ impl Supervisor {
         self.child.is_none()
     }
 
-    /// Asks the supervisor to unmount, without waiting. The unmount closes the FUSE connection, which tells
-    /// the server that it is done.
+    /// Asks the supervisor to unmount, without waiting. The unmount closes the FUSE connection,
+    /// which tells the server that it is done.
     pub(crate) fn unmount(&self) {
         let _ = rustix::net::send(&self.socket, UNMOUNT, SendFlags::NOSIGNAL);
     }
@@ -131,9 +132,9 @@ impl Supervisor {
     }
 }
 
-/// Runs the supervisor if this process was started as one, and returns `None` otherwise. A binary that sets
-/// [`crate::FuseOptions::supervised`] must call this first, and exit with the returned code. `jitter` returns
-/// a random number for retry delays.
+/// Runs the supervisor if this process was started as one, and returns `None` otherwise. A binary
+/// that sets [`crate::FuseOptions::supervised`] must call this first, and exit with the returned
+/// code. `jitter` returns a random number for retry delays.
 pub fn supervise(jitter: fn() -> u32) -> Option<ExitCode> {
     let mut arguments = std::env::args_os();
     if arguments.next()? != NAME {
@@ -158,8 +159,8 @@ pub fn supervise(jitter: fn() -> u32) -> Option<ExitCode> {
             mount.remount(jitter);
         }
         if mount.mount_points().is_empty() {
-            // Remove the dead mounts that the server's mount had covered, because the unprivileged server is
-            // not allowed to unmount them.
+            // Remove the dead mounts that the server's mount had covered, because the unprivileged
+            // server is not allowed to unmount them.
             mount_stack::remove_dead_mounts(&mount.mountpoint);
         }
     }
@@ -167,14 +168,14 @@ pub fn supervise(jitter: fn() -> u32) -> Option<ExitCode> {
 }
 
 impl SupervisedMount {
-    /// Waits until the server at `socket` is done with the mount or has died, then aborts the connection
-    /// through `abort_file`. Returns true if the server died.
+    /// Waits until the server at `socket` is done with the mount or has died, then aborts the
+    /// connection through `abort_file`. Returns true if the server died.
     fn watch(&self, socket: BorrowedFd<'_>, abort_file: BorrowedFd<'_>) -> bool {
         let mut message = [0; 64];
         let has_died = loop {
             let mut events = [PollFd::new(&socket, PollFlags::IN)];
-            // Check whether the server is dead before polling. If it exited cleanly, it has sent its message
-            // by then, and the poll sees it.
+            // Check whether the server is dead before polling. If it exited cleanly, it has sent
+            // its message by then, and the poll sees it.
             let is_dead = procfs::is_dead(self.server_pid);
             if poll(&mut events, Some(&CHECK_INTERVAL)) == Ok(0) {
                 if is_dead {
@@ -209,9 +210,9 @@ impl SupervisedMount {
         mountinfo::mount_points(DeviceNumber::fuse(self.minor), &self.source).unwrap_or_default()
     }
 
-    /// Retries the remount command until it has replaced the dead mount at every mount point, skipping those
-    /// that were covered or unmounted. The command fails while no server is running. Calls `jitter` for each
-    /// delay.
+    /// Retries the remount command until it has replaced the dead mount at every mount point,
+    /// skipping those that were covered or unmounted. The command fails while no server is running.
+    /// Calls `jitter` for each delay.
     fn remount(&self, jitter: fn() -> u32) {
         let mut retry = Retry::new(MAX_REMOUNT_DELAY);
         loop {
@@ -243,8 +244,8 @@ mod tests {
     use std::os::fd::AsFd;
     use std::os::unix::net::UnixDatagram;
 
-    /// Watches the process `server_pid`, which has sent `messages` and keeps its socket open. Returns true if
-    /// it is considered dead.
+    /// Watches the process `server_pid`, which has sent `messages` and keeps its socket open.
+    /// Returns true if it is considered dead.
     fn watch(server_pid: u32, messages: &[&[u8]]) -> bool {
         let (ours, theirs) = UnixDatagram::pair().expect("the sockets are created");
         for message in messages {

@@ -1,30 +1,31 @@
-//! Thread pools for requests that may block on another machine, such as a server or a host device. They keep
-//! the request reader threads free, so that locally available lookups and attributes never have to wait.
+//! Thread pools for requests that may block on another machine, such as a server or a host device.
+//! They keep the request reader threads free, so that locally available lookups and attributes
+//! never have to wait.
 //!
-//! Like the reader threads, a pool may complete requests out of order. This is safe because the kernel waits
-//! for a reply before sending a request that depends on it.
+//! Like the reader threads, a pool may complete requests out of order. This is safe because the
+//! kernel waits for a reply before sending a request that depends on it.
 
 use parking_lot::{Condvar, Mutex};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// Maximum number of threads for blocking lookups and listings. Each serves one blocked process, and further
-/// requests are queued.
+/// Maximum number of threads for blocking lookups and listings. Each serves one blocked process,
+/// and further requests are queued.
 pub(crate) const MAX_NAME_THREADS: usize = 32;
-/// Maximum number of threads for content requests. This exceeds the kernel's limit of 64 readahead requests,
-/// so readahead cannot occupy the whole pool.
+/// Maximum number of threads for content requests. This exceeds the kernel's limit of 64 readahead
+/// requests, so readahead cannot occupy the whole pool.
 pub(crate) const MAX_CONTENT_THREADS: usize = 96;
 
 type Work = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct PoolState {
-    /// One job per queued request, including a copy of any write data. The kernel bounds both the number of
-    /// requests and the size of a write.
+    /// One job per queued request, including a copy of any write data. The kernel bounds both the
+    /// number of requests and the size of a write.
     waiting: VecDeque<Work>,
-    /// Wakeup signals of the idle threads, used in LIFO order because the most recently idle thread's stack
-    /// is still in the CPU caches.
+    /// Wakeup signals of the idle threads, used in LIFO order because the most recently idle
+    /// thread's stack is still in the CPU caches.
     idle: Vec<Arc<Condvar>>,
     /// All threads. A new thread is started only when none is idle.
     threads: Vec<JoinHandle<()>>,
@@ -46,8 +47,8 @@ impl BlockingPool {
         })
     }
 
-    /// Queues `work` for the next free thread. Runs it on the calling thread if the pool cannot start any
-    /// thread at all.
+    /// Queues `work` for the next free thread. Runs it on the calling thread if the pool cannot
+    /// start any thread at all.
     pub(crate) fn run(self: &Arc<Self>, work: Work) {
         let mut state = self.state.lock();
         if state.is_shut_down {

@@ -1,5 +1,5 @@
-//! The threads of a mount. The threads in `request_readers` read requests from the kernel and must not wait
-//! for a server. Requests that may block run in a `blocking_pool`.
+//! The threads of a mount. The threads in `request_readers` read requests from the kernel and must
+//! not wait for a server. Requests that may block run in a `blocking_pool`.
 //!
 //! See `docs/decisions/0142-handle-read-only-opens-inline.md`,
 //! `docs/decisions/0165-no-fuse-over-io-uring.md` and

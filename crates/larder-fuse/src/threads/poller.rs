@@ -1,5 +1,5 @@
-//! Polls for the next request after a reply, because waking an idle core can cost more than handling a
-//! request.
+//! Polls for the next request after a reply, because waking an idle core can cost more than
+//! handling a request.
 //!
 //! See `docs/decisions/0681-poll-after-a-reply.md`.
 
@@ -11,12 +11,13 @@ use std::time::Duration;
 
 /// How long a thread polls before it goes to sleep.
 const POLL_WINDOW: Duration = Duration::from_micros(100);
-/// Replies that are further apart than this are not followed by polling, because a wakeup adds little to
-/// them.
+/// Replies that are further apart than this are not followed by polling, because a wakeup adds
+/// little to them.
 const MAX_REPLY_GAP: Duration = Duration::from_millis(1);
 /// A poll that takes this long has lost its core to another thread for a time slice.
 const BUSY_THRESHOLD: Duration = Duration::from_millis(1);
-/// Polling then pauses for this many times as long as the poll took, so such polls take about 2% of the time.
+/// Polling then pauses for this many times as long as the poll took, so such polls take about 2% of
+/// the time.
 const PAUSE_FACTOR: u32 = 50;
 /// The longest pause. A poll can take hours if the machine is suspended.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -93,8 +94,9 @@ mod tests {
     use super::*;
     use larder_core::Timestamp;
 
-    /// Simulates a series of replies, and returns how often the connection was checked after each. A reply is
-    /// given as the microseconds before it, the microseconds per check, and the check that finds a request.
+    /// Simulates a series of replies, and returns how often the connection was checked after each.
+    /// A reply is given as the microseconds before it, the microseconds per check, and the check
+    /// that finds a request.
     fn checks<const N: usize>(replies: [(i64, i64, Option<u32>); N]) -> [u32; N] {
         let clock = Clock::manual(Timestamp(0));
         let mut state = PollState::default();

@@ -1,20 +1,20 @@
-//! Limits how many threads wait for kernel requests at once, using the leader/followers pattern (Schmidt et
-//! al., "Pattern-Oriented Software Architecture", volume 2).
+//! Limits how many threads wait for kernel requests at once, using the leader/followers pattern
+//! (Schmidt et al., "Pattern-Oriented Software Architecture", volume 2).
 //!
-//! The kernel hands each request to the thread that has waited longest. With many waiting threads, every
-//! request hits cold caches and often has to wake another CPU, which costs more than most requests. So only a
-//! few threads take turns waiting in read(2). The rest are parked, and one takes over when the active threads
-//! are all busy.
+//! The kernel hands each request to the thread that has waited longest. With many waiting threads,
+//! every request hits cold caches and often has to wake another CPU, which costs more than most
+//! requests. So only a few threads take turns waiting in read(2). The rest are parked, and one
+//! takes over when the active threads are all busy.
 
 use parking_lot::{Condvar, Mutex};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Number of threads that wait for requests while the rest are parked. With only one, every request would
-/// have to wake a second thread before running.
+/// Number of threads that wait for requests while the rest are parked. With only one, every request
+/// would have to wake a second thread before running.
 const WAITING_THREADS: usize = 2;
-/// Maximum time that a thread stays parked. It then waits for a request again, which is also how it notices
-/// an umount(8).
+/// Maximum time that a thread stays parked. It then waits for a request again, which is also how it
+/// notices an umount(8).
 const PARK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Coordinates the threads that read kernel requests.
@@ -27,8 +27,8 @@ pub(crate) struct RequestReaders {
 struct ReaderThreads {
     /// Number of threads that wait in read(2), or are about to.
     waiting: usize,
-    /// Wakeup signals of the parked threads, used in LIFO order because the most recently parked thread's
-    /// stack is still in the CPU caches.
+    /// Wakeup signals of the parked threads, used in LIFO order because the most recently parked
+    /// thread's stack is still in the CPU caches.
     parked: Vec<Arc<Condvar>>,
     /// True if this process is about to unmount.
     is_shutting_down: bool,
@@ -48,8 +48,8 @@ impl RequestReaders {
         }
     }
 
-    /// Records that this thread has read a request. Wakes a parked thread if no other thread is waiting for
-    /// the next request.
+    /// Records that this thread has read a request. Wakes a parked thread if no other thread is
+    /// waiting for the next request.
     pub(crate) fn begin(&self) {
         let mut state = self.state.lock();
         state.waiting = state.waiting.saturating_sub(1);
@@ -62,9 +62,9 @@ impl RequestReaders {
         }
     }
 
-    /// Records that this thread has finished its request, and returns once it is this thread's turn to wait
-    /// for another request. This can block for [`PARK_TIMEOUT`], so the caller must not hold anything that
-    /// other threads need.
+    /// Records that this thread has finished its request, and returns once it is this thread's turn
+    /// to wait for another request. This can block for [`PARK_TIMEOUT`], so the caller must not
+    /// hold anything that other threads need.
     pub(crate) fn finish(&self) {
         let mut state = self.state.lock();
         if state.waiting < WAITING_THREADS || state.is_shutting_down {
@@ -74,7 +74,8 @@ impl RequestReaders {
         let signal = Arc::new(Condvar::new());
         state.parked.push(signal.clone());
         signal.wait_for(&mut state, self.park_timeout);
-        // If another thread woke this thread, it has already removed the signal and updated the count.
+        // If another thread woke this thread, it has already removed the signal and updated the
+        // count.
         if let Some(at) = state
             .parked
             .iter()
@@ -85,8 +86,8 @@ impl RequestReaders {
         }
     }
 
-    /// Wakes all threads and disables parking. Call this before unmounting, so that every thread notices the
-    /// unmount immediately.
+    /// Wakes all threads and disables parking. Call this before unmounting, so that every thread
+    /// notices the unmount immediately.
     pub(crate) fn shut_down(&self) {
         let mut state = self.state.lock();
         state.is_shutting_down = true;
@@ -107,8 +108,8 @@ mod tests {
     /// How long a test waits for a thread.
     const TIMEOUT: Duration = Duration::from_secs(30);
 
-    /// Simulates three threads. Two wait for requests, and the third is parked after handling a request. The
-    /// receiver gets a message when the parked thread is woken.
+    /// Simulates three threads. Two wait for requests, and the third is parked after handling a
+    /// request. The receiver gets a message when the parked thread is woken.
     fn with_one_parked() -> (Arc<RequestReaders>, Receiver<()>) {
         let readers = Arc::new(RequestReaders {
             park_timeout: 10 * TIMEOUT,

@@ -1,12 +1,14 @@
-//! Protects against server-side request forgery (SSRF). The operator configures the URL of an OpenID provider
-//! or an ACME CA, but that service supplies further URLs and may have been compromised.
+//! Protects against server-side request forgery (SSRF). The operator configures the URL of an
+//! OpenID provider or an ACME CA, but that service supplies further URLs and may have been
+//! compromised.
 
 use http::Uri;
 use http::uri::Authority;
 use larder_core::{Error, Result};
 use std::net::{IpAddr, SocketAddr};
 
-/// Restricts a client to public addresses and to the same class of network as the configured service.
+/// Restricts a client to public addresses and to the same class of network as the configured
+/// service.
 #[derive(Clone)]
 pub(super) struct Confinement {
     service: Authority,

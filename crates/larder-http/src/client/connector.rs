@@ -21,12 +21,13 @@ use tower_service::Service;
 
 /// The timeout for opening a TCP connection. It is divided among the addresses of the host.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The timeout for a TLS handshake. The request's deadline is not enough, because the pool keeps connecting
-/// in the background if the request ends up using another connection.
+/// The timeout for a TLS handshake. The request's deadline is not enough, because the pool keeps
+/// connecting in the background if the request ends up using another connection.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long sent data may remain unacknowledged. By default Linux retransmits for 15 minutes, during which
-/// the published files of a device that changed networks would be unreadable. The timeout must exceed two
-/// minutes, because a server that is waiting for memory stops reading for up to that long.
+/// How long sent data may remain unacknowledged. By default Linux retransmits for 15 minutes,
+/// during which the published files of a device that changed networks would be unreadable. The
+/// timeout must exceed two minutes, because a server that is waiting for memory stops reading for
+/// up to that long.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// An error from DNS, TCP, TLS or HTTP. Callers wrap it in an error that names the server.
@@ -105,8 +106,8 @@ impl Connector {
             std::future::poll_fn(|context| self.tcp.poll_ready(context)).await?;
             return Ok(self.tcp.call(server).await?.into_inner());
         };
-        // Connect to exactly the addresses that were checked, because a second DNS lookup could return
-        // different ones.
+        // Connect to exactly the addresses that were checked, because a second DNS lookup could
+        // return different ones.
         let addresses = confinement.allowed_addresses(&server).await?;
         let socket = connect_to_any(&addresses, CONNECT_TIMEOUT).await?;
         socket.set_nodelay(true)?;
@@ -114,8 +115,8 @@ impl Connector {
     }
 }
 
-/// Tries the addresses in turn. Each gets an equal share of `timeout`, so that a route that drops packets,
-/// such as a broken IPv6 route, leaves time for the others.
+/// Tries the addresses in turn. Each gets an equal share of `timeout`, so that a route that drops
+/// packets, such as a broken IPv6 route, leaves time for the others.
 async fn connect_to_any(addresses: &[SocketAddr], timeout: Duration) -> io::Result<TcpStream> {
     let mut last_error = io::ErrorKind::AddrNotAvailable.into();
     for address in addresses {

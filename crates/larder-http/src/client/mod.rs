@@ -1,11 +1,12 @@
-//! The outbound HTTP client. Devices use it to talk to their server, and servers use it to talk to S3
-//! stores, OpenID providers and ACME CAs.
+//! The outbound HTTP client. Devices use it to talk to their server, and servers use it to talk to
+//! S3 stores, OpenID providers and ACME CAs.
 //!
-//! Nothing in this module is generic: request bodies, connections and futures are boxed, so that hyper's
-//! client and the TLS stream are compiled only once.
+//! Nothing in this module is generic: request bodies, connections and futures are boxed, so that
+//! hyper's client and the TLS stream are compiled only once.
 //!
-//! The client limits the time for connecting and for unacknowledged writes. Callers of [`HttpClient::send`]
-//! set their own deadline for the response, because only they know whether a rate limit is delaying it.
+//! The client limits the time for connecting and for unacknowledged writes. Callers of
+//! [`HttpClient::send`] set their own deadline for the response, because only they know whether a
+//! rate limit is delaying it.
 
 mod body;
 mod confinement;
@@ -32,8 +33,8 @@ use parking_lot::RwLock;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The maximum response size for [`HttpClient::fetch`]. For comparison, a certificate chain or the key set of
-/// a large OpenID provider is about 10 KiB.
+/// The maximum response size for [`HttpClient::fetch`]. For comparison, a certificate chain or the
+/// key set of a large OpenID provider is about 10 KiB.
 const MAX_FETCH_BYTES: u64 = 256 << 10;
 /// The default user agent of [`HttpClient::fetch`]. Some firewalls reject requests that have none.
 const USER_AGENT: HeaderValue = HeaderValue::from_static("larder");
@@ -73,12 +74,12 @@ impl HttpClient {
         ))
     }
 
-    /// Creates a client for a third-party service at `url` that supplies further URLs to request. Those URLs
-    /// may point only to public addresses, or to the same class of network (loopback, link-local or private)
-    /// as the service itself. They must use TLS if `url` does.
+    /// Creates a client for a third-party service at `url` that supplies further URLs to request.
+    /// Those URLs may point only to public addresses, or to the same class of network (loopback,
+    /// link-local or private) as the service itself. They must use TLS if `url` does.
     ///
-    /// The client trusts only `trusted`. If that list is empty, it trusts the system's certificates instead,
-    /// and this call blocks while it loads them.
+    /// The client trusts only `trusted`. If that list is empty, it trusts the system's certificates
+    /// instead, and this call blocks while it loads them.
     ///
     /// # Errors
     /// `Invalid` if the URL has no host or a certificate is invalid.
@@ -86,7 +87,8 @@ impl HttpClient {
         let connector =
             Connector::new(Verifier::new(trusted)?, false, Some(Confinement::new(url)?))?;
         let options = ClientOptions {
-            // Some servers close idle connections after 5 s, and a POST that races with that is lost.
+            // Some servers close idle connections after 5 s, and a POST that races with that is
+            // lost.
             idle_timeout: Duration::from_secs(4),
             max_idle: 8,
             buffer_bytes: 128 << 10,
@@ -109,8 +111,8 @@ impl HttpClient {
         }
     }
 
-    /// Sends a request and returns the response as soon as its headers have arrived, regardless of the status
-    /// code.
+    /// Sends a request and returns the response as soon as its headers have arrived, regardless of
+    /// the status code.
     pub fn send(&self, request: Request<RequestBody>) -> Pending<Response<ResponseBody>> {
         let response = self.pool.read().request(request);
         Box::pin(async move { Ok(response.await.map_err(RequestError)?.map(ResponseBody::new)) })
@@ -119,8 +121,8 @@ impl HttpClient {
     /// Sends a request and returns the complete response, regardless of the status code.
     ///
     /// # Errors
-    /// `Unavailable` if the request fails, the body exceeds 256 KiB, or the response is not complete within
-    /// `timeout`.
+    /// `Unavailable` if the request fails, the body exceeds 256 KiB, or the response is not
+    /// complete within `timeout`.
     pub fn fetch(
         &self,
         mut request: Request<Bytes>,
@@ -180,7 +182,8 @@ fn new_pool(connector: &Connector, options: ClientOptions) -> Client<Connector, 
 #[cfg(test)]
 mod tests;
 
-/// A failed request. Hides hyper's wrappers, such as "client error (Connect): dns error", from messages.
+/// A failed request. Hides hyper's wrappers, such as "client error (Connect): dns error", from
+/// messages.
 #[derive(Debug)]
 struct RequestError(hyper_util::client::legacy::Error);
 

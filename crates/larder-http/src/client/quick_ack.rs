@@ -1,8 +1,8 @@
 //! A socket that acknowledges received data before it waits for more.
 //!
-//! Garage, an S3-compatible store, holds back the end of a response until its beginning is acknowledged
-//! (Nagle's algorithm), and Linux delays that acknowledgment by 40 ms. Without this socket, each read of a
-//! short range took that long.
+//! Garage, an S3-compatible store, holds back the end of a response until its beginning is
+//! acknowledged (Nagle's algorithm), and Linux delays that acknowledgment by 40 ms. Without this
+//! socket, each read of a short range took that long.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -29,8 +29,8 @@ impl AsyncRead for QuickAck {
     ) -> Poll<io::Result<()>> {
         let read = Pin::new(&mut self.socket).poll_read(context, buffer);
         if self.is_enabled && read.is_pending() {
-            // The kernel resets this option on its own, so it is set before every wait. A failure only costs
-            // latency.
+            // The kernel resets this option on its own, so it is set before every wait. A failure
+            // only costs latency.
             let _ = rustix::net::sockopt::set_tcp_quickack(&self.socket, true);
         }
         read

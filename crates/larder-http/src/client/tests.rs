@@ -7,7 +7,8 @@ use tokio::net::TcpListener;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Starts a server that sends `response` for every request. Returns its URL and its number of connections.
+/// Starts a server that sends `response` for every request. Returns its URL and its number of
+/// connections.
 async fn serve(response: String) -> (String, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0")
         .await

@@ -33,7 +33,8 @@ impl TrustAnchor {
     }
 }
 
-/// Builds a TLS client configuration that trusts `pinned`, or the system's certificates if `pinned` is empty.
+/// Builds a TLS client configuration that trusts `pinned`, or the system's certificates if `pinned`
+/// is empty.
 ///
 /// # Errors
 /// `Invalid` if a certificate is invalid.
@@ -49,8 +50,8 @@ pub(super) fn config_with(verifier: Arc<Verifier>) -> Result<ClientConfig> {
         .with_no_client_auth())
 }
 
-/// Returns a configuration builder with the TLS versions and algorithms used for all outbound connections.
-/// The caller adds the certificate verification.
+/// Returns a configuration builder with the TLS versions and algorithms used for all outbound
+/// connections. The caller adds the certificate verification.
 ///
 /// # Errors
 /// `Internal` if the crypto provider does not support these versions.
@@ -91,8 +92,8 @@ impl UntrustedCertificate {
         causes(error).find_map(|cause| cause.downcast_ref())
     }
 
-    /// Returns the untrusted certificate that caused a connection error, if the error's source chain contains
-    /// a rustls verification failure.
+    /// Returns the untrusted certificate that caused a connection error, if the error's source
+    /// chain contains a rustls verification failure.
     pub fn from_transport_error<'a>(
         error: &'a (dyn std::error::Error + 'static),
     ) -> Option<&'a Self> {
@@ -131,7 +132,8 @@ fn causes<'a>(
     error: &'a (dyn std::error::Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
     std::iter::successors(Some(error), |error| {
-        // An I/O error's `source` method skips the error that it wraps, so check for a wrapped error first.
+        // An I/O error's `source` method skips the error that it wraps, so check for a wrapped
+        // error first.
         let inner = error
             .downcast_ref::<std::io::Error>()
             .and_then(std::io::Error::get_ref);
@@ -144,9 +146,10 @@ pub type TrustSource = Box<dyn Fn() -> Option<Vec<TrustAnchor>> + Send + Sync>;
 
 /// Verifies server certificates.
 ///
-/// A certificate that exactly matches a pinned one is accepted regardless of its fields; any other goes
-/// through normal WebPKI verification. Pinned certificates must bypass WebPKI because `openssl req -x509`
-/// creates self-signed CA certificates, which WebPKI does not accept from a server.
+/// A certificate that exactly matches a pinned one is accepted regardless of its fields; any other
+/// goes through normal WebPKI verification. Pinned certificates must bypass WebPKI because
+/// `openssl req -x509` creates self-signed CA certificates, which WebPKI does not accept from a
+/// server.
 pub struct Verifier {
     trusted: RwLock<Arc<Trusted>>,
     trust_source: OnceLock<TrustSource>,
@@ -157,11 +160,11 @@ pub struct Verifier {
 struct Trusted {
     /// The anchors chosen by the user. Empty if the system's certificates are used.
     pinned: Vec<TrustAnchor>,
-    /// The system's certificates, unless the user has chosen anchors. One of them may be the self-signed
-    /// certificate of a server.
+    /// The system's certificates, unless the user has chosen anchors. One of them may be the
+    /// self-signed certificate of a server.
     system: Vec<CertificateDer<'static>>,
-    /// The WebPKI verifier. `None` if there are no root certificates, for example because only fingerprints
-    /// are pinned.
+    /// The WebPKI verifier. `None` if there are no root certificates, for example because only
+    /// fingerprints are pinned.
     webpki: Option<Arc<WebPkiServerVerifier>>,
 }
 
@@ -200,7 +203,8 @@ impl Trusted {
         })
     }
 
-    /// Returns the reason why the certificate `presented` is not trusted, or `None` if it is trusted.
+    /// Returns the reason why the certificate `presented` is not trusted, or `None` if it is
+    /// trusted.
     fn rejection_reason(
         &self,
         presented: &CertificateDer<'_>,
@@ -226,8 +230,8 @@ impl Trusted {
                 context.now,
             )
             .err()?;
-        // WebPKI rejects a server that presents a CA certificate, even one that the system trusts. It does so
-        // after checking the validity period, but before checking the name.
+        // WebPKI rejects a server that presents a CA certificate, even one that the system trusts.
+        // It does so after checking the validity period, but before checking the name.
         let is_ca = matches!(
             rejected,
             rustls::Error::InvalidCertificate(CertificateError::Other(_))
@@ -276,8 +280,8 @@ impl Verifier {
         Trusted::new(pinned).map(Self::trusting)
     }
 
-    /// Creates a verifier that rejects every certificate. This avoids loading the system's certificates for a
-    /// client that only uses plain HTTP.
+    /// Creates a verifier that rejects every certificate. This avoids loading the system's
+    /// certificates for a client that only uses plain HTTP.
     pub fn trusting_nothing() -> Arc<Self> {
         Self::trusting(Trusted {
             pinned: Vec::new(),
@@ -294,14 +298,15 @@ impl Verifier {
         })
     }
 
-    /// Returns true if no certificate can be accepted, for example because the system has no CA certificates.
+    /// Returns true if no certificate can be accepted, for example because the system has no CA
+    /// certificates.
     pub fn trusts_nothing(&self) -> bool {
         let trusted = self.trusted.read();
         trusted.pinned.is_empty() && trusted.webpki.is_none()
     }
 
-    /// Registers `trust_source` as the callback that reloads the trust anchors when a certificate fails
-    /// verification. Only the first registration takes effect.
+    /// Registers `trust_source` as the callback that reloads the trust anchors when a certificate
+    /// fails verification. Only the first registration takes effect.
     pub fn set_trust_source(&self, trust_source: TrustSource) {
         let _ = self.trust_source.set(trust_source);
     }
@@ -390,7 +395,8 @@ mod tests {
     use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair, date_time_ymd};
     use std::time::Duration;
 
-    /// Returns a certificate for `box.example` that is marked as a CA, like one from `openssl req -x509`.
+    /// Returns a certificate for `box.example` that is marked as a CA, like one from
+    /// `openssl req -x509`.
     fn self_signed_ca(expiry_year: i32) -> CertificateDer<'static> {
         let mut params =
             CertificateParams::new(["box.example".to_owned()]).expect("the name is valid");

@@ -1,11 +1,11 @@
-//! Security headers and page layout for responses to browsers: the styling of script-free pages, the headers
-//! for each kind of page, and all of the server's content security policies. No other module may set a policy
-//! or a security header.
+//! Security headers and page layout for responses to browsers: the styling of script-free pages,
+//! the headers for each kind of page, and all of the server's content security policies. No other
+//! module may set a policy or a security header.
 //!
-//! Stored content never runs in this server's origin. An owner may open a file written by an editor, and a
-//! script in that file would run with the owner's permissions. Files therefore get an opaque origin
-//! (`sandbox`), media type sniffing is disabled (`nosniff`), and files that may contain scripts are
-//! downloaded instead of displayed. WebDAV clients ignore all of this.
+//! Stored content never runs in this server's origin. An owner may open a file written by an
+//! editor, and a script in that file would run with the owner's permissions. Files therefore get an
+//! opaque origin (`sandbox`), media type sniffing is disabled (`nosniff`), and files that may
+//! contain scripts are downloaded instead of displayed. WebDAV clients ignore all of this.
 //!
 //! Sources: W3C Content Security Policy Level 3 § 6, W3C Trusted Types.
 
@@ -30,43 +30,46 @@ macro_rules! styled {
 
 /// The policy for responses that are neither pages nor files. They may not load or run anything.
 const DEFAULT_POLICY: &str = "default-src 'none'; frame-ancestors 'none'";
-/// The policy for files: an opaque origin with no scripts, forms or frames. When an image, video or text file
-/// is opened directly, the browser wraps it in a document, which must be allowed to display that resource.
+/// The policy for files: an opaque origin with no scripts, forms or frames. When an image, video or
+/// text file is opened directly, the browser wraps it in a document, which must be allowed to
+/// display that resource.
 const FILE_POLICY: &str = "sandbox; default-src 'none'; img-src 'self'; media-src 'self'; \
     style-src 'unsafe-inline'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 /// The policy for the API reference, which has inline styles.
 const REFERENCE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; base-uri 'none'; \
     form-action 'none'; frame-ancestors 'none'";
-/// The policy for the web app. It allows only resources from this server, and no inline code. Solid, the UI
-/// framework, creates its templates from HTML strings, which the `default` policy in
+/// The policy for the web app. It allows only resources from this server, and no inline code.
+/// Solid, the UI framework, creates its templates from HTML strings, which the `default` policy in
 /// `web/src/trusted-types.ts` permits.
 const APP_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; \
     media-src 'self' blob:; font-src 'self'; connect-src 'self'; worker-src 'self'; manifest-src 'self'; \
     form-action 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
     trusted-types default";
-/// The policy for the PDF worker. It uses WebAssembly to decode scanned images, and has no network access.
+/// The policy for the PDF worker. It uses WebAssembly to decode scanned images, and has no network
+/// access.
 const PDF_WORKER_POLICY: &str = "default-src 'none'; script-src 'wasm-unsafe-eval'";
 /// The policy for the service worker, which fetches the app's files.
 const SERVICE_WORKER_POLICY: &str = "default-src 'none'; connect-src 'self'";
 
 /// The referrer policy for responses without forms.
 const NO_REFERRER: &str = "no-referrer";
-/// The referrer policy for pages with forms. With `no-referrer`, browsers would submit the forms as if they
-/// came from another site. See WHATWG Fetch, "append a request `Origin` header".
+/// The referrer policy for pages with forms. With `no-referrer`, browsers would submit the forms as
+/// if they came from another site. See WHATWG Fetch, "append a request `Origin` header".
 const SAME_ORIGIN: &str = "same-origin";
-/// Makes browsers revalidate before showing a cached response, because the password may have changed in the
-/// meantime.
+/// Makes browsers revalidate before showing a cached response, because the password may have
+/// changed in the meantime.
 const NO_CACHE: &str = "no-cache";
 /// Keeps caches from serving one client's page to another.
 const NO_STORE: &str = "no-store";
 
 /// The kind of an HTML page, which determines its security headers.
 ///
-/// Pages with forms may submit them only to this server. They are not sandboxed, because browsers would then
-/// submit forms and follow links without this server's cookies.
+/// Pages with forms may submit them only to this server. They are not sandboxed, because browsers
+/// would then submit forms and follow links without this server's cookies.
 #[derive(Clone, Copy, Debug)]
 pub enum PageKind {
-    /// A folder listing for members. It has an opaque origin, and some of its links start downloads.
+    /// A folder listing for members. It has an opaque origin, and some of its links start
+    /// downloads.
     Folder,
     /// A folder opened through a share link. It may show thumbnails.
     SharedFolder,
@@ -114,8 +117,8 @@ impl PageKind {
     }
 }
 
-/// Returns the policy header for the web app file at `path` if the file is a worker script. Workers do not
-/// inherit the page's policy.
+/// Returns the policy header for the web app file at `path` if the file is a worker script. Workers
+/// do not inherit the page's policy.
 pub fn worker_headers(path: &str) -> Option<[(HeaderName, &'static str); 1]> {
     let policy = match path {
         "service-worker.js" => SERVICE_WORKER_POLICY,
@@ -126,12 +129,14 @@ pub fn worker_headers(path: &str) -> Option<[(HeaderName, &'static str); 1]> {
     Some([(header::CONTENT_SECURITY_POLICY, policy)])
 }
 
-/// Adds security headers to a response that is not a user's file. Existing headers are left unchanged.
+/// Adds security headers to a response that is not a user's file. Existing headers are left
+/// unchanged.
 pub fn harden(headers: &mut HeaderMap) {
     add_missing(headers, const { HeaderValue::from_static(DEFAULT_POLICY) });
 }
 
-/// Adds security headers to a response that may be a user's file. Existing headers are left unchanged.
+/// Adds security headers to a response that may be a user's file. Existing headers are left
+/// unchanged.
 pub fn harden_file(headers: &mut HeaderMap) {
     add_missing(headers, const { HeaderValue::from_static(FILE_POLICY) });
     headers
@@ -139,8 +144,8 @@ pub fn harden_file(headers: &mut HeaderMap) {
         .or_insert(const { HeaderValue::from_static(NO_CACHE) });
 }
 
-/// Adds security headers to a response for a share link visitor. Unlike [`harden_file`], it sets the referrer
-/// policy to `same-origin`.
+/// Adds security headers to a response for a share link visitor. Unlike [`harden_file`], it sets
+/// the referrer policy to `same-origin`.
 pub fn harden_shared_file(headers: &mut HeaderMap) {
     headers.insert(
         header::REFERRER_POLICY,
@@ -173,7 +178,8 @@ fn add_missing(headers: &mut HeaderMap, policy: HeaderValue) {
     }
 }
 
-/// Makes the browser download a file instead of displaying it, unless the media type cannot contain scripts.
+/// Makes the browser download a file instead of displaying it, unless the media type cannot contain
+/// scripts.
 pub fn force_download_if_active(headers: &mut HeaderMap, media_type: &str) {
     if !is_passive(media_type) {
         headers.insert(
@@ -183,8 +189,8 @@ pub fn force_download_if_active(headers: &mut HeaderMap, media_type: &str) {
     }
 }
 
-/// Returns a Content-Disposition value for a download named `name`. Clients that do not support `filename*`
-/// fall back to the ASCII `filename`. See RFC 6266 § 4.3 and appendix D.
+/// Returns a Content-Disposition value for a download named `name`. Clients that do not support
+/// `filename*` fall back to the ASCII `filename`. See RFC 6266 § 4.3 and appendix D.
 pub fn attachment(name: &str) -> HeaderValue {
     let is_plain =
         |character: &char| character.is_ascii_alphanumeric() || "-_. ".contains(*character);
@@ -215,7 +221,8 @@ fn is_passive(media_type: &str) -> bool {
 }
 
 /// Returns the HTML that precedes a page's content. The caller must close the page with
-/// `</main></body></html>`. `class` is `narrow` for a page of text and forms, and empty for a listing.
+/// `</main></body></html>`. `class` is `narrow` for a page of text and forms, and empty for a
+/// listing.
 pub fn page_start(title: &str, class: &str) -> String {
     let title = escape_html(&name_text::sanitize_for_display(title));
     format!(

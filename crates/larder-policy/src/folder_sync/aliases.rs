@@ -1,6 +1,6 @@
-//! Local aliases for items whose real names collide on the local file system.
-//! Some file systems ignore case or normalize Unicode, whereas the server does neither. Both sides therefore
-//! identify an item by its server path, and only the device knows about the alias.
+//! Local aliases for items whose real names collide on the local file system. Some file systems
+//! ignore case or normalize Unicode, whereas the server does neither. Both sides therefore identify
+//! an item by its server path, and only the device knows about the alias.
 
 use super::TreePath;
 use super::path::{below, join, name, parent, rebase, remove_subtree};
@@ -37,8 +37,8 @@ impl LocalAliases {
         self.0.get(path)
     }
 
-    /// Returns true if the item at `path` cannot use the given on-disk name, because that name is the alias
-    /// of a sibling.
+    /// Returns true if the item at `path` cannot use the given on-disk name, because that name is
+    /// the alias of a sibling.
     pub fn is_taken(&self, path: &[u8], disk_name: &[u8]) -> bool {
         self.children(parent(path))
             .any(|(other, alias)| alias == disk_name && other != path)
@@ -52,7 +52,8 @@ impl LocalAliases {
         }
     }
 
-    /// Updates the paths of a renamed item and its descendants. An alias already set for `to` is kept.
+    /// Updates the paths of a renamed item and its descendants. An alias already set for `to` is
+    /// kept.
     pub fn rename(&mut self, from: &[u8], to: &[u8]) {
         if self.0.is_empty() {
             return;
@@ -125,8 +126,8 @@ impl LocalAliases {
     }
 }
 
-/// Returns candidate aliases for an item, best first. The first argument is the item's real name, and the
-/// second is the form in which the disk stores that name.
+/// Returns candidate aliases for an item, best first. The first argument is the item's real name,
+/// and the second is the form in which the disk stores that name.
 pub fn alias_candidates(real_name: &[u8], disk_name: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let changed = (disk_name != real_name).then(|| disk_name.to_vec());
     let disk_name = Name::new(disk_name);

@@ -1,8 +1,8 @@
-//! Merges an item's attributes one by one, because a user may change the mode on one side and the mtime on
-//! the other.
+//! Merges an item's attributes one by one, because a user may change the mode on one side and the
+//! mtime on the other.
 //!
-//! A copy action applies the source side's changes to the target side. Changes made only on the target side
-//! propagate in the next round, because the common state keeps their old values.
+//! A copy action applies the source side's changes to the target side. Changes made only on the
+//! target side propagate in the next round, because the common state keeps their old values.
 
 use super::row::{Attributes, ChangeToken, CommonState, Item, Row, SideState};
 use crate::conflict::Side;
@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 /// The name and the value of an extended attribute.
 type Xattr = (Vec<u8>, Vec<u8>);
 
-/// Three-way merge of extended attributes: applies the other side's changes (`before` to `other`) on top of
-/// this side's current attributes.
+/// Three-way merge of extended attributes: applies the other side's changes (`before` to `other`)
+/// on top of this side's current attributes.
 fn merge_xattrs(current: Vec<Xattr>, before: Vec<Xattr>, other: Vec<Xattr>) -> Vec<Xattr> {
     let [mut merged, before, other] =
         [current, before, other].map(|xattrs| xattrs.into_iter().collect::<BTreeMap<_, _>>());
@@ -59,11 +59,11 @@ impl Row {
         }
     }
 
-    /// Returns the attributes that the target side should get: its own, overridden by any that the other side
-    /// changed.
+    /// Returns the attributes that the target side should get: its own, overridden by any that the
+    /// other side changed.
     ///
-    /// Only changes propagate, so a file system that cannot store an attribute does not remove it from the
-    /// other side. Without a common state, no extended attribute is removed.
+    /// Only changes propagate, so a file system that cannot store an attribute does not remove it
+    /// from the other side. Without a common state, no extended attribute is removed.
     pub fn wanted_attributes(&self, target: Side) -> Attributes {
         let [current, other] = [target, target.other()].map(|side| self.attributes(side));
         let Some(mut wanted) = other else {
@@ -93,8 +93,9 @@ impl Row {
         wanted
     }
 
-    /// Returns the common state after copying to the target side, given the resulting `local` and `remote`
-    /// items. An attribute that changed only on the target side keeps its old value in the common state.
+    /// Returns the common state after copying to the target side, given the resulting `local` and
+    /// `remote` items. An attribute that changed only on the target side keeps its old value in the
+    /// common state.
     pub fn synced_after_copy(&self, target: Side, local: ChangeToken, remote: Item) -> CommonState {
         let mut synced = CommonState { local, remote };
         let [Some(current), Some(other)] =

@@ -1,7 +1,8 @@
-//! Decides a folder's mtime. A new mtime, whether set by a user or caused by a change inside the folder,
-//! propagates to the other side. If both sides have a new mtime, the later one wins.
+//! Decides a folder's mtime. A new mtime, whether set by a user or caused by a change inside the
+//! folder, propagates to the other side. If both sides have a new mtime, the later one wins.
 //!
-//! Changes made by the sync run itself must not count, so the run restores the folder's mtime afterward.
+//! Changes made by the sync run itself must not count, so the run restores the folder's mtime
+//! afterward.
 
 use crate::conflict::Side;
 use larder_core::Timestamp;
@@ -11,7 +12,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FolderTimes {
     wanted: Timestamp,
-    /// The mtime last seen on each side. It may differ from `wanted` if the file system rounds times.
+    /// The mtime last seen on each side. It may differ from `wanted` if the file system rounds
+    /// times.
     seen: [Timestamp; 2],
     /// For each side, whether the wanted mtime still has to be applied.
     #[serde(rename = "is_late")]
@@ -60,8 +62,8 @@ impl FolderTimes {
         }
     }
 
-    /// Records that the wanted mtime was applied to a side. `reported` is the mtime that the side now
-    /// reports, which may be rounded.
+    /// Records that the wanted mtime was applied to a side. `reported` is the mtime that the side
+    /// now reports, which may be rounded.
     pub fn record_applied(&mut self, side: Side, reported: Timestamp) {
         self.seen[side as usize] = reported;
         self.needs_update[side as usize] = false;

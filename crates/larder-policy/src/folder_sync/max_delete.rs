@@ -1,5 +1,5 @@
-//! A safeguard against mass deletion or overwriting. The effects of an unmounted disk, or of ransomware that
-//! encrypted every file, must not propagate to the other side.
+//! A safeguard against mass deletion or overwriting. The effects of an unmounted disk, or of
+//! ransomware that encrypted every file, must not propagate to the other side.
 //!
 //! See `docs/decisions/0435-folder-sync-propagates-deletions.md`.
 
@@ -14,11 +14,12 @@ const DEFAULT_MAX_PERCENT: u64 = 50;
 const DEFAULT_MAX_FILES: u64 = 1000;
 /// Deleting up to this many files is always allowed, unless the user sets a percentage.
 const ALWAYS_ALLOWED_FILES: u64 = 20;
-/// Tells the user how to confirm that the deletions are intended. `--watch` is excluded because a watching
-/// process would keep the override for all later runs.
+/// Tells the user how to confirm that the deletions are intended. `--watch` is excluded because a
+/// watching process would keep the override for all later runs.
 pub const CONFIRMATION_HINT: &str =
     "if that is right, run the same sync once with --max-delete 100 and without --watch";
-/// A run aborts if every file has changed since the last run and there are at least this many files.
+/// A run aborts if every file has changed since the last run and there are at least this many
+/// files.
 const ALL_CHANGED_THRESHOLD: u64 = 100;
 
 /// The limit on deletions per run. It also protects published folders, whose disk may be unmounted.
@@ -29,9 +30,9 @@ pub struct MaxDelete {
 }
 
 impl MaxDelete {
-    /// Removes a side's deletions from `plan` if there are too many, or if the other side is empty, which may
-    /// be temporary. Returns the reasons for holding deletions back. The counts refer to the last common
-    /// state.
+    /// Removes a side's deletions from `plan` if there are too many, or if the other side is empty,
+    /// which may be temporary. Returns the reasons for holding deletions back. The counts refer to
+    /// the last common state.
     ///
     /// # Errors
     /// `Conflict` if every file changed on one side. The plan must not be executed in that case.
@@ -122,8 +123,8 @@ fn is_deletion(action: &SyncAction, side: Side, rows: &Rows) -> bool {
     *on == side && !rows[path].content(side).is_some_and(ItemContent::is_folder)
 }
 
-/// Returns true if a file's content changed on `side`. A file that has not been hashed yet counts only if its
-/// mtime also changed.
+/// Returns true if a file's content changed on `side`. A file that has not been hashed yet counts
+/// only if its mtime also changed.
 fn is_rewritten(row: &Row, side: Side) -> bool {
     let (Some(base), SideState::Present(item)) = (&row.base, row.state(side)) else {
         return false;

@@ -1,11 +1,11 @@
-//! Paths relative to the root of a synced folder. Maps sort paths bytewise, so `a-b` falls between `a` and
-//! `a/c`. Use `below` to get the range of a folder's descendants.
+//! Paths relative to the root of a synced folder. Maps sort paths bytewise, so `a-b` falls between
+//! `a` and `a/c`. Use `below` to get the range of a folder's descendants.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-/// A slash-separated path relative to the sync root, without a leading or trailing slash. The root is the
-/// empty path.
+/// A slash-separated path relative to the sync root, without a leading or trailing slash. The root
+/// is the empty path.
 pub type TreePath = Vec<u8>;
 
 /// Returns the path of the folder that contains `path`.
@@ -61,8 +61,8 @@ pub fn subtree_end(folder: &[u8]) -> TreePath {
     [folder, &[b'/' + 1][..]].concat()
 }
 
-/// Returns the new value of `path` after renaming `from` to `to`. `from` must be `path` or one of its
-/// ancestors.
+/// Returns the new value of `path` after renaming `from` to `to`. `from` must be `path` or one of
+/// its ancestors.
 pub fn rebase(path: &[u8], from: &[u8], to: &[u8]) -> TreePath {
     [to, &path[from.len()..]].concat()
 }

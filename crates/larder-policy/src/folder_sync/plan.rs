@@ -1,12 +1,12 @@
 //! Chooses an action for each path that differs between the two sides.
 //!
-//! - Without a common state, nothing is deleted. Items missing on one side are copied, and differing content
-//!   is a conflict.
+//! - Without a common state, nothing is deleted. Items missing on one side are copied, and
+//!   differing content is a conflict.
 //! - A modification wins over a deletion, including the deletion of a parent folder.
-//! - An item is replaced or deleted only if it still matches the common state, unless the [`ConflictPolicy`]
-//!   says otherwise.
-//! - An item moved to a path counts as new there, even if that path had the same content before. Its old path
-//!   may be deleted in the same run, which would leave this as the only copy.
+//! - An item is replaced or deleted only if it still matches the common state, unless the
+//!   [`ConflictPolicy`] says otherwise.
+//! - An item moved to a path counts as new there, even if that path had the same content before.
+//!   Its old path may be deleted in the same run, which would leave this as the only copy.
 
 use super::TreePath;
 use super::path::{ancestors, join, name, parent};
@@ -20,12 +20,13 @@ use std::collections::{BTreeSet, HashSet};
 pub struct Options {
     /// The policy that chooses a file's content if both sides changed it.
     pub policy: ConflictPolicy,
-    /// Whether to propagate deletions. If false, a file deleted on one side is left in place on the other.
+    /// Whether to propagate deletions. If false, a file deleted on one side is left in place on the
+    /// other.
     pub sync_deletions: bool,
     /// The name of this device, for the names of conflict copies.
     pub device: String,
-    /// Whether this is the first sync. If so, items with equal content keep their own modes and mtimes. The
-    /// server's values may be meaningless, because browser uploads carry neither.
+    /// Whether this is the first sync. If so, items with equal content keep their own modes and
+    /// mtimes. The server's values may be meaningless, because browser uploads carry neither.
     pub is_first_sync: bool,
 }
 
@@ -69,7 +70,8 @@ pub struct SyncPlan {
     pub actions: Vec<SyncAction>,
     /// The paths whose content is in conflict.
     pub conflicts: BTreeSet<TreePath>,
-    /// The number of files deleted on one side but kept on the other, because deletions are not synced.
+    /// The number of files deleted on one side but kept on the other, because deletions are not
+    /// synced.
     pub kept_files: u64,
 }
 
@@ -119,10 +121,11 @@ pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
     plan
 }
 
-/// Defers to the next round all other actions at or below the old and new path of a conflict copy. This is
-/// needed because the conflict copy may take the place of an item that this plan deletes.
+/// Defers to the next round all other actions at or below the old and new path of a conflict copy.
+/// This is needed because the conflict copy may take the place of an item that this plan deletes.
 fn defer_around_conflict_copies(actions: &mut Vec<SyncAction>) {
-    // Apply deletions inside a folder first, so that its conflict copy contains only the changed items.
+    // Apply deletions inside a folder first, so that its conflict copy contains only the changed
+    // items.
     let deleted = actions.iter().filter_map(|action| match action {
         SyncAction::Delete(_, path) => Some(path.clone()),
         _ => None,
@@ -216,7 +219,8 @@ impl DifferingPath<'_> {
         }
     }
 
-    /// Propagates a deletion to side `on`, unless the item is a folder with contents that are still needed.
+    /// Propagates a deletion to side `on`, unless the item is a folder with contents that are still
+    /// needed.
     fn delete(&self, on: Side, plan: &mut SyncPlan) -> Option<SyncAction> {
         if self.is_needed(on.other()) {
             return self.copy(on.other(), plan);
@@ -243,8 +247,8 @@ impl DifferingPath<'_> {
             && self.is_replaced(on.other())
             && !(is_folder && was_folder)
         {
-            // The path now holds a new item. The old item may still be moved back here, and must not count as
-            // unchanged if it is.
+            // The path now holds a new item. The old item may still be moved back here, and must
+            // not count as unchanged if it is.
             plan.actions.push(SyncAction::Forget(self.path.clone()));
         }
         match self.row.content(on).map(ItemContent::is_folder) {
@@ -279,8 +283,8 @@ impl DifferingPath<'_> {
                 .options
                 .policy
                 .choose(local.attributes.mtime, remote.attributes.mtime);
-            // If the policy picks no winner, the local attributes of a new item win: an interrupted run may
-            // have copied the item, and a user of this device may have changed it since.
+            // If the policy picks no winner, the local attributes of a new item win: an interrupted
+            // run may have copied the item, and a user of this device may have changed it since.
             let winner = winner.unwrap_or(if is_new { Side::Local } else { Side::Remote });
             return Some(SyncAction::Copy(winner.other(), path));
         }
@@ -318,8 +322,8 @@ impl DifferingPath<'_> {
     }
 }
 
-/// Returns the path for a conflict copy, or `None` if no valid name exists. The result depends only on the
-/// path, content and device, so an interrupted run does not create a second copy.
+/// Returns the path for a conflict copy, or `None` if no valid name exists. The result depends only
+/// on the path, content and device, so an interrupted run does not create a second copy.
 fn conflict_copy_path(path: &[u8], content: &ItemContent, device: &str) -> Option<TreePath> {
     let hash = match content {
         ItemContent::Folder | ItemContent::Unread(_) => String::new(),

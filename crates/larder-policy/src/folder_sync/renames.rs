@@ -1,9 +1,9 @@
-//! Detects items that were moved on one side, so that the other side can rename them instead of transferring
-//! their content.
+//! Detects items that were moved on one side, so that the other side can rename them instead of
+//! transferring their content.
 //!
-//! Items are matched by id, and files also by content. A renamed folder takes its descendants with it. Moves
-//! that cannot be replayed, such as two folders moved into each other, fall back to [`plan`](super::plan()),
-//! which copies and deletes.
+//! Items are matched by id, and files also by content. A renamed folder takes its descendants with
+//! it. Moves that cannot be replayed, such as two folders moved into each other, fall back to
+//! [`plan`](super::plan()), which copies and deletes.
 
 use super::path::{ancestors, is_below};
 use super::row::{Item, ItemContent, ItemId, Row, Rows, SideState};
@@ -15,9 +15,9 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 /// Maps an item's path in the common state to its current path on one side.
 type Moves<'a> = BTreeMap<&'a [u8], &'a [u8]>;
 
-/// Returns the local files that must be read before calling [`detect_renames`] and [`plan`](super::plan()).
-/// These are files that also changed on the server, files that may have been renamed, and files that replaced
-/// a folder and so may become conflict copies.
+/// Returns the local files that must be read before calling [`detect_renames`] and
+/// [`plan`](super::plan()). These are files that also changed on the server, files that may have
+/// been renamed, and files that replaced a folder and so may become conflict copies.
 pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
     let mut ids: HashSet<ItemId> = HashSet::new();
     let mut sizes: HashSet<u64> = HashSet::new();
@@ -51,8 +51,8 @@ pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
         .collect()
 }
 
-/// Returns the renames to replay on either side, along with any parent folders to create. If both sides moved
-/// an item, the server's location wins.
+/// Returns the renames to replay on either side, along with any parent folders to create. If both
+/// sides moved an item, the server's location wins.
 pub fn detect_renames(rows: &Rows) -> Vec<SyncAction> {
     let local = moves(rows, Side::Local);
     let remote = moves(rows, Side::Remote);
@@ -133,10 +133,11 @@ struct RenamePlanner<'a> {
 }
 
 impl<'a> RenamePlanner<'a> {
-    /// Adds a rename on side `on` for the item previously at `base_path`, if possible. `moves` are the other
-    /// side's moves.
+    /// Adds a rename on side `on` for the item previously at `base_path`, if possible. `moves` are
+    /// the other side's moves.
     fn add(&mut self, on: Side, base_path: &'a [u8], [from, to]: [&'a [u8]; 2], moves: &Moves<'a>) {
-        // Skip the item if it already moves with a renamed ancestor, or if it would move into itself.
+        // Skip the item if it already moves with a renamed ancestor, or if it would move into
+        // itself.
         if ancestors(base_path).any(|folder| self.renamed.contains(folder)) || is_below(to, from) {
             return;
         }
@@ -171,8 +172,8 @@ impl<'a> RenamePlanner<'a> {
         });
     }
 
-    /// Returns the ancestors of `path` that are missing on side `on`, nearest first. Returns `None` if one of
-    /// them has to be renamed first.
+    /// Returns the ancestors of `path` that are missing on side `on`, nearest first. Returns `None`
+    /// if one of them has to be renamed first.
     fn missing_folders(
         &self,
         on: Side,

@@ -1,4 +1,5 @@
-//! The state of one path in a synced folder: the last common state, and how each side differs from it.
+//! The state of one path in a synced folder: the last common state, and how each side differs from
+//! it.
 
 use super::TreePath;
 use crate::conflict::Side;
@@ -13,7 +14,8 @@ pub enum ItemContent {
     Folder,
     /// A regular file, identified by its manifest root.
     File(ManifestRoot),
-    /// A regular file of the given size whose content has not been read and hashed since it changed.
+    /// A regular file of the given size whose content has not been read and hashed since it
+    /// changed.
     Unread(u64),
     /// A symlink with this target.
     Symlink(Vec<u8>),
@@ -35,14 +37,14 @@ impl ItemContent {
     }
 }
 
-/// An item's identity, which is stable across renames: the node id on the server, or the inode number on a
-/// device. The birth time is included because inode numbers are reused.
+/// An item's identity, which is stable across renames: the node id on the server, or the inode
+/// number on a device. The birth time is included because inode numbers are reused.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 pub struct ItemId {
-    /// The node id or inode number. 0 if the item cannot be identified because the file system does not
-    /// record birth times.
+    /// The node id or inode number. 0 if the item cannot be identified because the file system does
+    /// not record birth times.
     pub number: u64,
     /// The birth time of a local item, or of a folder on the server.
     #[serde(rename = "born")]
@@ -74,7 +76,8 @@ pub struct Item {
     pub has_hard_links: bool,
 }
 
-/// A change token for a local item. Any modification changes the token, so unchanged files need not be read.
+/// A change token for a local item. Any modification changes the token, so unchanged files need not
+/// be read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeToken {
     /// Identifies the item.
@@ -89,16 +92,18 @@ pub struct ChangeToken {
     pub ctime: Timestamp,
 }
 
-/// Sentinel size in the common state for an item that is gone from the device. No real file is this large.
+/// Sentinel size in the common state for an item that is gone from the device. No real file is this
+/// large.
 const GONE_SIZE_BYTES: u64 = u64::MAX;
-/// Sentinel mode bit in the common state for an item that is gone from the server. It is not a permission
-/// bit.
+/// Sentinel mode bit in the common state for an item that is gone from the server. It is not a
+/// permission bit.
 const GONE_MODE: u16 = 1 << 15;
 
 /// The common state of a path: the last state on which both sides agreed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CommonState {
-    /// The local item as observed after syncing, since file systems may round times and ignore permissions.
+    /// The local item as observed after syncing, since file systems may round times and ignore
+    /// permissions.
     pub local: ChangeToken,
     /// The item on the server.
     pub remote: Item,
@@ -115,10 +120,10 @@ impl CommonState {
 
     /// Marks the item as gone on `side`.
     ///
-    /// A run records this before propagating a change from `side`. If the run is then interrupted and the
-    /// user restores the item, the next run treats the item as new and keeps it. If a different local item
-    /// already occupies the path, the run also records that item's ctime. As long as the ctime is unchanged,
-    /// nothing has been restored.
+    /// A run records this before propagating a change from `side`. If the run is then interrupted
+    /// and the user restores the item, the next run treats the item as new and keeps it. If a
+    /// different local item already occupies the path, the run also records that item's ctime. As
+    /// long as the ctime is unchanged, nothing has been restored.
     #[must_use]
     pub fn mark_gone(mut self, side: Side) -> Self {
         match side {
@@ -278,8 +283,8 @@ impl Row {
         }
     }
 
-    /// Returns true if the local item has not changed since a run recorded its ctime in the given change
-    /// token.
+    /// Returns true if the local item has not changed since a run recorded its ctime in the given
+    /// change token.
     fn is_unchanged_since(&self, recorded: &ChangeToken) -> bool {
         // The token of a folder has a ctime of 0, which proves nothing.
         recorded.ctime != Timestamp::default()

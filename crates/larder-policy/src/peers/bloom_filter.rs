@@ -1,9 +1,9 @@
-//! A compact representation of a set of chunks, at about one byte per chunk. The id space is split into
-//! windows, each with its own Bloom filter.
+//! A compact representation of a set of chunks, at about one byte per chunk. The id space is split
+//! into windows, each with its own Bloom filter.
 //!
-//! There are no false negatives. The false positive rate is 1.5% to 10%, and each salt produces different
-//! false positives. A match therefore only suggests which peer to try, and must never be taken as proof that
-//! a chunk exists.
+//! There are no false negatives. The false positive rate is 1.5% to 10%, and each salt produces
+//! different false positives. A match therefore only suggests which peer to try, and must never be
+//! taken as proof that a chunk exists.
 
 use larder_core::ChunkId;
 
@@ -27,7 +27,8 @@ pub struct BloomFilter {
 }
 
 impl BloomFilter {
-    /// Maximum capacity in chunks, about 100 GiB of data. Beyond this, the false positive rate exceeds 10%.
+    /// Maximum capacity in chunks, about 100 GiB of data. Beyond this, the false positive rate
+    /// exceeds 10%.
     pub const MAX_CHUNKS: usize = MAX_WINDOWS * CHUNKS_PER_WINDOW;
     /// Maximum length of [`BloomFilter::to_bytes`].
     pub const MAX_BYTES: usize = SALT_BYTES + MAX_WINDOWS * FILTER_BYTES;
@@ -93,8 +94,8 @@ impl BloomFilter {
         (usize::from(u16::from_be_bytes([id.0[0], id.0[1]])) * self.filters.len()) >> u16::BITS
     }
 
-    /// Returns the positions of the bits that a chunk sets in its filter. Each position is taken from 9 bits
-    /// of `blake3(salt ‖ id)`.
+    /// Returns the positions of the bits that a chunk sets in its filter. Each position is taken
+    /// from 9 bits of `blake3(salt ‖ id)`.
     fn bits(&self, id: &ChunkId) -> [usize; HASHES] {
         let mut salted = [0; SALT_BYTES + size_of::<ChunkId>()];
         salted[..SALT_BYTES].copy_from_slice(&self.salt);

@@ -1,5 +1,6 @@
-//! Policies for fetching chunks from peers: which peers probably have a chunk ([`BloomFilter`]), which one to
-//! request it from ([`Sources`]), and which Bloom filters to send in a focused sync ([`FocusRound`]).
+//! Policies for fetching chunks from peers: which peers probably have a chunk ([`BloomFilter`]),
+//! which one to request it from ([`Sources`]), and which Bloom filters to send in a focused sync
+//! ([`FocusRound`]).
 
 mod bloom_filter;
 mod round;

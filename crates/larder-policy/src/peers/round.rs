@@ -1,15 +1,15 @@
-//! The Bloom filters for one round of focused sync, with which a requester lists the slices of a file that it
-//! already has.
+//! The Bloom filters for one round of focused sync, with which a requester lists the slices of a
+//! file that it already has.
 //!
-//! False positives hide a few missing slices, and the peer will not send those. Only a different salt reveals
-//! them, so a salt must never be reused across rounds.
+//! False positives hide a few missing slices, and the peer will not send those. Only a different
+//! salt reveals them, so a salt must never be reused across rounds.
 
 use super::{BloomFilter, PartOutcome, SourcePart};
 use larder_core::ChunkId;
 use std::collections::HashSet;
 
-/// Maximum number of salts to try per round. With 41 of 4,096 slices missing, a single salt hides at least
-/// one of them in 56% of rounds, whereas the best of four does so in 10%.
+/// Maximum number of salts to try per round. With 41 of 4,096 slices missing, a single salt hides
+/// at least one of them in 56% of rounds, whereas the best of four does so in 10%.
 const MAX_SALTS: usize = 4;
 
 /// The data that a requester sends in one round.
@@ -24,7 +24,8 @@ impl FocusRound {
     /// Maximum number of rounds per file, across all peers.
     pub const MAX_ROUNDS: usize = 8;
 
-    /// Builds a filter of all the file's slices except the `missing` ones. `salt` must return random bytes.
+    /// Builds a filter of all the file's slices except the `missing` ones. `salt` must return
+    /// random bytes.
     pub fn new(
         all_slices: &[ChunkId],
         missing: &[ChunkId],
@@ -51,9 +52,9 @@ impl FocusRound {
         best
     }
 
-    /// Returns the outcome of `part` after a complete response. If a false positive hid one of its chunks,
-    /// the outcome allows requesting from the same peer again. `ids` are all the chunks being fetched, which
-    /// `part` refers to by index.
+    /// Returns the outcome of `part` after a complete response. If a false positive hid one of its
+    /// chunks, the outcome allows requesting from the same peer again. `ids` are all the chunks
+    /// being fetched, which `part` refers to by index.
     pub fn outcome(&self, part: &SourcePart, ids: &[ChunkId]) -> PartOutcome {
         let is_hidden = part
             .chunks

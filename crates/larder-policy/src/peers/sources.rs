@@ -1,12 +1,14 @@
-//! Source selection: decides which chunks a reader requests from which peer, and which from the server.
+//! Source selection: decides which chunks a reader requests from which peer, and which from the
+//! server.
 //!
-//! The planner keeps several *calls* in flight, each of which fetches a batch of chunks. Each call requests a
-//! *part* of its chunks from one source at a time, choosing the source expected to finish first given its
-//! current load and its *pace*, which is the measured time per chunk. Several sources therefore send in
-//! parallel, each at its own speed, and a call needs no extra threads.
+//! The planner keeps several *calls* in flight, each of which fetches a batch of chunks. Each call
+//! requests a *part* of its chunks from one source at a time, choosing the source expected to
+//! finish first given its current load and its *pace*, which is the measured time per chunk.
+//! Several sources therefore send in parallel, each at its own speed, and a call needs no extra
+//! threads.
 //!
-//! Peers are never trusted. Each part has a timeout, and undelivered chunks move on to the next source. The
-//! server supplies any chunk that no peer has.
+//! Peers are never trusted. Each part has a timeout, and undelivered chunks move on to the next
+//! source. The server supplies any chunk that no peer has.
 
 use crate::Tick;
 use larder_core::ChunkId;
@@ -18,29 +20,31 @@ const MAX_SOURCES: usize = 64;
 const DEFAULT_PEER_PACE: Duration = Duration::from_millis(5);
 /// Assumed time per chunk for the server until it is measured (2.5 MB/s).
 const DEFAULT_SERVER_PACE: Duration = Duration::from_millis(100);
-/// Probe the server with one chunk after this many chunks have come from peers that are slower than assumed.
+/// Probe the server with one chunk after this many chunks have come from peers that are slower than
+/// assumed.
 const SERVER_PROBE_AFTER_CHUNKS: u32 = 256;
 /// The number of chunks over which the pace is averaged, since chunk sizes vary by a factor of 16.
 const MAX_SAMPLES: u32 = 8;
 /// A part holds as many chunks as its source can deliver in this time, and at least one.
 const TARGET_PART_DURATION: Duration = Duration::from_millis(250);
-/// Maximum chunks per part for an unmeasured source, and for the server when peers also have the chunks. The
-/// server is limited because its parts have no timeout, and small chunks can make a slow connection look
-/// fast.
+/// Maximum chunks per part for an unmeasured source, and for the server when peers also have the
+/// chunks. The server is limited because its parts have no timeout, and small chunks can make a
+/// slow connection look fast.
 const PROBE_CHUNKS: usize = 4;
 /// A peer's part times out after [`GRACE`] plus this multiple of the expected time.
 const TIMEOUT_FACTOR: u32 = 4;
 const GRACE: Duration = Duration::from_secs(1);
-/// Once a call has wasted this much time on peers, which takes two unresponsive peers, it prefers the server.
+/// Once a call has wasted this much time on peers, which takes two unresponsive peers, it prefers
+/// the server.
 const PREFER_SERVER_AFTER: Duration = Duration::from_secs(2);
-/// Maximum timeout for a part, unless a single chunk needs longer. Once a call has wasted this much time on
-/// peers, every further timeout counts as a failure of the peer that timed out.
+/// Maximum timeout for a part, unless a single chunk needs longer. Once a call has wasted this much
+/// time on peers, every further timeout counts as a failure of the peer that timed out.
 const MAX_PART_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum timeout for a single chunk: the time that the largest chunk takes at 3.5 KiB/s. Parts only go to
-/// the best source, so if a source this slow was chosen, there is no faster one.
+/// Maximum timeout for a single chunk: the time that the largest chunk takes at 3.5 KiB/s. Parts
+/// only go to the best source, so if a source this slow was chosen, there is no faster one.
 const MAX_CHUNK_TIMEOUT: Duration = Duration::from_secs(300);
-/// An idle source is measured again after [`MEASUREMENT_TTL`] plus this multiple of its pace, so that probing
-/// a slow source takes up at most a twentieth of one call's time.
+/// An idle source is measured again after [`MEASUREMENT_TTL`] plus this multiple of its pace, so
+/// that probing a slow source takes up at most a twentieth of one call's time.
 const REPROBE_FACTOR: u32 = 20;
 const MEASUREMENT_TTL: Duration = Duration::from_secs(5);
 /// Initial backoff for a source that failed. It doubles with each further failure.
@@ -67,13 +71,13 @@ impl SourceId {
 pub struct SourcePart {
     /// The source.
     pub source: SourceId,
-    /// The index of the source's offer, in the order of calls to [`WantedChunks::offer`]. The server comes
-    /// last.
+    /// The index of the source's offer, in the order of calls to [`WantedChunks::offer`]. The
+    /// server comes last.
     pub offer_index: usize,
     /// The indexes of the chunks within the call, in ascending order. Never empty.
     pub chunks: Vec<usize>,
-    /// The timeout after which the caller aborts the request with [`PartOutcome::Abandoned`]. `None` for the
-    /// server.
+    /// The timeout after which the caller aborts the request with [`PartOutcome::Abandoned`].
+    /// `None` for the server.
     pub timeout: Option<Duration>,
 }
 
@@ -123,8 +127,9 @@ impl WantedChunks {
         }
     }
 
-    /// Creates a call for a focused sync. Each part then covers every chunk for which its peer is the best
-    /// source. Chunks for which the server is the best source are not assigned to any part.
+    /// Creates a call for a focused sync. Each part then covers every chunk for which its peer is
+    /// the best source. Chunks for which the server is the best source are not assigned to any
+    /// part.
     pub fn focused(count: usize) -> Self {
         Self {
             is_focused: true,
@@ -132,9 +137,11 @@ impl WantedChunks {
         }
     }
 
-    /// Adds a peer, with a predicate for the chunk indexes that it may have. Ties go to the peer added first.
+    /// Adds a peer, with a predicate for the chunk indexes that it may have. Ties go to the peer
+    /// added first.
     ///
-    /// A device makes one offer per cache. These offers share the device's measured speed, failures and bans.
+    /// A device makes one offer per cache. These offers share the device's measured speed, failures
+    /// and bans.
     pub fn offer(&mut self, peer: SourceId, may_have: &dyn Fn(usize) -> bool) {
         let chunks = (0..self.is_missing.len()).map(may_have).collect();
         self.offers.insert(self.offers.len() - 1, (peer, chunks));
@@ -148,13 +155,14 @@ impl WantedChunks {
 
 /// A reader's statistics about its sources, shared by all of its calls.
 ///
-/// Each call loops over three steps: [`Sources::next_part`], then [`Sources::record_arrival`] for each
-/// verified chunk, and finally [`Sources::record_outcome`] whatever the outcome. A later part may contain
-/// chunks that precede the chunks of an earlier part.
+/// Each call loops over three steps: [`Sources::next_part`], then [`Sources::record_arrival`] for
+/// each verified chunk, and finally [`Sources::record_outcome`] whatever the outcome. A later part
+/// may contain chunks that precede the chunks of an earlier part.
 #[derive(Default)]
 pub struct Sources {
     tracked: Vec<Source>,
-    /// The number of chunks received from slower-than-assumed peers since the last request to the server.
+    /// The number of chunks received from slower-than-assumed peers since the last request to the
+    /// server.
     slow_chunks: u32,
 }
 
@@ -187,7 +195,8 @@ impl Source {
             .saturating_mul(self.parts_in_flight + 1)
     }
 
-    /// Returns the sort key for choosing a source (lowest first), or `None` if the source is excluded.
+    /// Returns the sort key for choosing a source (lowest first), or `None` if the source is
+    /// excluded.
     fn rank(&self, now: Tick, probe_server: bool) -> Option<Duration> {
         let is_server = self.id == SourceId::SERVER;
         let needs_probe =
@@ -202,9 +211,9 @@ impl Source {
 }
 
 impl Sources {
-    /// Returns the next request for a call, which includes the first missing chunk that any source may have.
-    /// Returns `None` once every chunk has either arrived or been requested from the server and from every
-    /// peer that may have it.
+    /// Returns the next request for a call, which includes the first missing chunk that any source
+    /// may have. Returns `None` once every chunk has either arrived or been requested from the
+    /// server and from every peer that may have it.
     pub fn next_part(&mut self, now: Tick, wanted: &mut WantedChunks) -> Option<SourcePart> {
         // Only large calls probe the server, because an application may be blocked on a small call.
         let is_bulk = wanted.is_missing.len() > PROBE_CHUNKS && !wanted.is_focused;
@@ -339,8 +348,9 @@ impl Sources {
         }
         let (_, may_have) = &mut wanted.offers[part.offer_index];
         if outcome == PartOutcome::Abandoned {
-            // Request nothing more from this peer in this call. Otherwise many unresponsive peers would take
-            // turns, because the first would be eligible again before the last has failed.
+            // Request nothing more from this peer in this call. Otherwise many unresponsive peers
+            // would take turns, because the first would be eligible again before the last has
+            // failed.
             may_have.fill(false);
         }
         part.chunks

@@ -1,5 +1,5 @@
-//! The table of wanted chunks. Each chunk's stage must match where `dispatcher` tracks the chunk: in a queue,
-//! awaiting a retry, or in a request.
+//! The table of wanted chunks. Each chunk's stage must match where `dispatcher` tracks the chunk:
+//! in a queue, awaiting a retry, or in a request.
 
 use super::class::Class;
 use super::messages::{JobId, TransferRequest};
@@ -7,8 +7,8 @@ use crate::Tick;
 use larder_core::{ChunkId, NodeId};
 use std::collections::HashMap;
 
-/// When the table becomes empty, it frees its memory if it has more slots than this. A million slots take
-/// well over 100 MB.
+/// When the table becomes empty, it frees its memory if it has more slots than this. A million
+/// slots take well over 100 MB.
 const MAX_RETAINED_SLOTS: usize = 4096;
 
 /// The stage of a chunk in the planner.
@@ -31,13 +31,13 @@ pub(super) struct Chunk {
     pub(super) file: NodeId,
     pub(super) size_bytes: u32,
     pub(super) stage: Stage,
-    /// The highest class among the jobs that want the chunk and are not paused. `None` exactly while the
-    /// chunk is idle.
+    /// The highest class among the jobs that want the chunk and are not paused. `None` exactly
+    /// while the chunk is idle.
     pub(super) class: Option<Class>,
     pub(super) failures: u32,
     pub(super) hash_mismatches: u32,
-    /// Whether a request for this chunk was preempted by a more urgent chunk. A chunk is preempted at most
-    /// once.
+    /// Whether a request for this chunk was preempted by a more urgent chunk. A chunk is preempted
+    /// at most once.
     pub(super) was_preempted: bool,
     /// Whether the chunk's next request belongs to a call with no size limit.
     pub(super) is_grouped: bool,
@@ -49,8 +49,8 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
-    /// Returns true if `other` is more urgent. Readahead ranks equal to reads here, because the application
-    /// needs that data next.
+    /// Returns true if `other` is more urgent. Readahead ranks equal to reads here, because the
+    /// application needs that data next.
     pub(super) fn is_less_urgent_than(&self, other: &Chunk) -> bool {
         self.class > other.class.max(Some(Class::READAHEAD))
     }
@@ -133,14 +133,15 @@ impl ChunkSlab {
             .expect("queued and in-flight slots are occupied")
     }
 
-    /// Returns true if `job` wants the chunk in `slot`. A job still lists the slots of chunks that were
-    /// removed, so the slot may be empty or hold a different chunk by now.
+    /// Returns true if `job` wants the chunk in `slot`. A job still lists the slots of chunks that
+    /// were removed, so the slot may be empty or hold a different chunk by now.
     pub(super) fn is_wanted_by(&self, slot: u32, job: JobId) -> bool {
         let chunk = self.slots.get(slot as usize).and_then(Option::as_ref);
         chunk.is_some_and(|chunk| chunk.wanted_by.jobs().contains(&job))
     }
 
-    /// Records that `job` wants the chunk. Returns the chunk's slot, or `None` if the job already wants it.
+    /// Records that `job` wants the chunk. Returns the chunk's slot, or `None` if the job already
+    /// wants it.
     pub(super) fn add_job(
         &mut self,
         id: ChunkId,
@@ -155,8 +156,8 @@ impl ChunkSlab {
         } = *request;
         if let Some(slot) = self.slot(&id) {
             let jobs = &mut self.get_mut(slot).wanted_by;
-            // A job adds all its chunks before the next job does, so if this job is in the list, it is the
-            // last entry.
+            // A job adds all its chunks before the next job does, so if this job is in the list, it
+            // is the last entry.
             if jobs.jobs().last() == Some(&job) {
                 return None;
             }

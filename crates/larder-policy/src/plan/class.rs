@@ -2,7 +2,8 @@
 
 use super::messages::{Priority, Urgency};
 
-/// The number of classes: Reader, Readahead, Prefetch, the ten priorities of user requests, and Pin.
+/// The number of classes: Reader, Readahead, Prefetch, the ten priorities of user requests, and
+/// Pin.
 pub(super) const CLASS_COUNT: usize = 14;
 
 /// An urgency as the index of a queue.

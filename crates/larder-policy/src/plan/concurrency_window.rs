@@ -1,24 +1,26 @@
 //! The concurrency window, which limits the number of requests in flight.
 //!
-//! The window size is tuned by hill climbing. A trial grows the window by one, and the new size is kept if
-//! throughput rises by at least half of the ideal gain from one more request. Otherwise the window shrinks
-//! back and waits before the next trial.
+//! The window size is tuned by hill climbing. A trial grows the window by one, and the new size is
+//! kept if throughput rises by at least half of the ideal gain from one more request. Otherwise the
+//! window shrinks back and waits before the next trial.
 //!
-//! As a result, the window stays small under a rate limit or on a low-latency link, where extra requests only
-//! compete with each other. It grows on a high-latency link, where requests mostly wait for the round trip. A
-//! server failure halves the window, as in TCP (RFC 5681 § 3.1: additive increase, multiplicative decrease).
+//! As a result, the window stays small under a rate limit or on a low-latency link, where extra
+//! requests only compete with each other. It grows on a high-latency link, where requests mostly
+//! wait for the round trip. A server failure halves the window, as in TCP (RFC 5681 § 3.1: additive
+//! increase, multiplicative decrease).
 
 use crate::Tick;
 use std::time::Duration;
 
 /// Minimum window size. One slot is reserved for blocked applications.
 pub const MIN_IN_FLIGHT: usize = 2;
-/// Maximum window size. Eight calls of one 256 KiB chunk each saturate 100 Mbit/s at 160 ms latency, and each
-/// call costs a connection and a chunk's worth of memory.
+/// Maximum window size. Eight calls of one 256 KiB chunk each saturate 100 Mbit/s at 160 ms
+/// latency, and each call costs a connection and a chunk's worth of memory.
 pub const MAX_IN_FLIGHT: usize = 8;
 /// Initial window size. 1 MiB in flight saturates 100 Mbit/s at 80 ms latency.
 const INITIAL_IN_FLIGHT: usize = 4;
-/// Minimum duration of a throughput measurement. Shorter intervals would mostly measure scheduler noise.
+/// Minimum duration of a throughput measurement. Shorter intervals would mostly measure scheduler
+/// noise.
 const MIN_MEASUREMENT: Duration = Duration::from_millis(50);
 /// The number of measurements to wait after a failed trial.
 const COOLDOWN_AFTER_TRIAL: u8 = 16;
@@ -55,8 +57,9 @@ impl ConcurrencyWindow {
         self.size
     }
 
-    /// Records an arrival while `in_flight` requests were running. If bulk work did not fill the window, the
-    /// measurement starts again, because the throughput then says nothing about the window.
+    /// Records an arrival while `in_flight` requests were running. If bulk work did not fill the
+    /// window, the measurement starts again, because the throughput then says nothing about the
+    /// window.
     pub(super) fn record_arrival(&mut self, now: Tick, bytes: u32, in_flight: usize) {
         if in_flight + 1 < self.size {
             self.restart_measurement(now);
@@ -81,7 +84,8 @@ impl ConcurrencyWindow {
 
     fn adjust(&mut self, bytes_per_s: f64) {
         if self.in_trial {
-            // Bulk work gets one request less than the window: size − 2 before the trial, size − 1 during it.
+            // Bulk work gets one request less than the window: size − 2 before the trial, size − 1
+            // during it.
             let required_gain = 1.0 + 0.5 / (self.size as f64 - 2.0);
             if bytes_per_s < self.base_bytes_per_s * required_gain {
                 self.size -= 1;
@@ -107,8 +111,8 @@ mod tests {
 
     const CHUNK_BYTES: u32 = 256 << 10;
 
-    /// Simulates transferring chunks for `seconds` over a path with a round trip of `rtt_ms` and the given
-    /// bandwidth in bytes per second. Returns the size of the window after each chunk.
+    /// Simulates transferring chunks for `seconds` over a path with a round trip of `rtt_ms` and
+    /// the given bandwidth in bytes per second. Returns the size of the window after each chunk.
     fn run(
         window: &mut ConcurrencyWindow,
         start_s: u64,

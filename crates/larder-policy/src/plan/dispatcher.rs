@@ -1,5 +1,5 @@
-//! Tracks queued chunks and in-flight requests, and decides when another request may start. Jobs are tracked
-//! in `planner`.
+//! Tracks queued chunks and in-flight requests, and decides when another request may start. Jobs
+//! are tracked in `planner`.
 
 use super::MAX_SHARED_CALL_CHUNKS;
 use super::chunk::{Chunk, ChunkSlab, Stage};
@@ -15,8 +15,8 @@ use larder_core::{NodeId, chunker};
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-/// After this many failures, a chunk no longer shares calls. A chunk that the server cannot read cuts its
-/// response short every time, and must not hold up the other files.
+/// After this many failures, a chunk no longer shares calls. A chunk that the server cannot read
+/// cuts its response short every time, and must not hold up the other files.
 const MAX_SHARED_FAILURES: u32 = 2;
 
 /// Which requests may start.
@@ -46,8 +46,8 @@ pub(super) struct InFlight {
     pub(super) slot: u32,
     /// The class that was last reported to the caller.
     reported_class: Class,
-    /// The first request of the call that this one belongs to. The requests of a call are adjacent in
-    /// `requests`.
+    /// The first request of the call that this one belongs to. The requests of a call are adjacent
+    /// in `requests`.
     call_id: RequestId,
     /// When the previous chunk of the same response arrived.
     previous_arrival_at: Option<Tick>,
@@ -55,7 +55,8 @@ pub(super) struct InFlight {
     is_grouped: bool,
 }
 
-/// The most recently started call. It accepts more chunks until a poll starts nothing or an event arrives.
+/// The most recently started call. It accepts more chunks until a poll starts nothing or an event
+/// arrives.
 struct OpenBatch {
     call_id: RequestId,
     class: Class,
@@ -67,7 +68,8 @@ struct OpenBatch {
 /// Which chunks a call may contain.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum CallKind {
-    /// A single chunk. One bad chunk can fail a whole call, so requesting it alone lets the others through.
+    /// A single chunk. One bad chunk can fail a whole call, so requesting it alone lets the others
+    /// through.
     Alone,
     /// A limited number of chunks of one file.
     File(NodeId),
@@ -166,8 +168,8 @@ impl Dispatcher {
         if old == class {
             return;
         }
-        // A chunk that an application reads is taken out of its group, so that the application does not have
-        // to wait for a whole file.
+        // A chunk that an application reads is taken out of its group, so that the application does
+        // not have to wait for a whole file.
         let is_read = class.is_some_and(|class| class <= Class::READAHEAD);
         self.chunks.get_mut(slot).is_grouped &= class.is_some() && !is_read;
         match (self.chunks.get(slot).stage, class) {
@@ -186,13 +188,13 @@ impl Dispatcher {
                 self.retry_at(slot, due_at.min(now.after(retry::MAX_URGENT_DELAY)));
             }
             (Stage::Waiting(_), Some(_)) => {}
-            // Abandon the grouped call. The rest of the file is then fetched with ordinary calls, so this
-            // happens only once.
+            // Abandon the grouped call. The rest of the file is then fetched with ordinary calls,
+            // so this happens only once.
             (Stage::InFlight, _) if is_read && self.is_in_grouped_call(slot) => {
                 self.abandon_call_of(slot, out)
             }
-            // If reader calls could be freely downgraded to bulk work, bulk work could occupy every slot and
-            // block the next reader.
+            // If reader calls could be freely downgraded to bulk work, bulk work could occupy every
+            // slot and block the next reader.
             (Stage::InFlight, Some(class))
                 if self.admission.allows(class)
                     && (class == Class::READER || self.bulk_in_flight() < MAX_IN_FLIGHT) => {}
@@ -241,7 +243,8 @@ impl Dispatcher {
             .map(|flight| flight.slot)
             .filter(|slot| !admission.allows(class(*slot)))
             .collect();
-        // Each chunk goes to the front of its queue, so iterating in reverse restores the original order.
+        // Each chunk goes to the front of its queue, so iterating in reverse restores the original
+        // order.
         stopped
             .into_iter()
             .rev()
@@ -300,8 +303,8 @@ impl Dispatcher {
         Some(self.requests.remove(index))
     }
 
-    /// Schedules a retry for a failed chunk whose request has been removed. The delay stays short after a
-    /// hash mismatch, because the server is responding and does not need relief.
+    /// Schedules a retry for a failed chunk whose request has been removed. The delay stays short
+    /// after a hash mismatch, because the server is responding and does not need relief.
     pub(super) fn schedule_retry(
         &mut self,
         slot: u32,
@@ -320,8 +323,8 @@ impl Dispatcher {
         self.retry_at(slot, due_at);
     }
 
-    /// Records a server failure, along with the server's `Retry-After` delay, if any. The window shrinks only
-    /// once for all requests that were in flight together.
+    /// Records a server failure, along with the server's `Retry-After` delay, if any. The window
+    /// shrinks only once for all requests that were in flight together.
     pub(super) fn record_server_failure(
         &mut self,
         id: RequestId,
@@ -351,8 +354,8 @@ impl Dispatcher {
             .for_each(|(_, slot)| self.queue(slot, Queues::push_front));
     }
 
-    /// Abandons the less urgent chunks in flight that would delay the first queued chunk. Does nothing if
-    /// that chunk may not start yet anyway.
+    /// Abandons the less urgent chunks in flight that would delay the first queued chunk. Does
+    /// nothing if that chunk may not start yet anyway.
     pub(super) fn preempt_less_urgent(&mut self, now: Tick, out: &mut VecDeque<PlannerAction>) {
         let Some((class, slot)) = self.queues.first() else {
             return;
@@ -485,8 +488,8 @@ impl Dispatcher {
         [queued, retried].into_iter().flatten().min()
     }
 
-    /// Returns when a call for the first queued chunk, which is in `slot`, may start, or `None` if only an
-    /// event can unblock it. Whatever blocks this chunk also blocks those queued behind it.
+    /// Returns when a call for the first queued chunk, which is in `slot`, may start, or `None` if
+    /// only an event can unblock it. Whatever blocks this chunk also blocks those queued behind it.
     fn earliest_start(&self, class: Class, slot: u32) -> Option<Tick> {
         let in_flight = self.calls_in_flight();
         let bulk = self.bulk_in_flight();
@@ -502,8 +505,8 @@ impl Dispatcher {
             .then(|| self.server_backoff.resumes_at(class))
     }
 
-    /// Returns the bytes in flight that are at least as urgent as `class`. Always 0 for Readers, which never
-    /// wait for other chunks.
+    /// Returns the bytes in flight that are at least as urgent as `class`. Always 0 for Readers,
+    /// which never wait for other chunks.
     fn bytes_ahead_of(&self, class: Class) -> u64 {
         if class == Class::READER {
             return 0;

@@ -32,7 +32,8 @@ impl Job {
         self.class == Class::READER && !settings.pause_blocks_readers
     }
 
-    /// Gives a Reader job the default deadline if it has none, so that no application waits forever.
+    /// Gives a Reader job the default deadline if it has none, so that no application waits
+    /// forever.
     pub(super) fn apply_reader_deadline(&mut self, now: Tick, settings: &PlannerSettings) {
         if self.class == Class::READER {
             self.deadline

@@ -62,8 +62,9 @@ pub struct TransferRequest {
     pub file: NodeId,
     /// Whether the chunks may be requested in one call with the chunks of other files.
     pub may_share_call: bool,
-    /// The chunks to fetch, in order, with their sizes in bytes. Omit chunks that are already stored locally,
-    /// and count them in `already_local` instead. Duplicates are fetched once, and holes are ignored.
+    /// The chunks to fetch, in order, with their sizes in bytes. Omit chunks that are already
+    /// stored locally, and count them in `already_local` instead. Duplicates are fetched once, and
+    /// holes are ignored.
     pub chunks: Vec<(ChunkId, u32)>,
     /// The amount already stored locally, used as the initial progress.
     pub already_local: Amount,
@@ -79,15 +80,15 @@ pub struct TransferRequest {
 pub enum PlannerEvent {
     /// Adds a job.
     TransferRequest(TransferRequest),
-    /// Requests all chunks of a new job in a single call of unlimited size, because their source is nearby.
-    /// This applies only to the first attempt; retried chunks use ordinary calls. The call is abandoned if an
-    /// application needs one of its chunks.
+    /// Requests all chunks of a new job in a single call of unlimited size, because their source is
+    /// nearby. This applies only to the first attempt; retried chunks use ordinary calls. The call
+    /// is abandoned if an application needs one of its chunks.
     Group(JobId),
     /// Changes the urgency of a job.
     Reprioritize(JobId, Urgency),
-    /// Stops starting requests in this scope and abandons those in flight. Jobs and the planner as a whole
-    /// are paused independently, so resuming everything does not resume an individually paused job. An
-    /// unknown id is ignored, because the job may have just finished.
+    /// Stops starting requests in this scope and abandons those in flight. Jobs and the planner as
+    /// a whole are paused independently, so resuming everything does not resume an individually
+    /// paused job. An unknown id is ignored, because the job may have just finished.
     Pause(TransferScope<JobId>),
     /// Resumes a job or the whole planner.
     Resume(TransferScope<JobId>),
@@ -95,17 +96,18 @@ pub enum PlannerEvent {
     Cancel(JobId),
     /// The chunk was verified and stored locally.
     Arrived(RequestId),
-    /// The chunk was verified but could not be stored, for the given reason. Reads and readahead use it from
-    /// memory, and all other jobs that want it fail.
+    /// The chunk was verified but could not be stored, for the given reason. Reads and readahead
+    /// use it from memory, and all other jobs that want it fail.
     NotStored(RequestId, ErrorKind),
     /// The chunk was verified and stored locally, even though its request was abandoned.
     Stored(ChunkId),
     /// The request failed. The number is random jitter, from 0 to `u32::MAX`.
     Failed(RequestId, RequestFailure, u32),
-    /// The request got no response, but this does not count as a failure. The chunk returns to the front of
-    /// its queue, and no longer shares calls with other files.
+    /// The request got no response, but this does not count as a failure. The chunk returns to the
+    /// front of its queue, and no longer shares calls with other files.
     Requeued(RequestId),
-    /// The server is unreachable or must not be contacted. No requests start until [`PlannerEvent::Online`].
+    /// The server is unreachable or must not be contacted. No requests start until
+    /// [`PlannerEvent::Online`].
     Offline,
     /// The server is reachable again. All backoffs are reset immediately.
     Online,
@@ -116,31 +118,32 @@ pub enum PlannerEvent {
 /// Why a request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestFailure {
-    /// The server or the network failed: no response, an incomplete response, 429 or 5xx. Retried without
-    /// limit.
+    /// The server or the network failed: no response, an incomplete response, 429 or 5xx. Retried
+    /// without limit.
     Unavailable {
         /// The value of the server's Retry-After header.
         retry_after: Option<Duration>,
     },
-    /// The machine that has this chunk is unreachable, but other chunks may still be available. Retried
-    /// indefinitely, without delaying other chunks.
+    /// The machine that has this chunk is unreachable, but other chunks may still be available.
+    /// Retried indefinitely, without delaying other chunks.
     HostUnreachable,
-    /// The data does not match the chunk's hash, or the server detected corruption, possibly in another chunk
-    /// of the call. The chunk is retried in a separate call until it has failed this way
-    /// [`MAX_HASH_MISMATCHES`](super::MAX_HASH_MISMATCHES) times.
+    /// The data does not match the chunk's hash, or the server detected corruption, possibly in
+    /// another chunk of the call. The chunk is retried in a separate call until it has failed this
+    /// way [`MAX_HASH_MISMATCHES`](super::MAX_HASH_MISMATCHES) times.
     HashMismatch,
-    /// A permanent failure: the request was rejected or the chunk was not found. All jobs that want the chunk
-    /// fail.
+    /// A permanent failure: the request was rejected or the chunk was not found. All jobs that want
+    /// the chunk fail.
     Rejected(ErrorKind),
 }
 
 /// An output of the planner, for the caller to carry out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PlannerAction {
-    /// Request this chunk, and report `Arrived` or `Failed`. The caller must enforce a timeout: a request
-    /// that is never reported occupies its call forever.
+    /// Request this chunk, and report `Arrived` or `Failed`. The caller must enforce a timeout: a
+    /// request that is never reported occupies its call forever.
     Start(ChunkRequest),
-    /// The urgency of a request in flight has changed. The caller must pass this on to the throttle.
+    /// The urgency of a request in flight has changed. The caller must pass this on to the
+    /// throttle.
     Reprioritize(RequestId, Urgency),
     /// Drop this request. The planner has already freed its call and ignores later events for it.
     Abandon(RequestId),
@@ -159,9 +162,9 @@ pub struct ChunkRequest {
     pub urgency: Urgency,
     /// A file that contains the chunk.
     pub file: NodeId,
-    /// Identifies the call that this request belongs to by the id of the call's first request, which is
-    /// either this request or an earlier one. A call is complete once all of its requests have
-    /// received a response or been abandoned.
+    /// Identifies the call that this request belongs to by the id of the call's first request,
+    /// which is either this request or an earlier one. A call is complete once all of its requests
+    /// have received a response or been abandoned.
     pub call_id: RequestId,
     /// Whether the request belongs to the call created by [`PlannerEvent::Group`].
     pub is_grouped: bool,
@@ -185,7 +188,8 @@ pub enum JobOutcome {
 }
 
 impl JobOutcome {
-    /// Returns the kind of error for callers that waited for the job; `None` for [`JobOutcome::Done`].
+    /// Returns the kind of error for callers that waited for the job; `None` for
+    /// [`JobOutcome::Done`].
     pub fn error_kind(self) -> Option<ErrorKind> {
         match self {
             JobOutcome::Done => None,

@@ -56,8 +56,9 @@ pub struct Planner {
     /// The timeouts of the jobs.
     timers: BTreeSet<(Tick, JobId)>,
     dispatcher: Dispatcher,
-    /// Actions to return before anything new starts. Bounded by [`MAX_JOBS`] and the requests in flight: each
-    /// job ends once, and each request is abandoned at most once before a poll starts new ones.
+    /// Actions to return before anything new starts. Bounded by [`MAX_JOBS`] and the requests in
+    /// flight: each job ends once, and each request is abandoned at most once before a poll starts
+    /// new ones.
     pending_actions: VecDeque<PlannerAction>,
     is_offline: bool,
     is_paused: bool,
@@ -82,13 +83,13 @@ impl Planner {
         }
     }
 
-    /// Applies an event that happened at `now`. Runs in time proportional to the number of chunks in the
-    /// affected jobs, or in constant time if there are none.
+    /// Applies an event that happened at `now`. Runs in time proportional to the number of chunks
+    /// in the affected jobs, or in constant time if there are none.
     ///
     /// # Errors
-    /// Only [`PlannerEvent::TransferRequest`] can fail, in which case nothing changes: `Exists` if a job with
-    /// this id is active, or `Unavailable` if the planner is full. Resubmit the job after another job has
-    /// finished.
+    /// Only [`PlannerEvent::TransferRequest`] can fail, in which case nothing changes: `Exists` if
+    /// a job with this id is active, or `Unavailable` if the planner is full. Resubmit the job
+    /// after another job has finished.
     pub fn handle(&mut self, now: Tick, event: PlannerEvent) -> Result<()> {
         self.now = self.now.max(now);
         self.dispatcher.close_batch();
@@ -121,8 +122,8 @@ impl Planner {
         Ok(())
     }
 
-    /// Returns the next action at `now`. Call it until it returns `None`. Takes constant time, except for
-    /// jobs that time out and retries that are due.
+    /// Returns the next action at `now`. Call it until it returns `None`. Takes constant time,
+    /// except for jobs that time out and retries that are due.
     pub fn poll(&mut self, now: Tick) -> Option<PlannerAction> {
         self.now = self.now.max(now);
         self.expire_overdue_jobs();
@@ -143,8 +144,9 @@ impl Planner {
         })
     }
 
-    /// Returns when to poll again if no event comes first, or `None` if only an event can lead to new
-    /// actions. After a poll that returned `None`, the result is always later than the time of that poll.
+    /// Returns when to poll again if no event comes first, or `None` if only an event can lead to
+    /// new actions. After a poll that returned `None`, the result is always later than the time of
+    /// that poll.
     pub fn wake_at(&self) -> Option<Tick> {
         if !self.pending_actions.is_empty() || self.dispatcher.unreported_class_change().is_some() {
             return Some(self.now);
@@ -308,8 +310,8 @@ impl Planner {
         }
     }
 
-    /// Handles a chunk that was stored by an abandoned request. If a newer request for the chunk is in
-    /// flight, that request is abandoned too.
+    /// Handles a chunk that was stored by an abandoned request. If a newer request for the chunk is
+    /// in flight, that request is abandoned too.
     fn on_stored(&mut self, id: &ChunkId) {
         if let Some(slot) = self.dispatcher.chunks.slot(id) {
             let chunk = self.dispatcher.remove(slot, &mut self.pending_actions);
@@ -317,8 +319,8 @@ impl Planner {
         }
     }
 
-    /// Adds an arrived chunk to the progress of the jobs that want it. `store_error` is the reason if it
-    /// could not be stored.
+    /// Adds an arrived chunk to the progress of the jobs that want it. `store_error` is the reason
+    /// if it could not be stored.
     fn credit_jobs(&mut self, chunk: &Chunk, store_error: Option<ErrorKind>) {
         for id in chunk.wanted_by.jobs().iter().copied() {
             let Some(job) = self.jobs.get_mut(&id) else {

@@ -1,12 +1,12 @@
 //! Lets urgent chunks preempt less urgent ones on a slow connection.
 //!
-//! Once requested, a chunk cannot be overtaken, and it shares the connection with every later request. To
-//! make sure that an urgent chunk waits for at most one less urgent chunk, the others in flight are abandoned
-//! and requested again later. Each chunk is preempted at most once, so less urgent work always makes
-//! progress.
+//! Once requested, a chunk cannot be overtaken, and it shares the connection with every later
+//! request. To make sure that an urgent chunk waits for at most one less urgent chunk, the others
+//! in flight are abandoned and requested again later. Each chunk is preempted at most once, so less
+//! urgent work always makes progress.
 //!
-//! Connection speed is measured between consecutive chunks of one response. That interval contains no round
-//! trip, so high latency is not mistaken for low bandwidth.
+//! Connection speed is measured between consecutive chunks of one response. That interval contains
+//! no round trip, so high latency is not mistaken for low bandwidth.
 //!
 //! See `docs/decisions/0166-urgent-chunks-preempt-others.md`.
 
@@ -16,15 +16,15 @@ use crate::Tick;
 use larder_core::{ChunkId, chunker};
 use std::time::Duration;
 
-/// The connection counts as slow if a chunk would take longer than this with the connection to itself. At the
-/// mean chunk size, that is a speed below 4 MiB/s. With three other calls in flight, the chunk takes four
-/// times as long.
+/// The connection counts as slow if a chunk would take longer than this with the connection to
+/// itself. At the mean chunk size, that is a speed below 4 MiB/s. With three other calls in flight,
+/// the chunk takes four times as long.
 const SLOW_CHUNK_TIME: Duration = Duration::from_millis(65);
-/// Chunks expected within this time are not abandoned, because abandoning closes their connection and
-/// reconnecting takes just as long.
+/// Chunks expected within this time are not abandoned, because abandoning closes their connection
+/// and reconnecting takes just as long.
 const RECONNECT_TIME: Duration = Duration::from_millis(125);
-/// Measurements are capped at this speed, so that the average reacts quickly when the connection slows down.
-/// At this speed, even the largest chunk takes less than [`SLOW_CHUNK_TIME`].
+/// Measurements are capped at this speed, so that the average reacts quickly when the connection
+/// slows down. At this speed, even the largest chunk takes less than [`SLOW_CHUNK_TIME`].
 const MAX_MEASURED_BYTES_PER_S: f64 = 16.0 * 1024.0 * 1024.0;
 /// The weight of a new sample in the moving average.
 const SAMPLE_WEIGHT: f64 = 0.25;
@@ -53,8 +53,8 @@ impl Preemption {
         }
     }
 
-    /// Records the arrival of a chunk. `calls` is the number of calls in flight, and `elapsed` is the time
-    /// since the previous chunk of the same response.
+    /// Records the arrival of a chunk. `calls` is the number of calls in flight, and `elapsed` is
+    /// the time since the previous chunk of the same response.
     pub(super) fn record_arrival(
         &mut self,
         now: Tick,
@@ -64,15 +64,16 @@ impl Preemption {
     ) {
         self.last_arrival_at = now;
         let Some(elapsed) = elapsed else { return };
-        // The calls share the connection, so its total speed is this call's speed times the number of calls.
+        // The calls share the connection, so its total speed is this call's speed times the number
+        // of calls.
         let measured =
             (f64::from(bytes) * calls as f64 / elapsed.as_secs_f64()).min(MAX_MEASURED_BYTES_PER_S);
         let old = self.bytes_per_s.unwrap_or(measured);
         self.bytes_per_s = Some(old + (measured - old) * SAMPLE_WEIGHT);
     }
 
-    /// Returns the in-flight chunks to abandon before requesting `next`. The earliest less urgent chunk is
-    /// spared, because it will arrive soonest. `in_flight` must be in request order.
+    /// Returns the in-flight chunks to abandon before requesting `next`. The earliest less urgent
+    /// chunk is spared, because it will arrive soonest. `in_flight` must be in request order.
     pub(super) fn chunks_to_preempt<'a>(
         &self,
         next: &Chunk,
@@ -93,9 +94,9 @@ impl Preemption {
         }
     }
 
-    /// Returns true if `next` must be delayed, because a more urgent chunk would otherwise wait for a second
-    /// less urgent one. A previously preempted chunk also waits until no other bulk fetch is in flight,
-    /// because only the earliest one is spared from preemption.
+    /// Returns true if `next` must be delayed, because a more urgent chunk would otherwise wait for
+    /// a second less urgent one. A previously preempted chunk also waits until no other bulk fetch
+    /// is in flight, because only the earliest one is spared from preemption.
     pub(super) fn must_wait<'a>(
         &self,
         next: &Chunk,
@@ -133,8 +134,8 @@ mod tests {
 
     const CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
 
-    /// Records `count` chunks that took `took_ms` each, and returns true if the connection then counts as
-    /// slow.
+    /// Records `count` chunks that took `took_ms` each, and returns true if the connection then
+    /// counts as slow.
     fn is_slow(preemption: &mut Preemption, took_ms: u64, count: usize) -> bool {
         let elapsed = Some(Duration::from_millis(took_ms));
         (0..count).for_each(|_| preemption.record_arrival(Tick(1), CHUNK_BYTES, elapsed, 1));

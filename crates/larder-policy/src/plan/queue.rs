@@ -1,7 +1,8 @@
 //! The queues: one doubly linked list of chunks per class, stored in an array.
 //!
-//! A chunk is in at most one list. Taking the first chunk, removing one from the middle and moving one to
-//! another list take constant time, and no stale entries remain that would have to be skipped.
+//! A chunk is in at most one list. Taking the first chunk, removing one from the middle and moving
+//! one to another list take constant time, and no stale entries remain that would have to be
+//! skipped.
 
 use super::class::{CLASS_COUNT, Class};
 

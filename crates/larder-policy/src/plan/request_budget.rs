@@ -1,20 +1,21 @@
 //! Limits the bytes in flight to about one second's worth.
 //!
-//! Once requested, chunks cannot be overtaken: the server sends all of them, however slow the connection is.
-//! Without this budget, a few 4 MiB calls under a 1 MiB/s rate limit delayed a more urgent fetch by 15 s.
+//! Once requested, chunks cannot be overtaken: the server sends all of them, however slow the
+//! connection is. Without this budget, a few 4 MiB calls under a 1 MiB/s rate limit delayed a more
+//! urgent fetch by 15 s.
 
 use crate::Tick;
 use std::time::Duration;
 
-/// The time within which the bytes in flight should arrive. It has to be longer than a round trip, even over
-/// a satellite (0.6 s), because the measured rate could not grow otherwise.
+/// The time within which the bytes in flight should arrive. It has to be longer than a round trip,
+/// even over a satellite (0.6 s), because the measured rate could not grow otherwise.
 const TARGET_DRAIN_TIME: Duration = Duration::from_secs(1);
 /// The budget before the first measurement: four chunks of average size.
 const INITIAL_BYTES: u64 = 1 << 20;
 /// Minimum budget: one average chunk. A single chunk is always allowed.
 const MIN_BYTES: u64 = 256 << 10;
-/// Maximum budget. It saturates 1 Gbit/s at 130 ms latency, and bounds the bytes already in flight when a
-/// rate limit is set.
+/// Maximum budget. It saturates 1 Gbit/s at 130 ms latency, and bounds the bytes already in flight
+/// when a rate limit is set.
 const MAX_BYTES: u64 = 16 << 20;
 /// The shortest time over which the rate is measured.
 const MIN_MEASUREMENT: Duration = Duration::from_millis(100);
@@ -40,8 +41,8 @@ impl RequestBudget {
         }
     }
 
-    /// Returns true if another call may start while this many bytes are in flight. Half of the budget must be
-    /// free, so that calls do not become small.
+    /// Returns true if another call may start while this many bytes are in flight. Half of the
+    /// budget must be free, so that calls do not become small.
     pub(super) fn can_start_call(&self, in_flight_bytes: u64) -> bool {
         in_flight_bytes * 2 <= self.bytes
     }
@@ -51,8 +52,8 @@ impl RequestBudget {
         in_flight_bytes < self.bytes
     }
 
-    /// Returns the size at which a call for several files is full. An application that opens one of these
-    /// files has to wait for those before it.
+    /// Returns the size at which a call for several files is full. An application that opens one of
+    /// these files has to wait for those before it.
     pub(super) fn max_shared_call_bytes(&self) -> u64 {
         self.bytes / 4
     }
@@ -68,8 +69,9 @@ impl RequestBudget {
         }
     }
 
-    /// Records an arrival. Each measurement can at most halve the budget, because a single measurement may be
-    /// too low: the chunks of a call arrive together, after a round trip in which nothing arrives.
+    /// Records an arrival. Each measurement can at most halve the budget, because a single
+    /// measurement may be too low: the chunks of a call arrive together, after a round trip in
+    /// which nothing arrives.
     pub(super) fn record_arrival(&mut self, now: Tick, bytes: u32) {
         self.received_bytes += u64::from(bytes);
         self.last_arrival_at = now;
@@ -92,8 +94,8 @@ mod tests {
 
     const CHUNK_BYTES: u32 = 256 << 10;
 
-    /// Fetches for `seconds` over a path with this round trip and bandwidth, with as much in flight as the
-    /// budget allows. Returns the budget at the end.
+    /// Fetches for `seconds` over a path with this round trip and bandwidth, with as much in flight
+    /// as the budget allows. Returns the budget at the end.
     fn run(
         budget: &mut RequestBudget,
         start_s: f64,

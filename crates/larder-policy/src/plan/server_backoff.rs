@@ -1,4 +1,5 @@
-//! Backoff after a server or network failure. It delays all requests, because they would fail the same way.
+//! Backoff after a server or network failure. It delays all requests, because they would fail the
+//! same way.
 
 use super::class::Class;
 use super::messages::RequestId;
@@ -14,8 +15,8 @@ pub(super) struct ServerBackoff {
     urgent_until: Tick,
     /// When the server's `Retry-After` expires. Neither a success nor a higher urgency shortens it.
     retry_after_until: Tick,
-    /// The first request that started after the last counted failure. Failures of earlier requests are not
-    /// counted again.
+    /// The first request that started after the last counted failure. Failures of earlier requests
+    /// are not counted again.
     first_uncounted: RequestId,
 }
 
@@ -40,8 +41,8 @@ impl ServerBackoff {
         }
     }
 
-    /// Records a failure and returns true if it was counted. Requests that were in flight together, for
-    /// example when a connection is lost, count as one failure.
+    /// Records a failure and returns true if it was counted. Requests that were in flight together,
+    /// for example when a connection is lost, count as one failure.
     pub(super) fn record_failure(&mut self, failed: FailedRequest, now: Tick, jitter: u32) -> bool {
         let FailedRequest {
             id,

@@ -1,18 +1,19 @@
 //! Decides when to take a cut, and which folders to hold back from it.
 //!
-//! A *cut* is a point-in-time snapshot of all pending changes, taken once a changed folder goes quiet.
-//! Sending changes as a cut means that other clients never see an index without the files it refers to, or a
-//! database without its journal. A folder is *quiet* once it has been idle for as long as its burst of
-//! changes lasted. A document saved once is therefore sent immediately, whereas a database that was busy for
-//! a minute is sent [`MAX_QUIET_PERIOD`] later.
+//! A *cut* is a point-in-time snapshot of all pending changes, taken once a changed folder goes
+//! quiet. Sending changes as a cut means that other clients never see an index without the files it
+//! refers to, or a database without its journal. A folder is *quiet* once it has been idle for as
+//! long as its burst of changes lasted. A document saved once is therefore sent immediately,
+//! whereas a database that was busy for a minute is sent [`MAX_QUIET_PERIOD`] later.
 //!
-//! A folder whose files are still being overwritten is held back from the cut. Its delay grows with each
-//! round and with the size of its files, up to [`MAX_BUSY_DELAY`], and intermediate versions are coalesced
-//! and never sent. However, a busy folder is included if the quiet folder might refer to its files, which is
-//! the case if all of its changes are older, or if it has added or removed names.
+//! A folder whose files are still being overwritten is held back from the cut. Its delay grows with
+//! each round and with the size of its files, up to [`MAX_BUSY_DELAY`], and intermediate versions
+//! are coalesced and never sent. However, a busy folder is included if the quiet folder might refer
+//! to its files, which is the case if all of its changes are older, or if it has added or removed
+//! names.
 //!
-//! All other folders share a single timer, so that a bulk copy or a build is not slowed down. They wait at
-//! most [`MAX_SHARED_DELAY`].
+//! All other folders share a single timer, so that a bulk copy or a build is not slowed down. They
+//! wait at most [`MAX_SHARED_DELAY`].
 
 use crate::Tick;
 use larder_core::{NodeId, OutboxStep, QueuedEntry};
@@ -23,7 +24,8 @@ use std::time::Duration;
 pub const BATCH_WINDOW: Duration = Duration::from_millis(100);
 /// Maximum quiet period required before changes are sent.
 const MAX_QUIET_PERIOD: Duration = Duration::from_secs(10);
-/// A change after a longer gap than this starts a new burst. People save documents less often than this.
+/// A change after a longer gap than this starts a new burst. People save documents less often than
+/// this.
 const BURST_GAP: Duration = Duration::from_secs(3);
 /// Minimum delay for a folder that keeps changing. The delay doubles with each round, up to
 /// [`MAX_SHARED_DELAY`].
@@ -31,15 +33,16 @@ const MIN_BUSY_DELAY: Duration = Duration::from_secs(5);
 /// The upload rate budgeted for a constantly changing file. A database of 600 KB or more waits for
 /// [`MAX_BUSY_DELAY`].
 const BUSY_BYTES_PER_S: u64 = 2 << 10;
-/// Maximum delay for a folder's changes. 2,000 database commits fit in this time, even at 100 ms each.
+/// Maximum delay for a folder's changes. 2,000 database commits fit in this time, even at 100 ms
+/// each.
 const MAX_BUSY_DELAY: Duration = Duration::from_secs(300);
 /// Maximum delay for folders in which no file is overwritten.
 const MAX_SHARED_DELAY: Duration = Duration::from_secs(30);
 /// Maximum number of folders that are tracked individually.
 const MAX_FOLDERS: usize = 1024;
 
-/// Identifies a folder in which files are being overwritten. `None` stands for all other folders, which are
-/// tracked together.
+/// Identifies a folder in which files are being overwritten. `None` stands for all other folders,
+/// which are tracked together.
 type FolderKey = Option<NodeId>;
 
 /// A burst of changes under one `FolderKey`.
@@ -119,8 +122,8 @@ impl Burst {
 pub struct Cut {
     /// Folders whose changes are held back from this cut.
     pub held_back: BTreeSet<NodeId>,
-    /// The sequence number of the first entry after the cut. Set once the cut's entries have been claimed,
-    /// that is, taken from the outbox for sending.
+    /// The sequence number of the first entry after the cut. Set once the cut's entries have been
+    /// claimed, that is, taken from the outbox for sending.
     pub end: Option<u64>,
 }
 
@@ -161,8 +164,8 @@ impl Activity {
         }
     }
 
-    /// Takes a new cut if the previous cut has been sent and either a folder is due, `has_retries` is set, or
-    /// no changes are known to be waiting.
+    /// Takes a new cut if the previous cut has been sent and either a folder is due, `has_retries`
+    /// is set, or no changes are known to be waiting.
     pub(super) fn cut_if_due(&mut self, now: Tick, has_retries: bool) {
         if !self.is_cut_sent || (!has_retries && self.wake_at().is_some_and(|at| at > now)) {
             return;

@@ -1,8 +1,8 @@
-//! Defers entries that the server has temporarily rejected, for example because another user has locked the
-//! file. Later entries that do not depend on them are sent in the meantime.
+//! Defers entries that the server has temporarily rejected, for example because another user has
+//! locked the file. Later entries that do not depend on them are sent in the meantime.
 //!
-//! Once the server has rejected several entries for lack of space, entries of a similar or larger size are
-//! not attempted. Smaller entries may still fit, and deletions free up space.
+//! Once the server has rejected several entries for lack of space, entries of a similar or larger
+//! size are not attempted. Smaller entries may still fit, and deletions free up space.
 
 use crate::Tick;
 use crate::retry::{MAX_SYNC_DELAY, delay};
@@ -18,8 +18,8 @@ const MAX_RETRY_BATCH: usize = 64;
 const WASTED_BYTES_PER_S: u64 = 64 << 10;
 /// Maximum delay before content rejected for lack of space is sent again.
 const MAX_NO_SPACE_DELAY: Duration = Duration::from_secs(30 * 60);
-/// After this many entries have been rejected for lack of space, entries that need as much space are deferred
-/// without an attempt.
+/// After this many entries have been rejected for lack of space, entries that need as much space
+/// are deferred without an attempt.
 const MAX_NO_SPACE_REJECTIONS: usize = 16;
 
 /// Why an entry is deferred, and when it may be retried.
@@ -36,8 +36,8 @@ struct Deferral {
 #[derive(Default)]
 pub(super) struct Deferrals {
     entries: BTreeMap<u64, Deferral>,
-    /// Deferred entries that have left their position in the outbox, because a later write to a file moves
-    /// its entry.
+    /// Deferred entries that have left their position in the outbox, because a later write to a
+    /// file moves its entry.
     moved: HashMap<OpId, Deferral>,
     /// Entries rejected for lack of space, as pairs of [`required_space`] and entry number.
     no_space: BTreeSet<(u64, u64)>,
@@ -62,8 +62,8 @@ impl Deferrals {
         );
     }
 
-    /// Defers an entry that was rejected for lack of space. The delay grows with the number of bytes that
-    /// were uploaded in vain.
+    /// Defers an entry that was rejected for lack of space. The delay grows with the number of
+    /// bytes that were uploaded in vain.
     pub(super) fn defer_for_space(
         &mut self,
         now: Tick,
@@ -102,8 +102,8 @@ impl Deferrals {
         Some(reason)
     }
 
-    /// Drops deferred entries that are no longer in the outbox. `page` is the part of the outbox that begins
-    /// at number `from`.
+    /// Drops deferred entries that are no longer in the outbox. `page` is the part of the outbox
+    /// that begins at number `from`.
     pub(super) fn reconcile_page(
         &mut self,
         now: Tick,
@@ -141,14 +141,14 @@ impl Deferrals {
         let Some((space, _)) = self.no_space.iter().nth(MAX_NO_SPACE_REJECTIONS - 1) else {
             return false;
         };
-        // Each batch of rejections lowers the threshold by a quarter, so only a few attempts fail regardless
-        // of the sizes.
+        // Each batch of rejections lowers the threshold by a quarter, so only a few attempts fail
+        // regardless of the sizes.
         entry.needs_space() && required_space(entry) >= space - space / 4
     }
 
     fn schedule_retry(&mut self, now: Tick) {
-        // Always use the full backoff delay, without jitter. Unreadable content is given up on after ten
-        // delays, and those must add up to about a minute.
+        // Always use the full backoff delay, without jitter. Unreadable content is given up on
+        // after ten delays, and those must add up to about a minute.
         let retry_delay = delay(
             self.backoff_rounds.saturating_add(1),
             MAX_SYNC_DELAY,
@@ -157,8 +157,9 @@ impl Deferrals {
         self.retry_at.get_or_insert(now.after(retry_delay));
     }
 
-    /// Handles acknowledged entries. A successful retry resets the backoff, because any further rejection has
-    /// a different cause. A deletion triggers an immediate retry, because it may have freed space.
+    /// Handles acknowledged entries. A successful retry resets the backoff, because any further
+    /// rejection has a different cause. A deletion triggers an immediate retry, because it may have
+    /// freed space.
     pub(super) fn record_acknowledged(&mut self, now: Tick, entries: &[QueuedEntry]) {
         if entries
             .iter()
@@ -194,8 +195,8 @@ impl Deferrals {
             .for_each(|reason| reason.not_before = now);
     }
 
-    /// Releases up to [`MAX_RETRY_BATCH`] due entries, in round-robin order. Returns true if the retry timer
-    /// had expired.
+    /// Releases up to [`MAX_RETRY_BATCH`] due entries, in round-robin order. Returns true if the
+    /// retry timer had expired.
     pub(super) fn release_due(&mut self, now: Tick) -> bool {
         if self.retry_at.is_none_or(|at| at > now) {
             return false;
@@ -224,8 +225,8 @@ impl Deferrals {
     }
 }
 
-/// Returns a measure of the space that an entry needs: 0 for name and attribute changes, and the growth in
-/// bytes plus one for content changes.
+/// Returns a measure of the space that an entry needs: 0 for name and attribute changes, and the
+/// growth in bytes plus one for content changes.
 fn required_space(entry: &QueuedEntry) -> u64 {
     if entry
         .steps

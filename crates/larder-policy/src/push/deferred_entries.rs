@@ -1,5 +1,5 @@
-//! Determines which entries depend on earlier deferred entries. An entry never overtakes an earlier entry
-//! that touches the same name or node.
+//! Determines which entries depend on earlier deferred entries. An entry never overtakes an earlier
+//! entry that touches the same name or node.
 
 use larder_core::{Location, NodeId, OutboxStep, QueuedEntry, Removal};
 use std::collections::HashSet;
@@ -18,7 +18,8 @@ pub struct DeferredEntries {
     has_any: bool,
 }
 
-/// The nodes and names that a step changes. Updating a folder's timestamps does not count as a change to it.
+/// The nodes and names that a step changes. Updating a folder's timestamps does not count as a
+/// change to it.
 struct Change {
     names: Vec<Location>,
     modified_nodes: Vec<NodeId>,
@@ -68,10 +69,10 @@ impl DeferredEntries {
 
     /// Returns true if `entry`, which must be newer than all deferred entries, also has to wait.
     ///
-    /// An entry waits if it touches the same name or node as a deferred entry, or a folder that a deferred
-    /// entry creates, moves or removes. A folder's attributes do not depend on its contents. Moves stay in
-    /// order, because a folder may be moved into one of its former descendants. A recursive delete waits for
-    /// all deferred entries.
+    /// An entry waits if it touches the same name or node as a deferred entry, or a folder that a
+    /// deferred entry creates, moves or removes. A folder's attributes do not depend on its
+    /// contents. Moves stay in order, because a folder may be moved into one of its former
+    /// descendants. A recursive delete waits for all deferred entries.
     pub fn blocks(&self, entry: &QueuedEntry) -> bool {
         entry.steps.iter().any(|step| {
             let change = Change::from_step(step);

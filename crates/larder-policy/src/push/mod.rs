@@ -1,8 +1,9 @@
 //! Push scheduling: decides when outbox entries are sent, and tracks why the others are waiting.
 //!
 //! This is a pure state machine driven by `larder-sync`. The caller reports events with
-//! [`PushSchedule::handle`], performs the action returned by [`PushSchedule::next`], and polls again at
-//! [`PushSchedule::wake_at`] or after the next event. An entry waits for one of four reasons:
+//! [`PushSchedule::handle`], performs the action returned by [`PushSchedule::next`], and polls
+//! again at [`PushSchedule::wake_at`] or after the next event. An entry waits for one of four
+//! reasons:
 //!
 //! - Its folder is not *quiet* yet, so the entry is not part of a *cut* (`activity`).
 //! - It is *deferred*, because the server temporarily rejected it (`deferrals`).
@@ -28,8 +29,8 @@ use std::collections::BTreeSet;
 /// An event concerning the outbox or an attempt to push it.
 #[derive(Debug)]
 pub enum PushEvent<'a> {
-    /// An entry was added, or was moved to the end by a later write. The slice lists the folders in which it
-    /// changes files.
+    /// An entry was added, or was moved to the end by a later write. The slice lists the folders in
+    /// which it changes files.
     Queued(&'a QueuedEntry, &'a [NodeId]),
     /// A page of the outbox was read. Entries missing from the page were canceled or moved.
     Listed {
@@ -40,10 +41,11 @@ pub enum PushEvent<'a> {
         /// Whether this is the last page.
         is_last_page: bool,
     },
-    /// These held-back folders have added or removed names that the cut may refer to, so they join the cut.
+    /// These held-back folders have added or removed names that the cut may refer to, so they join
+    /// the cut.
     Referenced(&'a BTreeSet<NodeId>),
-    /// All entries of the cut have been claimed, that is, taken from the outbox for sending. Carries the
-    /// sequence number of the first entry after the cut.
+    /// All entries of the cut have been claimed, that is, taken from the outbox for sending.
+    /// Carries the sequence number of the first entry after the cut.
     Claimed(u64),
     /// The cut's entries are no longer claimed, because their chunks could not be uploaded.
     Reopened,
@@ -63,16 +65,16 @@ pub enum PushEvent<'a> {
     Failed(u32),
     /// The causes of earlier failures and rejections may be resolved, so retry immediately.
     RetryNow,
-    /// A caller is waiting for the outbox to drain. The next cut is taken immediately and includes every
-    /// folder.
+    /// A caller is waiting for the outbox to drain. The next cut is taken immediately and includes
+    /// every folder.
     FlushRequested,
 }
 
 /// What the caller should do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PushAction {
-    /// Send the entries of [`PushSchedule::cut`], except entries that are deferred or depend on a waiting
-    /// entry.
+    /// Send the entries of [`PushSchedule::cut`], except entries that are deferred or depend on a
+    /// waiting entry.
     Send,
     /// Send nothing, because no folder is quiet yet.
     AwaitQuiet,
@@ -184,20 +186,20 @@ impl PushSchedule {
         self.deferrals.contains(entry)
     }
 
-    /// Returns true if the server had no space for several entries of a similar or smaller size, so this
-    /// entry would probably be rejected too.
+    /// Returns true if the server had no space for several entries of a similar or smaller size, so
+    /// this entry would probably be rejected too.
     pub fn lacks_space_for(&self, entry: &QueuedEntry) -> bool {
         self.deferrals.lacks_space_for(entry)
     }
 
-    /// Returns true if the limit on deferred entries has been reached. No further entries may be attempted in
-    /// that case.
+    /// Returns true if the limit on deferred entries has been reached. No further entries may be
+    /// attempted in that case.
     pub fn is_full(&self) -> bool {
         self.deferrals.is_full()
     }
 
-    /// Returns the reason that the first deferred entry is waiting. Returns `None` during a backoff, whose
-    /// cause takes precedence.
+    /// Returns the reason that the first deferred entry is waiting. Returns `None` during a
+    /// backoff, whose cause takes precedence.
     pub fn deferral_reason(&self) -> Option<&Error> {
         self.deferrals
             .first_error()

@@ -1,4 +1,5 @@
-//! The days on which a schedule runs. Servers store them as JSON, so the variants must not be renamed.
+//! The days on which a schedule runs. Servers store them as JSON, so the variants must not be
+//! renamed.
 
 use crate::weekly_window::{DAY_NAMES, parse_day};
 use jiff::civil::Date;
@@ -39,8 +40,8 @@ pub enum ShortMonth {
 }
 
 impl Days {
-    /// Parses a day of the week, such as `monday`, `Tue`, or `1` for Monday. Sunday is either 7 (ISO 8601) or
-    /// 0 (cron).
+    /// Parses a day of the week, such as `monday`, `Tue`, or `1` for Monday. Sunday is either 7
+    /// (ISO 8601) or 0 (cron).
     ///
     /// # Errors
     /// `Invalid` if `text` is not a day of the week.
@@ -83,7 +84,8 @@ impl Days {
         Some(name.to_ascii_lowercase())
     }
 
-    /// Returns the day of the month (-1 for the last day), or `None` if the schedule is not monthly.
+    /// Returns the day of the month (-1 for the last day), or `None` if the schedule is not
+    /// monthly.
     pub fn day_of_month(self) -> Option<i8> {
         match self {
             Days::Monthly {

@@ -1,5 +1,5 @@
-//! A schedule's time of day and window, and its next run. The window only delays the start of a run, and
-//! never stops a run in progress.
+//! A schedule's time of day and window, and its next run. The window only delays the start of a
+//! run, and never stops a run in progress.
 
 use super::Days;
 use crate::weekly_window::{
@@ -17,8 +17,8 @@ use std::str::FromStr;
 const MAX_SEARCH_DAYS: usize = 70;
 /// Maximum length of a window string in bytes. The string is parsed for every run.
 const MAX_WINDOW_BYTES: usize = 500;
-/// How many minutes ahead to search for the next window. This is two weeks, because a daylight saving
-/// transition can skip one week's window.
+/// How many minutes ahead to search for the next window. This is two weeks, because a daylight
+/// saving transition can skip one week's window.
 const WINDOW_SEARCH_MINUTES: i64 = 2 * MINUTES_PER_WEEK as i64;
 
 /// A time of day, to the minute.
@@ -59,8 +59,8 @@ pub struct Timing {
     pub days: Days,
     /// The time of day to run at.
     pub at: TimeOfDay,
-    /// Restricts when a run may start, for example `mon-fri 20:00-06:00`. A run that falls due outside the
-    /// window waits for it to open.
+    /// Restricts when a run may start, for example `mon-fri 20:00-06:00`. A run that falls due
+    /// outside the window waits for it to open.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     window: Option<String>,
 }

@@ -1,5 +1,5 @@
-//! Edits to a device's rules. Edits operate on lines of text rather than on parsed rules, so that comments
-//! are preserved. The caller stores the new text on the server.
+//! Edits to a device's rules. Edits operate on lines of text rather than on parsed rules, so that
+//! comments are preserved. The caller stores the new text on the server.
 
 use super::{Rule, Rules};
 use larder_core::{Error, Result};
@@ -21,15 +21,16 @@ impl RulesChange {
     /// Applies this change to the rules in `text`, preserving comments.
     ///
     /// # Errors
-    /// `Invalid` if the result contains a line that is not a valid rule, or `NotFound` if the rule to remove
-    /// does not exist.
+    /// `Invalid` if the result contains a line that is not a valid rule, or `NotFound` if the rule
+    /// to remove does not exist.
     pub fn apply(&self, text: &str) -> Result<String> {
         let mut lines: Vec<&str> = text.lines().collect();
         let new_text = match self {
             RulesChange::Set(text) => text.clone(),
             RulesChange::Add(line) => {
                 let rule: Rule = line.parse()?;
-                // Position matters because the last matching rule wins, so move a duplicate to the end.
+                // Position matters because the last matching rule wins, so move a duplicate to the
+                // end.
                 lines.retain(|old| old.trim().parse::<Rule>().ok().as_ref() != Some(&rule));
                 lines.push(line);
                 lines.iter().flat_map(|line| [*line, "\n"]).collect()

@@ -1,7 +1,9 @@
-//! Presents selective sync rules as a list of folders, for clients that support neither patterns nor pins.
+//! Presents selective sync rules as a list of folders, for clients that support neither patterns
+//! nor pins.
 //!
-//! Each folder in the list corresponds to a rule that shows or hides a single path. Editing the list
-//! preserves the other rules, and places them after the folders so that they still take effect.
+//! Each folder in the list corresponds to a rule that shows or hides a single path. Editing the
+//! list preserves the other rules, and places them after the folders so that they still take
+//! effect.
 
 use super::{Pattern, Placement, Rule, Rules};
 use larder_core::{DrivePath, NodeKind, Result};
@@ -52,8 +54,8 @@ impl SyncFolder {
 }
 
 impl Rules {
-    /// Converts the rules to a list of folders. Whether a folder is shown is determined from the plain-path
-    /// rules only.
+    /// Converts the rules to a list of folders. Whether a folder is shown is determined from the
+    /// plain-path rules only.
     ///
     /// # Errors
     /// `Invalid` for more than [`MAX_RULES`](super::MAX_RULES) rules.
@@ -84,8 +86,8 @@ impl Rules {
 /// Replaces the folder list in the rules `text` with `folders`.
 ///
 /// # Errors
-/// `Invalid` if a path is too long for a rule, or if there are more than [`MAX_RULES`](super::MAX_RULES)
-/// folders.
+/// `Invalid` if a path is too long for a rule, or if there are more than
+/// [`MAX_RULES`](super::MAX_RULES) folders.
 pub fn with_folders(text: &str, folders: &[SyncFolder]) -> Result<FoldersChange> {
     let mut sorted: Vec<&SyncFolder> = folders.iter().collect();
     // The last matching rule wins, so a folder must come after its parent.
@@ -117,8 +119,8 @@ pub fn with_folders(text: &str, folders: &[SyncFolder]) -> Result<FoldersChange>
 
 /// Sets the placement of the folder at `path` in the rules `text`, and returns the new text.
 ///
-/// Rules for paths below the folder, and patterns that do not match the folder itself, still take effect. No
-/// rule is added if the folder already inherits this placement.
+/// Rules for paths below the folder, and patterns that do not match the folder itself, still take
+/// effect. No rule is added if the folder already inherits this placement.
 ///
 /// # Errors
 /// `Invalid` if the path is too long for a rule, or if `text` does not parse.
@@ -140,7 +142,8 @@ pub fn with_placement(text: &str, path: &DrivePath, placement: Placement) -> Res
         .placement(path, NodeKind::Folder);
     let line = new_rule.to_string();
     if inherited.placement != placement {
-        // The last matching rule wins, so insert the new rule right after the one that it overrides.
+        // The last matching rule wins, so insert the new rule right after the one that it
+        // overrides.
         let mut rule_lines = (0..lines.len()).filter(|at| parse_line(lines[*at]).is_some());
         let overridden = inherited.rule.and_then(|rule| rule_lines.nth(rule));
         lines.insert(overridden.map_or(0, |at| at + 1), &line);
@@ -151,15 +154,15 @@ pub fn with_placement(text: &str, path: &DrivePath, placement: Placement) -> Res
 /// Returns true if `rule` pins a path that `chosen` hides.
 fn is_hidden_pin(rule: &Rule, chosen: &Rules) -> bool {
     let path = rule.path().filter(|_| rule.placement == Placement::Pinned);
-    // The path may refer to a file. Only `--no-subfolders` rules treat files and folders differently, and the
-    // pin is kept in that case.
+    // The path may refer to a file. Only `--no-subfolders` rules treat files and folders
+    // differently, and the pin is kept in that case.
     path.is_some_and(|path| {
         chosen.placement(&path, NodeKind::Folder).placement == Placement::Excluded
     })
 }
 
-/// Returns the path that a rule shows or hides. Returns `None` if the rule is a pin, if its pattern is not a
-/// plain path, or if the path contains a name that is not UTF-8.
+/// Returns the path that a rule shows or hides. Returns `None` if the rule is a pin, if its pattern
+/// is not a plain path, or if the path contains a name that is not UTF-8.
 fn listed_folder(rule: &Rule) -> Option<DrivePath> {
     let path = rule
         .path()

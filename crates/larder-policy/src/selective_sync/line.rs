@@ -1,5 +1,5 @@
-//! Parses and formats rules as lines of text. Servers store rules in this format, so future releases must
-//! remain able to parse it.
+//! Parses and formats rules as lines of text. Servers store rules in this format, so future
+//! releases must remain able to parse it.
 
 use super::pattern::SyntaxError;
 use super::{Pattern, Placement, Rule, Rules};
@@ -143,12 +143,12 @@ impl fmt::Display for Rules {
     }
 }
 
-/// Splits a line into words, each with its byte offset, and strips the quotes around a word. Backslash
-/// escapes are left as they are, because the pattern parser interprets them.
+/// Splits a line into words, each with its byte offset, and strips the quotes around a word.
+/// Backslash escapes are left as they are, because the pattern parser interprets them.
 ///
 /// # Errors
-/// Returns the offset of an opening quote that has no closing quote, or whose closing quote is not followed
-/// by whitespace or the end of the line.
+/// Returns the offset of an opening quote that has no closing quote, or whose closing quote is not
+/// followed by whitespace or the end of the line.
 fn words(line: &str) -> Result<Vec<(usize, &str)>, usize> {
     let mut words = Vec::new();
     let mut at = 0;
@@ -181,8 +181,8 @@ fn words(line: &str) -> Result<Vec<(usize, &str)>, usize> {
     }
 }
 
-/// Returns the offset of the first character that satisfies `is_delimiter` and is not escaped with a
-/// backslash.
+/// Returns the offset of the first character that satisfies `is_delimiter` and is not escaped with
+/// a backslash.
 fn find_unescaped(text: &str, is_delimiter: impl Fn(char) -> bool) -> Option<usize> {
     let mut is_escaped = false;
     text.char_indices().find_map(|(at, character)| {

@@ -6,8 +6,8 @@ use unicode_normalization::{UnicodeNormalization, is_nfc};
 /// Maximum pattern length in bytes. This is `PATH_MAX` on Linux; see limits.h(0P).
 pub const MAX_PATTERN_BYTES: usize = 4096;
 
-/// Returns a name in Unicode NFC, or unchanged if it is not valid UTF-8. macOS writes decomposed names and
-/// other systems composed ones, and a rule has to match both.
+/// Returns a name in Unicode NFC, or unchanged if it is not valid UTF-8. macOS writes decomposed
+/// names and other systems composed ones, and a rule has to match both.
 pub(super) fn normalized(name: &[u8]) -> Cow<'_, [u8]> {
     match std::str::from_utf8(name) {
         Ok(text) if !text.is_ascii() && !is_nfc(text) => {
@@ -19,8 +19,9 @@ pub(super) fn normalized(name: &[u8]) -> Cow<'_, [u8]> {
 
 /// A path as normalized names with slashes between them. The default is the root, which is empty.
 ///
-/// A path of more than [`MAX_PATTERN_BYTES`] bytes keeps only its last name. Every folder on a path is
-/// matched, so without this limit a path of 512 KiB would cost half a gigabyte of matching for each pattern.
+/// A path of more than [`MAX_PATTERN_BYTES`] bytes keeps only its last name. Every folder on a path
+/// is matched, so without this limit a path of 512 KiB would cost half a gigabyte of matching for
+/// each pattern.
 #[derive(Clone, Debug, Default)]
 pub(super) struct MatchPath {
     bytes: Vec<u8>,

@@ -1,16 +1,17 @@
 //! Selective sync: decides whether each path is pinned, on-demand or excluded on a device.
 //!
-//! A device has an ordered list of rules. The last rule that matches a path wins, and a path that matches no
-//! rule is on-demand. A rule for a folder covers everything below it, or with `--no-subfolders`, only the
-//! folder and the files directly in it. An excluded folder remains visible if something below it may be
-//! visible (the folder is then a *passage*), so a later rule can re-include a path inside an excluded folder.
+//! A device has an ordered list of rules. The last rule that matches a path wins, and a path that
+//! matches no rule is on-demand. A rule for a folder covers everything below it, or with
+//! `--no-subfolders`, only the folder and the files directly in it. An excluded folder remains
+//! visible if something below it may be visible (the folder is then a *passage*), so a later rule
+//! can re-include a path inside an excluded folder.
 //!
-//! The syntax is `PLACEMENT PATTERN [--no-subfolders]`, for example `pin Photos`, `exclude "Videos/**"` or
-//! `on-demand Work/old --no-subfolders`. Spaces in a pattern must be quoted or escaped with a backslash. See
-//! [`Pattern`] for patterns.
+//! The syntax is `PLACEMENT PATTERN [--no-subfolders]`, for example `pin Photos`,
+//! `exclude "Videos/**"` or `on-demand Work/old --no-subfolders`. Spaces in a pattern must be
+//! quoted or escaped with a backslash. See [`Pattern`] for patterns.
 //!
-//! `larder-drive` evaluates the rules for each path that it shows or fetches, and uses [`Decision::rule`] to
-//! explain the result.
+//! `larder-drive` evaluates the rules for each path that it shows or fetches, and uses
+//! [`Decision::rule`] to explain the result.
 
 mod change;
 mod folders;
@@ -30,10 +31,11 @@ use std::sync::{Arc, OnceLock};
 
 /// Maximum number of rules per device. Matching time grows with the number of rules.
 pub const MAX_RULES: usize = 1000;
-/// Maximum total cost of a device's rules. The unit is one comparison, about 20 ns, per name matched.
+/// Maximum total cost of a device's rules. The unit is one comparison, about 20 ns, per name
+/// matched.
 ///
-/// A plain path costs 1, a pattern such as `*.iso` about 40, and a pattern such as `Work/**/*.o` about 250.
-/// Patterns whose matcher could use a lot of memory cost more.
+/// A plain path costs 1, a pattern such as `*.iso` about 40, and a pattern such as `Work/**/*.o`
+/// about 250. Patterns whose matcher could use a lot of memory cost more.
 pub const MAX_COST: usize = 4000;
 
 /// How a device treats a path.
@@ -163,12 +165,12 @@ impl Rules {
         self.cost
     }
 
-    /// Parses new rules as [`Rules::from_str`] does, and checks their cost. Rules that a device already has
-    /// are not checked again.
+    /// Parses new rules as [`Rules::from_str`] does, and checks their cost. Rules that a device
+    /// already has are not checked again.
     ///
     /// # Errors
-    /// `Invalid` if the text does not parse, or if the total cost exceeds [`MAX_COST`]. In that case, the
-    /// error names the first rule that goes over the limit.
+    /// `Invalid` if the text does not parse, or if the total cost exceeds [`MAX_COST`]. In that
+    /// case, the error names the first rule that goes over the limit.
     ///
     /// [`Rules::from_str`]: std::str::FromStr::from_str
     pub fn parse_checked(text: &str) -> Result<Self> {
@@ -187,8 +189,8 @@ impl Rules {
         Self::new(rules)
     }
 
-    /// Parses rules that a device already has. A rule whose pattern is no longer valid keeps its number and
-    /// matches nothing, so that the other rules stay in force.
+    /// Parses rules that a device already has. A rule whose pattern is no longer valid keeps its
+    /// number and matches nothing, so that the other rules stay in force.
     ///
     /// # Errors
     /// `Invalid` for a line that is not a placement followed by a pattern, and for too many rules.
@@ -196,8 +198,8 @@ impl Rules {
         Self::new(line::rules(text, line::parse_stored_rule)?)
     }
 
-    /// Returns the decision for `path`, which is of type `kind`. Matches the rules against every folder on
-    /// the path, so [`Rules::for_folder`] is faster for many names in one folder.
+    /// Returns the decision for `path`, which is of type `kind`. Matches the rules against every
+    /// folder on the path, so [`Rules::for_folder`] is faster for many names in one folder.
     pub fn placement(&self, path: &DrivePath, kind: NodeKind) -> Decision {
         match path.names().split_last() {
             Some((name, folder)) => self.for_folder_names(folder).placement(name, kind),
@@ -264,8 +266,8 @@ impl Rules {
             .rev()
     }
 
-    /// Returns true if a rule names a single path, and a later rule covers that path and everything below it.
-    /// Such a rule does not keep an excluded folder visible.
+    /// Returns true if a rule names a single path, and a later rule covers that path and everything
+    /// below it. Such a rule does not keep an excluded folder visible.
     fn is_overridden(&self, index: usize) -> bool {
         *self.overridden[index].get_or_init(|| {
             self.rules[index]
@@ -284,13 +286,14 @@ impl Rules {
     }
 }
 
-/// The matching state for one folder. Evaluates the names in that folder and descends into its subfolders.
+/// The matching state for one folder. Evaluates the names in that folder and descends into its
+/// subfolders.
 #[derive(Clone, Debug)]
 pub struct FolderRules {
     rules: Rules,
     path: MatchPath,
-    /// The last rule that includes subfolders and matches this folder or one above it. Earlier rules have no
-    /// effect below the folder.
+    /// The last rule that includes subfolders and matches this folder or one above it. Earlier
+    /// rules have no effect below the folder.
     inherited: Option<usize>,
     /// The last rule after `inherited` that matches this folder without its subfolders.
     direct: Option<usize>,
@@ -349,7 +352,8 @@ impl FolderRules {
         }
     }
 
-    /// Returns true if the rule at `index` may be the last one that matches something below the folder.
+    /// Returns true if the rule at `index` may be the last one that matches something below the
+    /// folder.
     fn may_decide_below(&self, index: usize) -> bool {
         let rule = Some(index);
         if rule == self.inherited || rule == self.direct {
@@ -364,8 +368,8 @@ impl FolderRules {
             .any(|(index, rule)| rule.placement == placement && self.may_decide_below(index))
     }
 
-    /// Returns true if something below the folder may be visible. This is decided by the last rule that
-    /// either hides everything there or may show something there.
+    /// Returns true if something below the folder may be visible. This is decided by the last rule
+    /// that either hides everything there or may show something there.
     fn may_show_below(&self) -> bool {
         for (index, rule) in self.rules.rules_after(self.inherited) {
             if rule.placement == Placement::Excluded {

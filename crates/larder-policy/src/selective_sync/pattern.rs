@@ -1,9 +1,9 @@
 //! Rule patterns: either a plain path, or a `.gitignore` pattern with wildcards.
 //!
-//! A pattern without `*`, `?` or `[` is a path relative to the project root. A backslash escapes a special
-//! character and `\xHH` stands for a byte, so any name can be expressed. All other patterns follow
-//! gitignore(5), without negation. Braces are rejected, because git treats them literally whereas the
-//! `ignore` crate and rclone treat them as alternatives.
+//! A pattern without `*`, `?` or `[` is a path relative to the project root. A backslash escapes a
+//! special character and `\xHH` stands for a byte, so any name can be expressed. All other patterns
+//! follow gitignore(5), without negation. Braces are rejected, because git treats them literally
+//! whereas the `ignore` crate and rclone treat them as alternatives.
 
 use super::match_path::{MAX_PATTERN_BYTES, MatchPath, normalized};
 use super::wildcard::Wildcard;
@@ -65,8 +65,8 @@ impl Pattern {
                 Ok(text) => text
                     .chars()
                     .for_each(|character| write_char(&mut source, character)),
-                // In a name that is not valid UTF-8, keep the ASCII characters and escape the other bytes.
-                // All of them are compared as bytes.
+                // In a name that is not valid UTF-8, keep the ASCII characters and escape the other
+                // bytes. All of them are compared as bytes.
                 Err(_) => name.as_bytes().iter().for_each(|byte| {
                     if byte.is_ascii() {
                         write_char(&mut source, char::from(*byte))
@@ -265,7 +265,8 @@ fn scan_name(at: usize, name: &str) -> Result<ScannedName, SyntaxError> {
     Ok(scanned)
 }
 
-/// Parses the `\xHH` at the start of `text`. An error holds the length of the invalid part and the reason.
+/// Parses the `\xHH` at the start of `text`. An error holds the length of the invalid part and the
+/// reason.
 fn parse_byte_escape(text: &str) -> Result<u8, (usize, &'static str)> {
     let digits = text
         .get(2..4)

@@ -1,7 +1,7 @@
 //! Matches a pattern with wildcards, using the `ignore` crate.
 //!
-//! Each pattern has its own matcher. A single matcher for all rules would report only the last match, and its
-//! automaton can grow exponentially with the number of patterns such as `*a*`.
+//! Each pattern has its own matcher. A single matcher for all rules would report only the last
+//! match, and its automaton can grow exponentially with the number of patterns such as `*a*`.
 
 use super::match_path::MatchPath;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
@@ -20,11 +20,12 @@ const STATES_PER_COST: usize = 8;
 
 /// A pattern with `*`, `?` or `[…]`.
 ///
-/// The matchers are compiled on first use, so that rules can be edited, listed and rejected as too expensive
-/// without the cost of compiling them.
+/// The matchers are compiled on first use, so that rules can be edited, listed and rejected as too
+/// expensive without the cost of compiling them.
 #[derive(Debug)]
 pub(super) struct Wildcard {
-    /// The parts between the slashes, in Unicode NFC. The first is `**` if the pattern is not anchored.
+    /// The parts between the slashes, in Unicode NFC. The first is `**` if the pattern is not
+    /// anchored.
     names: Vec<String>,
     /// True if the pattern ends with a slash.
     folders_only: bool,
@@ -108,11 +109,12 @@ impl Wildcard {
         accepts_any_name && self.matches(&folder.join(b"x"), false)
     }
 
-    /// Estimates the time and memory that matching takes, in the unit of [`MAX_COST`](super::MAX_COST).
+    /// Estimates the time and memory that matching takes, in the unit of
+    /// [`MAX_COST`](super::MAX_COST).
     ///
-    /// The matcher is a lazily built DFA. Its size doubles with each pattern element whose position in the
-    /// input is ambiguous, such as every `?` in `*a????????`. The estimate is high for such patterns, so that
-    /// they cannot fill the server's memory.
+    /// The matcher is a lazily built DFA. Its size doubles with each pattern element whose position
+    /// in the input is ambiguous, such as every `?` in `*a????????`. The estimate is high for such
+    /// patterns, so that they cannot fill the server's memory.
     pub(super) fn cost(&self) -> usize {
         let names = if self.is_name_only() {
             &self.names[self.names.len() - 1..]
@@ -151,8 +153,8 @@ impl Wildcard {
 /// Formats `names` as a line of a .gitignore file. The leading slash keeps `!` and `#` literal.
 fn line(names: &[String]) -> String {
     let mut line = format!("/{}", names.join("/"));
-    // gitignore drops trailing spaces unless they are escaped. A trailing space in a rule was quoted on
-    // purpose, so escape it.
+    // gitignore drops trailing spaces unless they are escaped. A trailing space in a rule was
+    // quoted on purpose, so escape it.
     if let Some(rest) = line.strip_suffix(' ')
         && (rest.len() - rest.trim_end_matches('\\').len()).is_multiple_of(2)
     {
@@ -161,7 +163,8 @@ fn line(names: &[String]) -> String {
     line
 }
 
-/// Compiles lines whose syntax and length were checked. If `ignore` still rejects them, they match nothing.
+/// Compiles lines whose syntax and length were checked. If `ignore` still rejects them, they match
+/// nothing.
 fn compile(lines: &[String]) -> Gitignore {
     let mut builder = GitignoreBuilder::new(".");
     for line in lines {

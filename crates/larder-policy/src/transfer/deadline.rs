@@ -1,5 +1,5 @@
-//! Decides how long a transfer keeps retrying after losing the server. Used by `larder copy`. Reads in a
-//! mount use `server_outage` instead.
+//! Decides how long a transfer keeps retrying after losing the server. Used by `larder copy`. Reads
+//! in a mount use `server_outage` instead.
 
 use crate::retry::MAX_SYNC_DELAY;
 use crate::{Retry, Tick};
@@ -10,8 +10,8 @@ const MAX_STALL: Duration = Duration::from_secs(600);
 
 /// The retry deadline of one transfer.
 ///
-/// A transfer that has not started yet fails immediately, because the user is still watching and the URL may
-/// be wrong. Once started, a transfer keeps retrying for ten minutes.
+/// A transfer that has not started yet fails immediately, because the user is still watching and
+/// the URL may be wrong. Once started, a transfer keeps retrying for ten minutes.
 #[derive(Clone, Debug)]
 pub struct RetryDeadline {
     retry: Retry,
@@ -22,8 +22,8 @@ pub struct RetryDeadline {
 }
 
 impl RetryDeadline {
-    /// Creates the state for a transfer that has not started. If `retry_forever` is set, the transfer retries
-    /// forever.
+    /// Creates the state for a transfer that has not started. If `retry_forever` is set, the
+    /// transfer retries forever.
     pub fn new(retry_forever: bool) -> Self {
         Self {
             retry: Retry::new(MAX_SYNC_DELAY),
@@ -40,8 +40,8 @@ impl RetryDeadline {
         self.has_started = true;
     }
 
-    /// Records a failure. Returns when to retry, or `None` if the transfer should fail. See [`Retry::failed`]
-    /// for `retry_after` and `jitter`.
+    /// Records a failure. Returns when to retry, or `None` if the transfer should fail. See
+    /// [`Retry::failed`] for `retry_after` and `jitter`.
     pub fn record_failure(
         &mut self,
         now: Tick,

@@ -1,12 +1,12 @@
-//! The state machine for one transfer. Permissions are checked in `roles`, and `larder_services::transfers`
-//! persists each change.
+//! The state machine for one transfer. Permissions are checked in `roles`, and
+//! `larder_services::transfers` persists each change.
 
 use super::TransferState;
 use larder_core::{Error, ErrorCode, Result};
 use serde::{Deserialize, Serialize};
 
-/// Maximum number of sources that a transfer tracks. The transfer also fails once this many sources have been
-/// rejected.
+/// Maximum number of sources that a transfer tracks. The transfer also fails once this many sources
+/// have been rejected.
 const MAX_SOURCES: usize = 16;
 
 /// The source of a transfer's content.
@@ -56,8 +56,8 @@ pub enum TransferInput {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum TransferEvent {
-    /// Data started flowing, including after a pause or a change of source. Every `Completed` is preceded by
-    /// `Started`, with only `Progress` events in between.
+    /// Data started flowing, including after a pause or a change of source. Every `Completed` is
+    /// preceded by `Started`, with only `Progress` events in between.
     Started,
     /// More bytes have arrived.
     Progress,
@@ -108,7 +108,8 @@ pub struct FileTransfer {
 }
 
 impl FileTransfer {
-    /// Creates a transfer for a file of `total_bytes`. `sources` lists the reachable sources, best first.
+    /// Creates a transfer for a file of `total_bytes`. `sources` lists the reachable sources, best
+    /// first.
     pub fn new(total_bytes: u64, sources: Vec<TransferSource>) -> Self {
         let state = TransferState::Pending;
         Self {
@@ -147,8 +148,8 @@ impl FileTransfer {
         &self.rejected_sources
     }
 
-    /// Inherits the rejected sources of `earlier`, a transfer of the same content that this transfer
-    /// replaces.
+    /// Inherits the rejected sources of `earlier`, a transfer of the same content that this
+    /// transfer replaces.
     pub fn inherit_rejected(&mut self, earlier: &FileTransfer) {
         self.rejected_sources.clone_from(&earlier.rejected_sources);
         self.sources
@@ -177,16 +178,16 @@ impl FileTransfer {
     /// Applies an input, and returns the events to log, in order.
     ///
     /// # Errors
-    /// `Conflict` if a user pauses or resumes a finished transfer, or cancels a transfer that has already
-    /// completed or failed.
+    /// `Conflict` if a user pauses or resumes a finished transfer, or cancels a transfer that has
+    /// already completed or failed.
     pub fn handle(&mut self, input: TransferInput) -> Result<Vec<TransferEvent>> {
         let before = self.state;
         if before.is_finished() {
             let is_too_late = match input {
                 TransferInput::Pause | TransferInput::Resume => true,
                 TransferInput::Cancel => before != TransferState::Cancelled,
-                // Ignore all other inputs, because reports may still have been in flight when the transfer
-                // finished.
+                // Ignore all other inputs, because reports may still have been in flight when the
+                // transfer finished.
                 _ => false,
             };
             if is_too_late {
@@ -232,8 +233,8 @@ impl FileTransfer {
         let is_complete = self.done_bytes == self.total_bytes;
         let mut events = Vec::new();
         let may_start = self.state == TransferState::Pending && !self.sources.is_empty();
-        // The last bytes may have arrived during a pause, or from an unknown source. `Started` must still
-        // precede `Completed` in that case.
+        // The last bytes may have arrived during a pause, or from an unknown source. `Started` must
+        // still precede `Completed` in that case.
         if may_start || (is_complete && self.state != TransferState::InProgress) {
             self.state = TransferState::InProgress;
             events.push(TransferEvent::Started);

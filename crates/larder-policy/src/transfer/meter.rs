@@ -1,5 +1,5 @@
-//! Measures a transfer's speed, and limits how often its progress is reported and persisted. State changes
-//! are not affected: they are always reported and persisted immediately.
+//! Measures a transfer's speed, and limits how often its progress is reported and persisted. State
+//! changes are not affected: they are always reported and persisted immediately.
 
 use crate::Tick;
 use crate::speed::Speed;
@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// Minimum interval between progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// Minimum interval between commits that only persist progress. A crash loses the progress made since the
-/// last commit.
+/// Minimum interval between commits that only persist progress. A crash loses the progress made
+/// since the last commit.
 const PERSIST_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Measures the progress of one transfer.
@@ -36,7 +36,8 @@ impl TransferMeter {
         self.done_bytes
     }
 
-    /// Records that a total of `done_bytes` has arrived. A value lower than the previous one is ignored.
+    /// Records that a total of `done_bytes` has arrived. A value lower than the previous one is
+    /// ignored.
     pub fn record_progress(&mut self, now: Tick, done_bytes: u64) {
         if let Some(new_bytes) = done_bytes.checked_sub(self.done_bytes) {
             self.speed.record(now, new_bytes);
@@ -49,8 +50,8 @@ impl TransferMeter {
         self.speed.bytes_per_s(now) as u64
     }
 
-    /// Returns true if the caller should report the progress now, and if so, restarts the interval. Returns
-    /// true at most four times a second.
+    /// Returns true if the caller should report the progress now, and if so, restarts the interval.
+    /// Returns true at most four times a second.
     pub fn claim_report(&mut self, now: Tick) -> bool {
         let is_due = self
             .reported_at
@@ -61,8 +62,8 @@ impl TransferMeter {
         is_due
     }
 
-    /// Returns true if the caller should persist the progress now, and if so, restarts the interval. Returns
-    /// true at most once every five seconds.
+    /// Returns true if the caller should persist the progress now, and if so, restarts the
+    /// interval. Returns true at most once every five seconds.
     pub fn claim_persist(&mut self, now: Tick) -> bool {
         let is_due = now.since(self.persisted_at) >= PERSIST_INTERVAL;
         if is_due {
@@ -81,7 +82,8 @@ pub fn percent_of(part: u64, whole: u64) -> u64 {
     }
 }
 
-/// Returns `part` as a percentage of `whole`, rounded to two decimals. Only a complete file shows 100.
+/// Returns `part` as a percentage of `whole`, rounded to two decimals. Only a complete file
+/// shows 100.
 pub fn precise_percent_of(part: u64, whole: u64) -> f64 {
     let whole = whole.max(1);
     let hundredths = (u128::from(part) * 10_000 + u128::from(whole / 2)) / u128::from(whole);

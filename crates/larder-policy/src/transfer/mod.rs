@@ -1,9 +1,9 @@
 //! File transfers from a source to a receiver.
 //!
-//! [`FileTransfer`] is a pure state machine: the caller passes inputs to [`FileTransfer::handle`] and gets
-//! back events for the transfer's log. [`TransferRoles`] checks permissions, [`TransferMeter`] limits the
-//! rate of progress reports, and [`RetryDeadline`] decides how long a receiver or sender waits for an
-//! unreachable server.
+//! [`FileTransfer`] is a pure state machine: the caller passes inputs to [`FileTransfer::handle`]
+//! and gets back events for the transfer's log. [`TransferRoles`] checks permissions,
+//! [`TransferMeter`] limits the rate of progress reports, and [`RetryDeadline`] decides how long a
+//! receiver or sender waits for an unreachable server.
 //!
 //! | state | exited when |
 //! |---|---|
@@ -12,8 +12,8 @@
 //! | paused | the transfer is resumed, or the whole file arrives |
 //! | completed, failed, canceled | never |
 //!
-//! The first three states are also exited if the transfer expires or is canceled, or if the receiver gives
-//! up.
+//! The first three states are also exited if the transfer expires or is canceled, or if the
+//! receiver gives up.
 //!
 //! A device's fetches use the same [`TransferState`], together with a [`TransferScope`] and a
 //! [`TransferProgress`]. The order of their chunks is decided by [`plan`](crate::plan).

@@ -19,8 +19,9 @@ impl TransferRoles {
         self.is_requester || self.is_owner || self.is_source
     }
 
-    /// Returns true if the caller may submit `input`. Progress can be reported by the receiver, which has
-    /// verified the content, by the source, or by an owner, whose application may be sending the file.
+    /// Returns true if the caller may submit `input`. Progress can be reported by the receiver,
+    /// which has verified the content, by the source, or by an owner, whose application may be
+    /// sending the file.
     pub fn may_submit(self, input: &TransferInput) -> bool {
         match input {
             TransferInput::Pause

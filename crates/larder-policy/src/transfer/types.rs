@@ -1,5 +1,5 @@
-//! Scope, state and progress types for transfers, shared by the planner, device fetches, server transfers and
-//! the CLI.
+//! Scope, state and progress types for transfers, shared by the planner, device fetches, server
+//! transfers and the CLI.
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -34,7 +34,8 @@ impl<T> TransferScope<T> {
     }
 }
 
-/// The state of a transfer. Servers persist the variant index, so new states must be added at the end.
+/// The state of a transfer. Servers persist the variant index, so new states must be added at the
+/// end.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -66,7 +67,8 @@ impl TransferState {
         TransferState::Completed,
     ];
 
-    /// Returns the name that the CLI shows for a fetch in this state. Other programs parse these names.
+    /// Returns the name that the CLI shows for a fetch in this state. Other programs parse these
+    /// names.
     pub fn as_str(self) -> &'static str {
         match self {
             TransferState::InProgress => "active",

@@ -35,7 +35,8 @@ fn file_content(size_bytes: u64) -> ItemContent {
     })
 }
 
-/// Returns the change token of a local item. A file's ctime changes whenever any of its attributes does.
+/// Returns the change token of a local item. A file's ctime changes whenever any of its attributes
+/// does.
 fn change_token_of(item: &Item) -> ChangeToken {
     let Attributes {
         mode,
@@ -271,7 +272,8 @@ fn deleted_files_stay_on_the_other_side_by_default() {
 fn file_restored_after_an_interrupted_deletion_is_kept() {
     for on in Side::BOTH {
         let file = item(1, file_content(1));
-        // The run deleted the file on the other side, and was interrupted before recording the deletion.
+        // The run deleted the file on the other side, and was interrupted before recording the
+        // deletion.
         let mut row = changed_row(&file, SideState::Present(file.clone()), SideState::Gone);
         if on == Side::Remote {
             std::mem::swap(&mut row.local, &mut row.remote);
@@ -479,8 +481,9 @@ fn alias_is_dropped_when_the_real_name_reappears() {
     );
 }
 
-/// Returns true if the plan's deletions are held back under the limit `percent`. The first `deleted` of
-/// `files` files were deleted locally, and the rest were modified if `is_rest_changed` is set.
+/// Returns true if the plan's deletions are held back under the limit `percent`. The first
+/// `deleted` of `files` files were deleted locally, and the rest were modified if `is_rest_changed`
+/// is set.
 fn holds_back(
     [deleted, files]: [u64; 2],
     is_rest_changed: bool,

@@ -1,5 +1,5 @@
-//! Fuzzes the parsers for rules, rate limits and schedules, whose input comes from users and servers. No
-//! input may cause a panic.
+//! Fuzzes the parsers for rules, rate limits and schedules, whose input comes from users and
+//! servers. No input may cause a panic.
 
 use larder_core::{DrivePath, NodeKind};
 use larder_policy::duration::MAX_DURATION;

@@ -1,4 +1,5 @@
-//! Tests rate limits of 0 (which pause all transfers), disabled limits, and the text form of limits.
+//! Tests rate limits of 0 (which pause all transfers), disabled limits, and the text form of
+//! limits.
 
 use larder_policy::{Direction, Timetable, WeekMinute};
 

@@ -1,4 +1,5 @@
-//! Tests the guarantees of the push schedule: when changes are sent, when they are deferred, and why.
+//! Tests the guarantees of the push schedule: when changes are sent, when they are deferred, and
+//! why.
 
 use larder_core::{
     Error, ErrorKind, ManifestRoot, Name, NodeId, OpId, OutboxStep, QueuedEntry, Removal, Timestamp,
@@ -85,7 +86,8 @@ impl Device {
         ));
     }
 
-    /// Releases the entries that are due, and returns the entries below `end` that are still deferred.
+    /// Releases the entries that are due, and returns the entries below `end` that are still
+    /// deferred.
     fn deferred(&mut self, end: u64) -> Vec<u64> {
         self.send_if_due();
         (0..end)
@@ -332,8 +334,8 @@ fn full_server_is_offered_only_smaller_entries() {
     // A single rejection may have another cause.
     device.reject_for_space(&entry_with(16, attrs()), 0);
     assert_eq!(waiting(&device), [true, false, false, false]);
-    // Even attribute changes are rejected now, which means that the disk is full, not just that a quota is
-    // exhausted.
+    // Even attribute changes are rejected now, which means that the disk is full, not just that a
+    // quota is exhausted.
     (16..32).for_each(|number| device.reject_for_space(&entry_with(number, attrs()), 0));
     assert_eq!(waiting(&device), [true; 4]);
     assert!(

@@ -430,7 +430,8 @@ fn patterns_that_nearly_match_cost_no_more_than_others() {
             "{count} rules {}: a name decided in {decided_us} us",
             written.trim()
         );
-        // This took 26,000 µs with an earlier matcher that tried every position of a name for every rule.
+        // This took 26,000 µs with an earlier matcher that tried every position of a name for every
+        // rule.
         assert!(decided_us < 8000.0, "{decided_us} us");
     }
 }

@@ -7,8 +7,8 @@ use larder_policy::schedule::{Days, ShortMonth, TimeOfDay, Timing};
 use larder_testkit::{property_config, scaled};
 use proptest::prelude::*;
 
-/// Zones with different kinds of clock changes: by an hour or half an hour, at night or at midnight, in
-/// either half of the year, never, or only in the past. Samoa skipped a day in 2011.
+/// Zones with different kinds of clock changes: by an hour or half an hour, at night or at
+/// midnight, in either half of the year, never, or only in the past. Samoa skipped a day in 2011.
 const ZONES: [&str; 20] = [
     "Africa/Cairo",
     "Africa/Casablanca",
@@ -86,8 +86,8 @@ fn search(wanted: DateTime, zone: &TimeZone) -> i64 {
     while zone.to_datetime(timestamp_at(at)) < wanted {
         at += QUARTER_S;
     }
-    // Search the last quarter hour minute by minute, because some zones changed their clocks at one minute
-    // past midnight.
+    // Search the last quarter hour minute by minute, because some zones changed their clocks at one
+    // minute past midnight.
     let mut minutes = (at - QUARTER_S + 60..=at).step_by(60);
     minutes
         .find(|minute| zone.to_datetime(timestamp_at(*minute)) >= wanted)
@@ -109,8 +109,8 @@ fn expected(rule: Rule, quarter: i8, zone: &TimeZone, [first, last]: [Date; 2]) 
     runs
 }
 
-/// Compares all runs from the first of `days` up to, but not including, the second. `quarter` is the time of
-/// day in quarter hours.
+/// Compares all runs from the first of `days` up to, but not including, the second. `quarter` is
+/// the time of day in quarter hours.
 fn check(name: &str, rule: Rule, quarter: i8, days: [Date; 2]) {
     let zone = TimeZone::get(name).expect(name);
     let at: TimeOfDay = format!("{}:{:02}", quarter / 4, quarter % 4 * 15)
@@ -149,8 +149,8 @@ fn runs_match_brute_force_over_many_years() {
     ];
     for (number, zone) in (0..).zip(ZONES) {
         for (rule, kind) in rules.into_iter().zip(0..) {
-            // Use 02:00 for the daily rule. The other rules cycle through the quarter hours from midnight to
-            // 04:00, when clocks usually change.
+            // Use 02:00 for the daily rule. The other rules cycle through the quarter hours from
+            // midnight to 04:00, when clocks usually change.
             let quarter = if kind == 0 {
                 8
             } else {

@@ -14,8 +14,8 @@ struct Run {
     wake_delay_ns: u64,
 }
 
-/// Runs streams that always want more bytes, at the given levels. Returns the bytes that each stream
-/// transferred.
+/// Runs streams that always want more bytes, at the given levels. Returns the bytes that each
+/// stream transferred.
 fn run_at(throttle: &mut Throttle, run: Run, streams: &[(LimitLevel, StreamClass)]) -> Vec<u64> {
     let Run {
         start,

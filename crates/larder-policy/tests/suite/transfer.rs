@@ -24,8 +24,8 @@ fn input() -> impl Strategy<Value = TransferInput> {
     ]
 }
 
-/// Returns the state after `event`: whether bytes are being transferred, or `None` once the transfer has
-/// finished.
+/// Returns the state after `event`: whether bytes are being transferred, or `None` once the
+/// transfer has finished.
 #[track_caller]
 fn apply_event(is_running: Option<bool>, event: TransferEvent) -> Option<bool> {
     let is_running = is_running.expect("no event follows a final one");

@@ -74,7 +74,8 @@ impl Device {
         }
     }
 
-    /// Adds `count` small files below `root`, eight to a folder, and returns their paths in name order.
+    /// Adds `count` small files below `root`, eight to a folder, and returns their paths in name
+    /// order.
     fn add_tree(&mut self, root: &str, count: usize, extension: &str) -> Vec<String> {
         let path = |n| format!("{root}/{:03}/{}/{}.{extension}", n / 64, n / 8 % 8, n % 8);
         let paths: Vec<String> = (0..count).map(path).collect();

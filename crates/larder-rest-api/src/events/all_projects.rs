@@ -1,7 +1,7 @@
 //! Sends the events of all projects that a user can read over a single WebSocket.
 //!
-//! One task per project reads that project's feed, just as it would for a dedicated WebSocket. A slow client
-//! applies backpressure to these tasks.
+//! One task per project reads that project's feed, just as it would for a dedicated WebSocket. A
+//! slow client applies backpressure to these tasks.
 
 use super::feed::{EventFeed, EventReader};
 use crate::Rest;
@@ -30,7 +30,8 @@ const RESYNC: &str = r#"{"events":[],"resync":true}"#;
 /// Opens a WebSocket that sends all future events to `caller`.
 ///
 /// # Errors
-/// 426 if the request is not a WebSocket handshake, 429 if the stream limit is reached, and store errors.
+/// 426 if the request is not a WebSocket handshake, 429 if the stream limit is reached, and store
+/// errors.
 pub(crate) async fn follow_all(
     rest: &Rest,
     caller: Caller,
@@ -51,7 +52,8 @@ pub(crate) async fn follow_all(
         tasks: JoinSet::new(),
         followed: Vec::new(),
     };
-    // Subscribe before responding, so that the client misses nothing that happens after the response.
+    // Subscribe before responding, so that the client misses nothing that happens after the
+    // response.
     stream.update().await?;
     Ok(upgrade.open(api, MAX_CONTROL_BYTES, move |socket| {
         stream.run(socket, messages)
@@ -79,8 +81,8 @@ struct FollowedProject {
 }
 
 impl AllProjectsStream {
-    /// Updates the followed projects to exactly the projects that the caller can now read. Returns true if
-    /// the set changed.
+    /// Updates the followed projects to exactly the projects that the caller can now read. Returns
+    /// true if the set changed.
     async fn update(&mut self) -> larder_core::Result<bool> {
         while self.tasks.try_join_next().is_some() {}
         let projects = self.rest.0.api.enter_all(&self.caller).await?;
@@ -151,7 +153,8 @@ impl AllProjectsStream {
         }
     }
 
-    /// Updates the followed projects if the caller's access has changed, and tells the client to resync.
+    /// Updates the followed projects if the caller's access has changed, and tells the client to
+    /// resync.
     async fn refresh_access(&mut self, socket: &mut Socket) -> Result<(), CloseReason> {
         let services = self.rest.0.api.services().clone();
         let caller = self.caller.clone();

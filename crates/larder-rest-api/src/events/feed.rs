@@ -1,5 +1,5 @@
-//! Reads a project's events page by page from a cursor, so that nothing has to be buffered for a slow client.
-//! A client whose cursor has expired must list the project again.
+//! Reads a project's events page by page from a cursor, so that nothing has to be buffered for a
+//! slow client. A client whose cursor has expired must list the project again.
 
 use super::page_cache::{EventPage, PageCache};
 use super::project_events::{ChangeDescriber, MAX_RENAME_SPAN, ProjectEvent, page_end};
@@ -28,8 +28,8 @@ use utoipa::ToSchema;
 const ENTRIES_PER_MESSAGE: usize = 100;
 /// A page is cut short if its paths total more than this many bytes.
 const MAX_PATH_BYTES_PER_PAGE: usize = 512 << 10;
-/// How long to wait for a shared page that is being read for another member. After that, the member reads the
-/// page on their own queue, because the request threads may be busy.
+/// How long to wait for a shared page that is being read for another member. After that, the member
+/// reads the page on their own queue, because the request threads may be busy.
 const SHARED_PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A page of a project's events.
@@ -41,8 +41,8 @@ pub(crate) struct ProjectEvents {
     cursor: String,
     /// True if more events are available now.
     more: bool,
-    /// True if events were lost, so that the client has to list the project again. Only used on a WebSocket:
-    /// a plain request gets status 409 instead.
+    /// True if events were lost, so that the client has to list the project again. Only used on a
+    /// WebSocket: a plain request gets status 409 instead.
     resync: bool,
 }
 
@@ -65,13 +65,14 @@ pub(crate) struct EventReader {
     project: String,
     /// The encryption context, which binds cursors to this user and project.
     context: String,
-    /// The thread pool queue that all members share for reading new events. If a shared page were read on one
-    /// user's queue, a busy user would delay the others.
+    /// The thread pool queue that all members share for reading new events. If a shared page were
+    /// read on one user's queue, a busy user would delay the others.
     shared_queue: UserQueue,
 }
 
 impl EventReader {
-    /// Creates a reader for `caller`, who has opened the project. The rules of the caller's device apply.
+    /// Creates a reader for `caller`, who has opened the project. The rules of the caller's device
+    /// apply.
     pub(crate) fn new(rest: &Rest, caller: &Caller, handle: &ProjectHandle) -> Result<Self> {
         Ok(Self {
             access: Arc::new(rest.0.api.read_access(caller, handle)?),
@@ -79,7 +80,8 @@ impl EventReader {
             drive: rules::filtered_drive(&handle.drive, caller)?,
             project: handle.id.clone(),
             context: format!("{}\n{}\nevents", caller.user, handle.number),
-            // This queue name cannot collide with a user's queue, because user names contain no spaces.
+            // This queue name cannot collide with a user's queue, because user names contain no
+            // spaces.
             shared_queue: rest
                 .0
                 .api
@@ -176,11 +178,11 @@ impl EventReader {
             .encrypt(&self.context, &position.0))
     }
 
-    /// Returns the page after a position, for a WebSocket. If events were lost, returns a resync page that
-    /// skips to the end of the feed.
+    /// Returns the page after a position, for a WebSocket. If events were lost, returns a resync
+    /// page that skips to the end of the feed.
     fn event_page(&self, after: &Cursor) -> Result<EventPage> {
-        // Read the counter first, so that a commit in between causes an extra check rather than a missed
-        // event.
+        // Read the counter first, so that a commit in between causes an extra check rather than a
+        // missed event.
         let commit_count = *self.access.notifications().commits.borrow();
         let page = self.page(after, ENTRIES_PER_MESSAGE);
         let resync = page
@@ -207,8 +209,8 @@ impl EventReader {
     }
 }
 
-/// Converts a feed error to a response. Corruption is reported as a gap, because the client has to list the
-/// project again in either case.
+/// Converts a feed error to a response. Corruption is reported as a gap, because the client has to
+/// list the project again in either case.
 fn feed_failure(error: Error) -> Failure {
     match error.kind() {
         ErrorKind::Conflict | ErrorKind::Corrupt => {
@@ -227,7 +229,8 @@ fn feed_failure(error: Error) -> Failure {
 pub(crate) struct EventFeed {
     reader: Arc<EventReader>,
     position: Cursor,
-    /// True once the end of the feed has been reached. Until then, reading a page may scan the whole log.
+    /// True once the end of the feed has been reached. Until then, reading a page may scan the
+    /// whole log.
     has_caught_up: bool,
 }
 
@@ -237,8 +240,8 @@ impl EventFeed {
     /// # Errors
     /// Errors of [`EventReader::position`].
     pub(crate) fn new(reader: EventReader, since: Option<&str>) -> Result<Self, Failure> {
-        // Load the cipher now. The first call may generate a key, which is too slow for the async threads
-        // that serve sockets.
+        // Load the cipher now. The first call may generate a key, which is too slow for the async
+        // threads that serve sockets.
         reader.access.services().cipher()?;
         let position = match since {
             Some(_) => reader.position(since)?,
@@ -276,15 +279,15 @@ impl EventFeed {
         Ok(page.message_without_cursor())
     }
 
-    /// Encodes the position as a cursor for the user. This fails for a removed member, who therefore receives
-    /// no message.
+    /// Encodes the position as a cursor for the user. This fails for a removed member, who
+    /// therefore receives no message.
     fn cursor(&self) -> Result<String> {
         self.reader.access.queue.check_account()?;
         self.reader.encode_cursor(&self.position)
     }
 
-    /// Returns the page after the current position. A device with selective sync rules reads its own page.
-    /// All other readers share one page per role.
+    /// Returns the page after the current position. A device with selective sync rules reads its
+    /// own page. All other readers share one page per role.
     async fn page(&self) -> Result<Arc<EventPage>> {
         let EventReader {
             access,
@@ -296,8 +299,8 @@ impl EventFeed {
         if !Arc::ptr_eq(drive, &access.drive) {
             return self.read(&access.queue).await;
         }
-        // A reader that is catching up on old events uses its own queue, so that it does not delay new events
-        // for other members.
+        // A reader that is catching up on old events uses its own queue, so that it does not delay
+        // new events for other members.
         let queue = if self.has_caught_up {
             shared_queue
         } else {

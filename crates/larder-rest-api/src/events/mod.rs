@@ -1,6 +1,6 @@
-//! Project events, for applications that follow changes.
-//! `feed` reads the events, `project_events` builds them from catalog changes, `page_cache` caches pages that
-//! members share, and `all_projects` follows several projects at once.
+//! Project events, for applications that follow changes. `feed` reads the events, `project_events`
+//! builds them from catalog changes, `page_cache` caches pages that members share, and
+//! `all_projects` follows several projects at once.
 
 mod all_projects;
 mod feed;

@@ -1,7 +1,8 @@
 //! A cache of event pages for WebSockets.
 //!
-//! Members who have the same role and see all of a project's files receive identical text, apart from the
-//! cursor, so each page is read once and shared between them. This module does no access control.
+//! Members who have the same role and see all of a project's files receive identical text, apart
+//! from the cursor, so each page is read once and shared between them. This module does no access
+//! control.
 
 use larder_core::Role;
 use larder_store::catalog::Cursor;
@@ -12,8 +13,9 @@ use tokio::sync::{OnceCell, watch};
 
 /// Maximum number of cached pages across all projects. Their text takes at most 32 MiB.
 const MAX_PAGES: usize = 32;
-/// Maximum size of a cached page's text. `feed` ends a page after 512 KiB of paths, so nearly all pages are
-/// smaller. However, the paths of a single change can exceed that, and so can their JSON encoding.
+/// Maximum size of a cached page's text. `feed` ends a page after 512 KiB of paths, so nearly all
+/// pages are smaller. However, the paths of a single change can exceed that, and so can their JSON
+/// encoding.
 const MAX_PAGE_BYTES: usize = 1 << 20;
 
 /// One page of a project's events.
@@ -36,8 +38,8 @@ impl EventPage {
         self.events == "[]" && !self.more && !self.resync
     }
 
-    /// Builds the message for one user, with that user's base64url `cursor`. It has the same fields as
-    /// `ProjectEvents`.
+    /// Builds the message for one user, with that user's base64url `cursor`. It has the same fields
+    /// as `ProjectEvents`.
     pub(super) fn message(&self, cursor: &str) -> String {
         let Self {
             events,
@@ -73,15 +75,16 @@ struct CachedPage {
 }
 
 impl PageCache {
-    /// Returns the shared page that follows `after` for readers with `role`. `commits` is the project's
-    /// commit counter.
+    /// Returns the shared page that follows `after` for readers with `role`. `commits` is the
+    /// project's commit counter.
     pub(super) fn get_or_insert(
         &self,
         commits: &watch::Sender<u64>,
         after: &Cursor,
         role: Role,
     ) -> SharedPage {
-        // Only an empty page can become stale. If a page has events, later ones belong to the next page.
+        // Only an empty page can become stale. If a page has events, later ones belong to the next
+        // page.
         let is_outdated =
             |page: &Arc<EventPage>| page.is_empty() && page.commit_count != *commits.borrow();
         let mut pages = self.0.lock();
@@ -106,8 +109,8 @@ impl PageCache {
         page
     }
 
-    /// Evicts a page that turned out to be too large to cache. Members who are already waiting for it still
-    /// share it.
+    /// Evicts a page that turned out to be too large to cache. Members who are already waiting for
+    /// it still share it.
     pub(super) fn evict_if_large(&self, page: &SharedPage) {
         if page
             .get()

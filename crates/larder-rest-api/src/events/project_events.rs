@@ -1,8 +1,8 @@
 //! Turns low-level change feed entries into user-facing events about paths and members.
 //!
-//! Each feed entry concerns one name or one node, so a rename takes two entries, and a new file with
-//! attributes takes several. An event describes the current state, so clients can safely apply it twice or
-//! late.
+//! Each feed entry concerns one name or one node, so a rename takes two entries, and a new file
+//! with attributes takes several. An event describes the current state, so clients can safely apply
+//! it twice or late.
 
 use crate::values::author::change_author;
 use crate::values::entry::FileDescriber;
@@ -17,9 +17,9 @@ use serde::Serialize;
 use std::collections::HashMap;
 use utoipa::ToSchema;
 
-/// The feed reports a rename as two entries: the old name is removed, then the new name is added. The second
-/// is at most this many entries after the first. In between, the file that the rename replaces may be
-/// unlinked.
+/// The feed reports a rename as two entries: the old name is removed, then the new name is added.
+/// The second is at most this many entries after the first. In between, the file that the rename
+/// replaces may be unlinked.
 pub(super) const MAX_RENAME_SPAN: usize = 3;
 
 /// The type of an event.
@@ -75,8 +75,8 @@ pub(crate) struct ProjectEvent {
     pub(super) by: Option<ChangeAuthor>,
 }
 
-/// Returns how many of `changes` belong to a page of `limit` entries. A page that would end in the middle of
-/// a rename is extended to include the whole rename.
+/// Returns how many of `changes` belong to a page of `limit` entries. A page that would end in the
+/// middle of a rename is extended to include the whole rename.
 pub(super) fn page_end(changes: &[CatalogChange], limit: usize) -> usize {
     let mut end = limit.min(changes.len());
     let mut index = end.saturating_sub(MAX_RENAME_SPAN);
@@ -184,8 +184,8 @@ impl ChangeDescriber<'_> {
             }
             let previous = index.checked_sub(1).map(|previous| &changes[previous]);
             let mut event = match change {
-                // A file created through a mount appears twice with the same name: once as a draft, and again
-                // when it gets its content.
+                // A file created through a mount appears twice with the same name: once as a draft,
+                // and again when it gets its content.
                 CatalogChange::Linked { .. } if previous == Some(change) => None,
                 // These attributes were set as part of the preceding name or content change.
                 CatalogChange::Attrs(node) if previous.and_then(node_of) == Some(*node) => None,
@@ -315,8 +315,9 @@ impl ChangeDescriber<'_> {
         }
     }
 
-    /// Returns the path of a directory entry, even inside a deleted folder. Returns `None` if the folder is
-    /// still a draft or has been purged, or if the rules of the reader's device hide the path.
+    /// Returns the path of a directory entry, even inside a deleted folder. Returns `None` if the
+    /// folder is still a draft or has been purged, or if the rules of the reader's device hide the
+    /// path.
     fn path(&self, folder: NodeId, name: &Name, kind: NodeKind) -> Result<Option<DrivePath>> {
         let mut names = vec![name.clone()];
         let mut ancestor = folder;

@@ -1,7 +1,8 @@
 //! Zip archives of selected files.
 //!
-//! Thousands of paths do not fit in a URL, so the client posts them first and gets back a short download URL.
-//! The WebDAV frontend generates the archive while streaming it. See `larder-server/src/archives.rs`.
+//! Thousands of paths do not fit in a URL, so the client posts them first and gets back a short
+//! download URL. The WebDAV frontend generates the archive while streaming it. See
+//! `larder-server/src/archives.rs`.
 
 use crate::call::ApiCall;
 use crate::reply::{HandlerResult, Reply};
@@ -33,8 +34,8 @@ pub(crate) struct NewArchive {
 /// An archive that can be downloaded.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ArchiveLink {
-    /// The path of the download URL on this server. It stays valid until the server restarts, or until 64
-    /// more archives have been requested.
+    /// The path of the download URL on this server. It stays valid until the server restarts, or
+    /// until 64 more archives have been requested.
     address: String,
 }
 
@@ -92,15 +93,16 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     Ok(Reply::ok(&ArchiveLink { address }))
 }
 
-/// Responds to a request for an unknown archive. The server routes requests for known archives to WebDAV.
+/// Responds to a request for an unknown archive. The server routes requests for known archives to
+/// WebDAV.
 pub(crate) fn not_found(_: &ApiCall) -> HandlerResult {
     Err(Error::not_found("this archive")
         .with_hint("request a new one")
         .into())
 }
 
-/// Sorts the paths and drops those inside a folder that is also selected. Returns `None` if there are no
-/// paths, or if the project root is selected.
+/// Sorts the paths and drops those inside a folder that is also selected. Returns `None` if there
+/// are no paths, or if the project root is selected.
 fn normalize_selection(mut paths: Vec<DrivePath>) -> Option<ArchiveSelection> {
     paths.sort();
     paths.dedup_by(|path, previous| previous.contains(path));

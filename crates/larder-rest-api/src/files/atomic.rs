@@ -9,8 +9,8 @@ use larder_store::Durability;
 /// Applies `changes` in one commit, and returns the result of each.
 ///
 /// # Errors
-/// The error of the first change that is rejected. `Invalid` if one change's path is inside another's, and
-/// `Conflict` if the same files are changed concurrently.
+/// The error of the first change that is rejected. `Invalid` if one change's path is inside
+/// another's, and `Conflict` if the same files are changed concurrently.
 pub(super) fn apply(
     drive: &Drive,
     actor: &Actor,
@@ -37,8 +37,8 @@ pub(super) fn apply(
         .collect()
 }
 
-/// Checks that the changes are independent, because they were all planned against the tree as it was before
-/// any of them.
+/// Checks that the changes are independent, because they were all planned against the tree as it
+/// was before any of them.
 fn check_disjoint(planned: &[PlannedChange]) -> Result<()> {
     let mut paths = Vec::new();
     for PlannedChange { path, to, .. } in planned {

@@ -1,4 +1,5 @@
-//! Lists the deleted files of a whole project by path, time and author, and restores many of them at once.
+//! Lists the deleted files of a whole project by path, time and author, and restores many of them
+//! at once.
 
 use super::drive_call::DriveCall;
 use super::folder::ENTRY_BYTES;
@@ -58,7 +59,8 @@ pub(crate) struct DeletionsToRestore {
     ids: Vec<String>,
 }
 
-/// Lists what was deleted from the folder in the query or, with `recursive`, anywhere at or under it.
+/// Lists what was deleted from the folder in the query or, with `recursive`, anywhere at or under
+/// it.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let query = call.query()?;
     if query.flag("recursive")? {

@@ -71,8 +71,8 @@ impl AppliedChange {
         }
     }
 
-    /// Returns the result for a change that an earlier attempt of the request already made. Only the status
-    /// is known.
+    /// Returns the result for a change that an earlier attempt of the request already made. Only
+    /// the status is known.
     pub(super) fn already_applied(request: &FileChange) -> Self {
         let status = match request.op {
             Operation::Add | Operation::Mkdir | Operation::Copy => 201,
@@ -88,8 +88,8 @@ impl AppliedChange {
         }
     }
 
-    /// Adds the version of the node that was just changed, if `is_unchanged` confirms that the node still
-    /// reflects this change. Errors are ignored, because the change has already been made.
+    /// Adds the version of the node that was just changed, if `is_unchanged` confirms that the node
+    /// still reflects this change. Errors are ignored, because the change has already been made.
     fn with_version(self, drive: &Drive, is_unchanged: impl Fn(&Node) -> bool) -> Self {
         let current = self
             .id
@@ -195,11 +195,11 @@ impl<'a> Change<'a> {
     /// Applies the change.
     ///
     /// # Errors
-    /// `Exists`, `NotFound` and other reasons for rejecting the change. `Conflict` if the version differs
-    /// from the one that the client read.
+    /// `Exists`, `NotFound` and other reasons for rejecting the change. `Conflict` if the version
+    /// differs from the one that the client read.
     pub(super) fn apply(&self) -> Result<AppliedChange> {
-        // Without a version the change is unconditional, so retry it after a conflict. Also retry if another
-        // writer takes the alternative name that was chosen.
+        // Without a version the change is unconditional, so retry it after a conflict. Also retry
+        // if another writer takes the alternative name that was chosen.
         let should_retry = |error: &Error| match error.kind() {
             ErrorKind::Conflict => self.request.if_version.is_none(),
             ErrorKind::Exists => self.request.on_conflict == Some(OnConflict::KeepBoth),
@@ -376,8 +376,8 @@ impl<'a> Change<'a> {
         let mut ops = Vec::new();
         let replace = match dest.existing_node.map(|old| old.id) {
             None => Replace::Nothing,
-            // Renaming onto another hard link to the same file would keep both names, so unlink the target
-            // first.
+            // Renaming onto another hard link to the same file would keep both names, so unlink the
+            // target first.
             Some(old) if old == node.id => {
                 ops.push(Op::Unlink {
                     parent: dest.location.0,
@@ -416,7 +416,8 @@ impl<'a> Change<'a> {
         let (from, node) = self.resolve_existing(path)?;
         let is_move = self.request.op == Operation::Rename;
         if is_move {
-            // Check the locks up front. Otherwise, a lock on the source would only be noticed after copying.
+            // Check the locks up front. Otherwise, a lock on the source would only be noticed after
+            // copying.
             self.drive.locks().check(self.actor, from.0, false)?;
             self.drive.locks().check(self.actor, node.id, true)?;
         }
@@ -432,8 +433,8 @@ impl<'a> Change<'a> {
             replace,
             expect: vec![dest.precondition()],
         };
-        // The operation ID (the idempotency key) goes on a change's last commit. For a move, that is the
-        // commit that deletes the source, not the copy.
+        // The operation ID (the idempotency key) goes on a change's last commit. For a move, that
+        // is the commit that deletes the source, not the copy.
         let op_id = self.actor.op_id.filter(|_| !is_move);
         let dest_actor = Actor {
             op_id,
@@ -450,8 +451,9 @@ impl<'a> Change<'a> {
         if is_move {
             let copied = NodeSnapshot::new(&dest_project.drive, copy, dest.location)?;
             if let Err(error) = source.remove(self.actor) {
-                // Roll back the copy only if the source still exists, because some errors occur after the
-                // source was already deleted. The copy is also kept if another user has changed it.
+                // Roll back the copy only if the source still exists, because some errors occur
+                // after the source was already deleted. The copy is also kept if another user has
+                // changed it.
                 if dest.existing_node.is_none() && source.still_exists() {
                     let _ = copied.remove(&dest_actor);
                 }
@@ -475,17 +477,17 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Resolves the location for a new path in a project, creating parent folders if the client requested
-    /// that.
+    /// Resolves the location for a new path in a project, creating parent folders if the client
+    /// requested that.
     ///
     /// # Errors
-    /// `Exists` if the path is taken, `NotFound` or `NotADirectory` for its parent, and `Invalid` for the
-    /// root.
+    /// `Exists` if the path is taken, `NotFound` or `NotADirectory` for its parent, and `Invalid`
+    /// for the root.
     fn new_location(&self, dest_project: &ProjectHandle, path: &DrivePath) -> Result<NewLocation> {
         let (folder, wanted) = split(path)?;
         if self.request.parents == Some(true) {
-            // Create the folders without the operation ID (the idempotency key), which is reserved for the
-            // change's last commit.
+            // Create the folders without the operation ID (the idempotency key), which is reserved
+            // for the change's last commit.
             let actor = Actor {
                 op_id: None,
                 ..actor(dest_project, self.writer.caller)
@@ -518,8 +520,8 @@ impl<'a> Change<'a> {
     /// Returns the node at a path, with its parent folder and name.
     ///
     /// # Errors
-    /// `NotFound` if there is none, `Conflict` if its version differs from the one that the client read, and
-    /// `Invalid` for the root.
+    /// `NotFound` if there is none, `Conflict` if its version differs from the one that the client
+    /// read, and `Invalid` for the root.
     fn resolve_existing(&self, path: &DrivePath) -> Result<(Location, Node)> {
         let (folder, name) = split(path)?;
         let location = (self.drive.resolve(&folder)?.id, name.clone());
@@ -543,8 +545,8 @@ impl<'a> Change<'a> {
         [name].into_iter().chain(version).collect()
     }
 
-    /// Stores the content. The result includes the file's version, unless someone else has replaced the file
-    /// since.
+    /// Stores the content. The result includes the file's version, unless someone else has replaced
+    /// the file since.
     fn write(
         &self,
         status: u16,
@@ -608,8 +610,8 @@ fn already_exists(path: &DrivePath) -> Error {
     Error::exists(format!("{path} already exists"))
 }
 
-/// Returns the actor for creating a node. The node gets the uid and gid of the drive's root, because the user
-/// has no account on this machine.
+/// Returns the actor for creating a node. The node gets the uid and gid of the drive's root,
+/// because the user has no account on this machine.
 fn with_root_owner(drive: &Drive, actor: &Actor) -> Result<Actor> {
     let Node { uid, gid, .. } = drive.node(NodeId::ROOT)?;
     Ok(Actor {

@@ -1,5 +1,5 @@
-//! Finds files and folders across all of a caller's projects: by words in their name, by recency, or
-//! because the caller has starred them.
+//! Finds files and folders across all of a caller's projects: by words in their name, by recency,
+//! or because the caller has starred them.
 
 use super::{actor, open_named_project, open_project};
 use crate::call::ApiCall;
@@ -27,8 +27,8 @@ const MATCH_BATCH_SIZE: usize = 500;
 const DEFAULT_LIMIT: usize = 50;
 /// Maximum number of entries per response.
 const MAX_LIMIT: usize = 1000;
-/// The kinds of files that a search can filter by. A document is a text file, spreadsheet, presentation or
-/// PDF.
+/// The kinds of files that a search can filter by. A document is a text file, spreadsheet,
+/// presentation or PDF.
 const KINDS: [&str; 5] = ["folder", "image", "video", "audio", "document"];
 
 /// The parameters of a search.
@@ -68,11 +68,11 @@ pub(crate) struct PlacedEntry {
 /// The results of a search.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct FoundFiles {
-    /// The matches. Names that start with the search text come first, and within each group the most recently
-    /// changed come first.
+    /// The matches. Names that start with the search text come first, and within each group the
+    /// most recently changed come first.
     items: Vec<PlacedEntry>,
-    /// The total number of matches. Null if there are more than 2,000, in which case only the first 2,000
-    /// were ranked.
+    /// The total number of matches. Null if there are more than 2,000, in which case only the first
+    /// 2,000 were ranked.
     total: Option<usize>,
 }
 
@@ -232,8 +232,8 @@ pub(crate) fn recent(call: &ApiCall) -> HandlerResult {
                 .map(|found| (handles.len(), found)),
         );
         handles.push(project);
-        // Truncate after each project, because keeping all results for many projects would take too much
-        // memory.
+        // Truncate after each project, because keeping all results for many projects would take too
+        // much memory.
         found.sort_by_key(|(_, found)| Reverse(found.node.ctime));
         found.truncate(limit);
     }
@@ -247,8 +247,8 @@ pub(crate) fn recent(call: &ApiCall) -> HandlerResult {
     }))
 }
 
-/// Builds the response entries for `found`, where each match is paired with the index of its project in
-/// `handles`.
+/// Builds the response entries for `found`, where each match is paired with the index of its
+/// project in `handles`.
 fn describe(
     call: &ApiCall,
     handles: &[ProjectHandle],

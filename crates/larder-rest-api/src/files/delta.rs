@@ -54,19 +54,20 @@ pub(crate) struct FileChange {
     pub(super) to: Option<String>,
     /// The ID or name of the destination project, if the new path is in another project.
     pub(super) to_project: Option<String>,
-    /// What to do if the new path is taken: reject the change (`fail`, the default), replace the existing
-    /// file (`replace`), or give the new file a name such as `plan (2).txt` (`keep_both`). `mkdir` never
-    /// replaces a folder: with `replace`, it keeps the existing one.
+    /// What to do if the new path is taken: reject the change (`fail`, the default), replace the
+    /// existing file (`replace`), or give the new file a name such as `plan (2).txt` (`keep_both`).
+    /// `mkdir` never replaces a folder: with `replace`, it keeps the existing one.
     #[schema(schema_with = on_conflict)]
     pub(super) on_conflict: Option<OnConflict>,
     /// Whether to create any missing parent folders of the new path.
     pub(super) parents: Option<bool>,
-    /// Reject the change unless the file or folder has this version. Not allowed for `add` and `mkdir`.
+    /// Reject the change unless the file or folder has this version. Not allowed for `add` and
+    /// `mkdir`.
     pub(super) if_version: Option<u64>,
     /// The entire content in base64, for `add` and `update`.
     pub(super) content: Option<String>,
-    /// A fully received upload to use instead of `content`. It must have been started with `publish` set to
-    /// false, and this change completes it.
+    /// A fully received upload to use instead of `content`. It must have been started with
+    /// `publish` set to false, and this change completes it.
     pub(super) upload_id: Option<String>,
     /// The modification time, for `add` and `update`. Defaults to the time of the change.
     pub(super) modified_at: Option<String>,

@@ -1,8 +1,8 @@
-//! API requests that need only a drive, not user accounts. The CLI can therefore run them against a device's
-//! mirror, even offline, or through a mount.
+//! API requests that need only a drive, not user accounts. The CLI can therefore run them against a
+//! device's mirror, even offline, or through a mount.
 //!
-//! Users of a mount are subject to POSIX ownership and permissions. They may undo changes wherever they can
-//! write, but must not learn anything about files that they cannot read.
+//! Users of a mount are subject to POSIX ownership and permissions. They may undo changes wherever
+//! they can write, but must not learn anything about files that they cannot read.
 //!
 //! See `docs/decisions/0180-commands-call-the-rest-api.md`.
 
@@ -15,8 +15,8 @@ use larder_core::{DrivePath, Error, Node, NodeId, Result};
 use larder_drive::{Actor, Drive, RestorePoint};
 use larder_services::{Caller, ProjectHandle, Services};
 
-/// Maximum total length of the strings in one page of results that is sent through a mount. A response
-/// through a mount is limited to 64 KiB, and the margin allows for unusually long names.
+/// Maximum total length of the strings in one page of results that is sent through a mount. A
+/// response through a mount is limited to 64 KiB, and the margin allows for unusually long names.
 const MOUNT_PAGE_BYTES: usize = 16 << 10;
 
 /// A call on a single drive.
@@ -25,10 +25,11 @@ pub(crate) struct DriveCall<'a> {
     pub(crate) body: &'a [u8],
     pub(crate) drive: &'a Drive,
     pub(crate) actor: Actor,
-    /// The server's services, the project, and the calling member. `None` for a command on a local drive.
+    /// The server's services, the project, and the calling member. `None` for a command on a local
+    /// drive.
     pub(crate) member: Option<(&'a Services, &'a ProjectHandle, &'a Caller)>,
-    /// The local user, if the call came through a mount. Any handler that such a user can reach must call the
-    /// permission checks that `MountUser` provides.
+    /// The local user, if the call came through a mount. Any handler that such a user can reach
+    /// must call the permission checks that `MountUser` provides.
     pub(crate) mount_user: Option<MountUser<'a>>,
 }
 
@@ -81,15 +82,15 @@ impl<'a> DriveCall<'a> {
 pub struct MountUser<'a> {
     /// The file or folder that the kernel has confirmed the user can write to.
     pub node: NodeId,
-    /// Returns true for nodes that the user may read. This is needed because a path's history includes every
-    /// node that was ever at that path, and anyone who can write to a folder can move other users' private
-    /// files out of it.
+    /// Returns true for nodes that the user may read. This is needed because a path's history
+    /// includes every node that was ever at that path, and anyone who can write to a folder can
+    /// move other users' private files out of it.
     pub may_read: &'a dyn Fn(&Node) -> bool,
 }
 
 impl MountUser<'_> {
-    /// Checks that `path` resolves to `self.node`, and returns that node. If `path` does not exist, that node
-    /// must be the nearest existing ancestor of `path`, and this returns `None`.
+    /// Checks that `path` resolves to `self.node`, and returns that node. If `path` does not exist,
+    /// that node must be the nearest existing ancestor of `path`, and this returns `None`.
     pub(super) fn check_location(&self, drive: &Drive, path: &DrivePath) -> Result<Option<Node>> {
         let mut current = path.clone();
         let found = loop {
@@ -127,8 +128,8 @@ impl MountUser<'_> {
 
     /// Checks that the user may restore an earlier state of `path` in place.
     ///
-    /// Returns a restore point that identifies the state by its version number, because the user could
-    /// otherwise swap in a different history for the path between the check and the restore.
+    /// Returns a restore point that identifies the state by its version number, because the user
+    /// could otherwise swap in a different history for the path between the check and the restore.
     pub(super) fn check_restore(
         &self,
         drive: &Drive,
@@ -146,11 +147,13 @@ impl MountUser<'_> {
         if current
             .is_some_and(|node| node.id != state.node.id && (node.nlink > 1 || !node.is_file()))
         {
-            // The user may only be allowed to write to the file, but this restore would change its folder.
+            // The user may only be allowed to write to the file, but this restore would change its
+            // folder.
             return Err(requires_root_error("only root may replace a link"));
         }
         let is_allowed = if state.node.is_folder() {
-            // Only allow undeleting the folder as it is. Any other restore may copy files from elsewhere.
+            // Only allow undeleting the folder as it is. Any other restore may copy files from
+            // elsewhere.
             state.node.nlink == 0 && !matches!(point, RestorePoint::At(_))
         } else {
             (self.may_read)(&state.node)

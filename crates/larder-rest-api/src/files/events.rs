@@ -1,5 +1,5 @@
-//! The endpoints that return a project's events, or stream them over a WebSocket. They only open the project.
-//! The crate's top-level `events` module reads and builds the events.
+//! The endpoints that return a project's events, or stream them over a WebSocket. They only open
+//! the project. The crate's top-level `events` module reads and builds the events.
 
 use crate::Rest;
 use crate::call::ApiCall;
@@ -31,8 +31,8 @@ pub(crate) fn needs_socket(_: &ApiCall) -> HandlerResult {
     Err(notifications::upgrade_required())
 }
 
-/// Opens a WebSocket that sends a project's events after a cursor. If the path names no project, the
-/// WebSocket sends future events from all projects.
+/// Opens a WebSocket that sends a project's events after a cursor. If the path names no project,
+/// the WebSocket sends future events from all projects.
 pub(crate) async fn follow(
     call: ApiCall,
     queue: &UserQueue,

@@ -1,8 +1,8 @@
-//! Lists a folder page by page in the order that the client requests, and looks up paths. `larder-drive` does
-//! the sorting.
+//! Lists a folder page by page in the order that the client requests, and looks up paths.
+//! `larder-drive` does the sorting.
 //!
-//! Everything that affects the order must be part of the filter string that is passed to `PageRequest`, so
-//! that a cursor is only valid for one order.
+//! Everything that affects the order must be part of the filter string that is passed to
+//! `PageRequest`, so that a cursor is only valid for one order.
 
 use super::{open_project, parse_path, past};
 use crate::call::ApiCall;
@@ -51,7 +51,8 @@ pub(crate) const PARAMETERS: [Parameter; 9] = [
 /// One page of a folder listing.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct FolderPage {
-    /// The entries. Any page may have fewer than requested, or none at all, even if it is not the last.
+    /// The entries. Any page may have fewer than requested, or none at all, even if it is not the
+    /// last.
     items: Vec<FileEntry>,
     /// The cursor for the next page. Null on the last page.
     next_cursor: Option<String>,
@@ -61,8 +62,8 @@ pub(crate) struct FolderPage {
     offset: usize,
 }
 
-/// Maximum number of entries in a folder that has to be read in full for each page. That is the case for
-/// point-in-time and folders-only listings.
+/// Maximum number of entries in a folder that has to be read in full for each page. That is the
+/// case for point-in-time and folders-only listings.
 const MAX_FULL_SCAN_ENTRIES: usize = 100_000;
 
 /// Maximum body size for a path lookup, in bytes.
@@ -126,8 +127,8 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     list_below(call, &handle.drive, NodeId::ROOT, describer)
 }
 
-/// Like [`list`], but paths are relative to `root`. Only an endpoint that passes the project root may accept
-/// the `at` parameter.
+/// Like [`list`], but paths are relative to `root`. Only an endpoint that passes the project root
+/// may accept the `at` parameter.
 pub(crate) fn list_below(
     call: &ApiCall,
     drive: &Drive,

@@ -1,7 +1,8 @@
 //! Short-lived locks for in-browser editors.
 //!
-//! Such a lock applies to all other users on every frontend. It expires on its own, because a browser tab can
-//! be closed at any moment. It never shortens or releases a lock that another application has taken.
+//! Such a lock applies to all other users on every frontend. It expires on its own, because a
+//! browser tab can be closed at any moment. It never shortens or releases a lock that another
+//! application has taken.
 //!
 //! A project's owners can also break the locks of any user or application.
 
@@ -71,8 +72,8 @@ pub(crate) fn release(call: &ApiCall) -> HandlerResult {
 
 /// Breaks all locks that prevent changes to the path in the query.
 pub(crate) fn break_all(call: &ApiCall) -> HandlerResult {
-    // Require read access, because the response contains file paths, which admins may not see unless they are
-    // members.
+    // Require read access, because the response contains file paths, which admins may not see
+    // unless they are members.
     break_all_on_drive(&DriveCall::in_project(
         call,
         &open_project(call, ProjectAction::Read)?,
@@ -113,8 +114,8 @@ pub(crate) fn break_all_on_drive(call: &DriveCall<'_>) -> HandlerResult {
     }))
 }
 
-/// Returns the lock that `user` holds on a file, if it is of the kind that lets all of that user's clients
-/// keep writing.
+/// Returns the lock that `user` holds on a file, if it is of the kind that lets all of that user's
+/// clients keep writing.
 fn find_user_lock(drive: &Drive, file: NodeId, user: &str) -> Option<Lock> {
     drive
         .locks()

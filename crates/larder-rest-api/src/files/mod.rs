@@ -1,8 +1,9 @@
-//! A project's files over REST: metadata, batched changes, paginated folder listings, deleted files, earlier
-//! versions, and events. Requests for file content are routed to WebDAV by the server.
+//! A project's files over REST: metadata, batched changes, paginated folder listings, deleted
+//! files, earlier versions, and events. Requests for file content are routed to WebDAV by the
+//! server.
 //! - `archives` keeps track of the files selected for a zip archive.
-//! - `update` applies batches of changes. `delta` is one change as clients send it, and `change` applies it.
-//!   `atomic` applies several in one commit, each as a `planned_change`.
+//! - `update` applies batches of changes. `delta` is one change as clients send it, and `change`
+//!   applies it. `atomic` applies several in one commit, each as a `planned_change`.
 //! - `folder` lists a folder in any order.
 //! - `trash`, `bulk_restore`, `versions` and `past` expose the history.
 //! - `locks` takes locks for in-browser editors, and breaks any application's locks.
@@ -72,9 +73,9 @@ pub(super) const PARAMETERS: [Parameter; 6] = [
 
 /// Returns the metadata of a file or folder.
 pub(crate) fn metadata(call: &ApiCall) -> HandlerResult {
-    // The server sends requests for content to WebDAV, so a request only gets here if it has `meta` or
-    // accepts JSON. The flags therefore do not affect the response, and are only parsed to reject invalid
-    // values.
+    // The server sends requests for content to WebDAV, so a request only gets here if it has `meta`
+    // or accepts JSON. The flags therefore do not affect the response, and are only parsed to
+    // reject invalid values.
     let query = call.query()?;
     query.flag("meta")?;
     query.flag("zip")?;
@@ -91,8 +92,8 @@ pub(crate) fn metadata(call: &ApiCall) -> HandlerResult {
     }))
 }
 
-/// Opens the project named in the path, or a view of its past. For a device with selective sync, the drive is
-/// filtered by the device's rules, as it is over WebDAV.
+/// Opens the project named in the path, or a view of its past. For a device with selective sync,
+/// the drive is filtered by the device's rules, as it is over WebDAV.
 pub(super) fn open_project(
     call: &ApiCall,
     action: ProjectAction,
@@ -119,8 +120,8 @@ pub(super) fn open_named_project(
     Ok(ProjectHandle { drive, ..handle })
 }
 
-/// Returns the caller as a drive actor. The actor has no lock tokens, so other applications' locks block its
-/// changes.
+/// Returns the caller as a drive actor. The actor has no lock tokens, so other applications' locks
+/// block its changes.
 pub(crate) fn actor(handle: &ProjectHandle, caller: &Caller) -> Actor {
     let is_owner = handle.role == Role::Owner;
     let device = caller.device();
@@ -131,8 +132,8 @@ pub(crate) fn actor(handle: &ProjectHandle, caller: &Caller) -> Actor {
     }
 }
 
-/// Parses the file path at the end of a URL. Some clients percent-encode the slashes, which is unambiguous
-/// because a name cannot contain one.
+/// Parses the file path at the end of a URL. Some clients percent-encode the slashes, which is
+/// unambiguous because a name cannot contain one.
 ///
 /// # Errors
 /// 400 if a name is invalid or the path is too deep.

@@ -47,8 +47,8 @@ pub(crate) struct FolderMoment {
     by: ChangeAuthor,
 }
 
-/// Returns the past state of a file that a content request with this URL asks for, or `None` for the current
-/// state.
+/// Returns the past state of a file that a content request with this URL asks for, or `None` for
+/// the current state.
 ///
 /// # Errors
 /// `Invalid` for an unknown parameter or an invalid value. The REST API reports the details.

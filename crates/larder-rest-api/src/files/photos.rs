@@ -73,7 +73,8 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         .fill(read, Ok)
 }
 
-/// Returns up to `limit` positions that follow `after`, each with the index of its project in `handles`.
+/// Returns up to `limit` positions that follow `after`, each with the index of its project in
+/// `handles`.
 fn merge_timelines(
     handles: &[ProjectHandle],
     after: Option<&Position>,

@@ -1,5 +1,5 @@
-//! A change that has been validated but not yet committed. `change` plans it, and `atomic` commits several at
-//! once.
+//! A change that has been validated but not yet committed. `change` plans it, and `atomic` commits
+//! several at once.
 
 use larder_core::{DrivePath, Location, Node};
 use larder_store::{Expect, Op};

@@ -1,6 +1,7 @@
 //! Deleted files: lists them folder by folder, restores them, and deletes them permanently.
 //!
-//! A deleted file's ID is encrypted, so that it is only valid in its own project and for this purpose.
+//! A deleted file's ID is encrypted, so that it is only valid in its own project and for this
+//! purpose.
 
 use super::drive_call::DriveCall;
 use super::folder::ENTRY_BYTES;
@@ -17,7 +18,8 @@ use larder_rest_proto::{DeletedFile, FileType, RestoredFile, time};
 use larder_services::{ProjectAction, ProjectHandle, RecordPage, Services};
 use larder_store::catalog::{Author, Deleted, RecordCursor};
 
-/// Maximum total length of the problems in the response to a restore, which is stored with its idempotency key.
+/// Maximum total length of the problems in the response to a restore, which is stored with its
+/// idempotency key.
 const MAX_PROBLEM_TEXT_BYTES: usize = 8 << 10;
 
 /// Describes a deleted file, leaving out `id` and `items`, which only a server can provide.
@@ -196,8 +198,8 @@ fn encryption_context(handle: &ProjectHandle) -> String {
     format!("{}\ndeleted", handle.number)
 }
 
-/// Encodes a deletion: the parent ID, node ID and time as big-endian integers, then the `had_other_links`
-/// flag, and then the name.
+/// Encodes a deletion: the parent ID, node ID and time as big-endian integers, then the
+/// `had_other_links` flag, and then the name.
 fn encode_deletion(deletion: &Deleted) -> Vec<u8> {
     let numbers = [deletion.parent.0, deletion.node.0, deletion.at.0 as u64].map(u64::to_be_bytes);
     [

@@ -1,11 +1,12 @@
-//! Applies a batch of changes. `delta` is one change as the client sends it, and `change` applies it.
+//! Applies a batch of changes. `delta` is one change as the client sends it, and `change` applies
+//! it.
 //!
-//! Each change is a separate commit, and a rejected change does not stop the others, unless the client
-//! requests an atomic batch.
+//! Each change is a separate commit, and a rejected change does not stop the others, unless the
+//! client requests an atomic batch.
 //!
-//! If a client retries an interrupted request with the same `Idempotency-Key`, the commits are recognized by
-//! their IDs, so no change is applied twice. Rejected changes that precede the last applied one are not
-//! attempted again.
+//! If a client retries an interrupted request with the same `Idempotency-Key`, the commits are
+//! recognized by their IDs, so no change is applied twice. Rejected changes that precede the last
+//! applied one are not attempted again.
 
 use super::change::{AppliedChange, Change, Writer};
 use super::delta::{FileChange, Operation};
@@ -35,9 +36,9 @@ const MAX_CHANGES: usize = 1000;
 pub(crate) struct FileChanges {
     /// 1 to 1,000 changes, which are applied in order.
     deltas: Vec<FileChange>,
-    /// Whether to apply all changes in one commit, or none of them. If one change is rejected, the whole
-    /// request fails with its error. Only supported for `delete` and `rename` within the project, and no path
-    /// may be inside another.
+    /// Whether to apply all changes in one commit, or none of them. If one change is rejected, the
+    /// whole request fails with its error. Only supported for `delete` and `rename` within the
+    /// project, and no path may be inside another.
     atomic: Option<bool>,
 }
 
@@ -48,8 +49,8 @@ pub(crate) struct FileResults {
     results: Vec<FileResult>,
 }
 
-/// The result of one change. Fields are null if the change was rejected, or if it was applied by an earlier
-/// request with the same Idempotency-Key.
+/// The result of one change. Fields are null if the change was rejected, or if it was applied by an
+/// earlier request with the same Idempotency-Key.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct FileResult {
     /// The HTTP status that the change would have on its own: 200, 201 or 204 if it was applied.
@@ -128,7 +129,8 @@ impl FileResult {
 /// Applies the changes in the request.
 pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let changes = call.json::<FileChanges>();
-    // Copying out only reads this project. Its past, which `Access::open_project` rejects, is not a source.
+    // Copying out only reads this project. Its past, which `Access::open_project` rejects, is not a
+    // source.
     let only_reads = changes
         .as_ref()
         .is_ok_and(|changes| !changes.deltas.is_empty() && changes.deltas.iter().all(is_copy_out))
@@ -174,7 +176,8 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     })
 }
 
-/// Returns true for a copy that names its destination project, where write access is checked separately.
+/// Returns true for a copy that names its destination project, where write access is checked
+/// separately.
 fn is_copy_out(delta: &FileChange) -> bool {
     delta.op == Operation::Copy && delta.to_project.is_some()
 }
@@ -236,8 +239,8 @@ impl Batch<'_> {
             caller,
         } = self.writer;
         if let (Operation::Copy, Some(project)) = (delta.op, &delta.to_project) {
-            // A copy to another project is committed there. If the caller has since lost access to that
-            // project, treat the change as not applied.
+            // A copy to another project is committed there. If the caller has since lost access to
+            // that project, treat the change as not applied.
             let dest_project =
                 services
                     .access()
@@ -249,8 +252,8 @@ impl Batch<'_> {
         handle.drive.catalog().is_applied(op_id)
     }
 
-    /// Returns the number of changes that an earlier attempt already applied or rejected, which is everything
-    /// up to the last one that it applied.
+    /// Returns the number of changes that an earlier attempt already applied or rejected, which is
+    /// everything up to the last one that it applied.
     fn settled_count(&self, deltas: &[FileChange]) -> Result<usize> {
         let Some(ids) = self.ids else { return Ok(0) };
         for (index, delta) in deltas.iter().enumerate().rev() {

@@ -19,8 +19,8 @@ use std::collections::HashMap;
 /// Typical size of a listed version in bytes, excluding its current path.
 const VERSION_BYTES: usize = 300;
 
-/// Lists the versions of the path in the query, newest first. A page is cut short if the versions' current
-/// paths are long.
+/// Lists the versions of the path in the query, newest first. A page is cut short if the versions'
+/// current paths are long.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     list_on_drive(&DriveCall::in_project(
         call,
@@ -100,8 +100,8 @@ pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
 /// Restores an earlier version. The state that it replaces becomes an earlier version itself.
 pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
     let request = RestoreRequest::parse(&call.body)?;
-    // Use the idempotency key. If the request has no version number or time, a retry would otherwise bring
-    // back the state that the first restore replaced.
+    // Use the idempotency key. If the request has no version number or time, a retry would
+    // otherwise bring back the state that the first restore replaced.
     run_idempotent(call, |ids| {
         let handle = open_project(call, ProjectAction::Write)?;
         let mut call = DriveCall::in_project(call, &handle)?;

@@ -1,5 +1,5 @@
-//! The audit log. `larder-services` records the events and controls who may read them. A new field in its
-//! records must also be added to `Event`, or clients will not see it.
+//! The audit log. `larder-services` records the events and controls who may read them. A new field
+//! in its records must also be added to `Event`, or clients will not see it.
 
 use crate::call::ApiCall;
 use crate::page::PageRequest;
@@ -8,8 +8,8 @@ use larder_core::Result;
 use larder_rest_proto::{Event, OUTCOMES, RunResult, time};
 use larder_services::{AuditEntry, AuditFilter, Services};
 
-/// Lists audit events, newest first. Admins see all events, and a project's owners see those about their
-/// project.
+/// Lists audit events, newest first. Admins see all events, and a project's owners see those about
+/// their project.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let services = &call.services;
     let caller = call.require_caller()?;
@@ -31,7 +31,8 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         .text("since")?
         .map(|since| time::parse("since", &since))
         .transpose()?;
-    // `since` only limits the list and does not affect its order, so it is not part of the cursor's context.
+    // `since` only limits the list and does not affect its order, so it is not part of the cursor's
+    // context.
     let cursor_context = format!(
         "{}\n{}",
         project_id.unwrap_or_default(),

@@ -7,7 +7,8 @@ use http::StatusCode;
 use larder_rest_proto::{NewDevice, RegisteredDevice};
 use larder_services::{NewToken, Token};
 
-/// Registers a device for the calling user, or issues a new token to a device that is logging in again.
+/// Registers a device for the calling user, or issues a new token to a device that is logging in
+/// again.
 pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let NewDevice { name } = call.json()?;
     let caller = call.require_caller()?;

@@ -1,5 +1,5 @@
-//! OpenID logins: describes the provider, and manages the caller's linked identities. Browsers log in and
-//! link identities through pages that `larder-server` serves.
+//! OpenID logins: describes the provider, and manages the caller's linked identities. Browsers log
+//! in and link identities through pages that `larder-server` serves.
 
 use super::sessions::CurrentPassword;
 use crate::call::ApiCall;
@@ -18,7 +18,8 @@ pub const PROVIDER_LOGIN_PATH: &str = "/oidc/start";
 pub(crate) struct LoginProvider {
     /// The display name.
     label: Option<String>,
-    /// The URL to open to start a login. Append `?to=` and a path to have the browser return there afterward.
+    /// The URL to open to start a login. Append `?to=` and a path to have the browser return there
+    /// afterward.
     url: Option<String>,
 }
 

@@ -1,6 +1,7 @@
 //! Endpoints for users, their logins, devices and app passwords, and the audit log.
 //!
-//! These handlers are thin adapters. `larder-services` stores the data and checks who may change it.
+//! These handlers are thin adapters. `larder-services` stores the data and checks who may change
+//! it.
 
 pub(super) mod audit;
 pub(super) mod devices;

@@ -1,4 +1,5 @@
-//! Manages the caller's passkeys, and logs in with one. Binary values are base64url without padding.
+//! Manages the caller's passkeys, and logs in with one. Binary values are base64url without
+//! padding.
 
 use super::sessions::login_reply;
 use crate::call::ApiCall;
@@ -19,8 +20,8 @@ pub(crate) struct PasskeyChallenge {
     challenge: String,
 }
 
-/// The options that a browser needs to create a passkey. The passkey must be discoverable and must verify its
-/// user.
+/// The options that a browser needs to create a passkey. The passkey must be discoverable and must
+/// verify its user.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct PasskeyOptions {
     /// The `challenge`.
@@ -74,8 +75,8 @@ pub(crate) struct PasskeyChange {
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PasskeyLogin {
-    /// `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url, joined by dots. The same
-    /// string is also accepted in place of an authenticator app's code.
+    /// `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url, joined by dots.
+    /// The same string is also accepted in place of an authenticator app's code.
     signature: String,
 }
 

@@ -33,7 +33,8 @@ pub(crate) struct RecoveryCodes {
     recovery_codes: Vec<String>,
 }
 
-/// Generates a secret for an authenticator app. It does not take effect until the first code is confirmed.
+/// Generates a secret for an authenticator app. It does not take effect until the first code is
+/// confirmed.
 pub(crate) fn begin(call: &ApiCall) -> HandlerResult {
     call.json::<CurrentPassword>()?;
     let TotpSecret { secret, uri } = call

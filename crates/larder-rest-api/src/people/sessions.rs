@@ -8,7 +8,8 @@ use larder_services::{BrowserSession, SessionInfo};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// The credentials for a login. The server verifies them before passing the request to the API as that user.
+/// The credentials for a login. The server verifies them before passing the request to the API as
+/// that user.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Login {
@@ -16,11 +17,13 @@ pub struct Login {
     pub user: String,
     /// The password.
     pub password: String,
-    /// An authenticator app code, a recovery code or a passkey signature, if the user's login requires one.
+    /// An authenticator app code, a recovery code or a passkey signature, if the user's login
+    /// requires one.
     pub code: Option<String>,
 }
 
-/// The password, sent again from within a session. The server verifies it in the same way as for a login.
+/// The password, sent again from within a session. The server verifies it in the same way as for a
+/// login.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct CurrentPassword {
@@ -39,8 +42,8 @@ pub(crate) struct LoggedIn {
     user: String,
     /// The ID of the session.
     session: String,
-    /// The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that changes
-    /// something.
+    /// The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that
+    /// changes something.
     csrf_token: String,
 }
 

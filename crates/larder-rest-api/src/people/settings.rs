@@ -8,8 +8,8 @@ use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{AdditionalProperties, ObjectBuilder, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
-/// Memory needed for an update. Two bytes of JSON can become a 32-byte value when parsed, and an update holds
-/// three copies of the values.
+/// Memory needed for an update. Two bytes of JSON can become a 32-byte value when parsed, and an
+/// update holds three copies of the values.
 pub(crate) const MEMORY_BYTES: usize = 4 << 20;
 
 /// Settings, by name.

@@ -1,5 +1,5 @@
-//! Device tokens and app passwords, which authenticate as a user without the password. Only app passwords are
-//! created here: `devices` registers devices, and `sessions` logs in browsers.
+//! Device tokens and app passwords, which authenticate as a user without the password. Only app
+//! passwords are created here: `devices` registers devices, and `sessions` logs in browsers.
 
 use crate::call::ApiCall;
 use crate::create::create;

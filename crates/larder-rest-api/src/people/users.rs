@@ -24,8 +24,8 @@ pub(crate) struct Me {
     display_name: String,
     #[schema(schema_with = words::server_role)]
     server_role: ServerRole,
-    /// The quota in bytes for the projects that the user pays for. Null if there is no quota, or if the
-    /// credentials are limited to one project.
+    /// The quota in bytes for the projects that the user pays for. Null if there is no quota, or if
+    /// the credentials are limited to one project.
     quota: Option<u64>,
     /// The bytes used in those projects. Null if the credentials are limited to one project.
     used: Option<u64>,
@@ -39,13 +39,13 @@ pub(crate) struct Me {
     passkeys: usize,
     /// True if a password login also requires a passkey or, if `totp` is true, a code.
     needs_passkey: bool,
-    /// The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that changes
-    /// something. Null outside a session.
+    /// The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that
+    /// changes something. Null outside a session.
     csrf_token: Option<String>,
 }
 
-/// A user's storage. It covers the projects that count against the user's quota or, without a quota, all of
-/// the user's projects.
+/// A user's storage. It covers the projects that count against the user's quota or, without a
+/// quota, all of the user's projects.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct UserStorage {
     /// The bytes used by files.

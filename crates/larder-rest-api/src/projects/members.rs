@@ -1,5 +1,5 @@
-//! A project's members and owners. `table` defines who may call these handlers, and `larder-services` rejects
-//! any change that would leave a project without an owner.
+//! A project's members and owners. `table` defines who may call these handlers, and
+//! `larder-services` rejects any change that would leave a project without an owner.
 
 use crate::call::ApiCall;
 use crate::conditional_update::denied_as_conflict;
@@ -64,8 +64,8 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     Ok(Reply::empty())
 }
 
-/// Makes a user an owner. If the request comes from that user or from an admin, the user also becomes the
-/// payer.
+/// Makes a user an owner. If the request comes from that user or from an admin, the user also
+/// becomes the payer.
 pub(crate) fn transfer(call: &ApiCall) -> HandlerResult {
     let NewOwner { user } = call.json()?;
     call.services

@@ -1,5 +1,5 @@
-//! Lists, creates, updates, deletes and restores projects. `larder-services` does the work and enforces
-//! permissions. `members`, `invites` and `shares` manage who has access to a project.
+//! Lists, creates, updates, deletes and restores projects. `larder-services` does the work and
+//! enforces permissions. `members`, `invites` and `shares` manage who has access to a project.
 
 pub(super) mod invites;
 pub(super) mod members;
@@ -128,7 +128,8 @@ fn describe(info: ProjectInfo) -> Project {
     }
 }
 
-/// Describes a project, with its usage left at zero. `name` is the name under which the caller sees it.
+/// Describes a project, with its usage left at zero. `name` is the name under which the caller sees
+/// it.
 fn base_project(
     project: larder_services::ProjectRecord,
     name: String,

@@ -1,5 +1,5 @@
-//! Share links, which give people without an account access to a file or folder in a project. Members manage
-//! the links here, and `larder-server` serves the files to people who open them.
+//! Share links, which give people without an account access to a file or folder in a project.
+//! Members manage the links here, and `larder-server` serves the files to people who open them.
 
 use crate::call::ApiCall;
 use crate::conditional_update::denied_as_conflict;

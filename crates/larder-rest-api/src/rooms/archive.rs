@@ -1,14 +1,14 @@
-//! Packs the files of a transfer into one zip archive, because a browser can only save a single file. The
-//! archive is generated as the content streams through, using the fixed layout from
-//! `docs/decisions/0193-deterministic-zip-archives.md`. *Content* means the files' bytes, concatenated
-//! without any zip records.
+//! Packs the files of a transfer into one zip archive, because a browser can only save a single
+//! file. The archive is generated as the content streams through, using the fixed layout from
+//! `docs/decisions/0193-deterministic-zip-archives.md`. *Content* means the files' bytes,
+//! concatenated without any zip records.
 //!
-//! The checksums need all bytes in order. A range that starts beyond what has been streamed so far, for
-//! example after a server restart, therefore first reads the bytes before it.
+//! The checksums need all bytes in order. A range that starts beyond what has been streamed so far,
+//! for example after a server restart, therefore first reads the bytes before it.
 //!
-//! Iterating over 100,000 zip records takes 0.1 s, which is too long for an async task. A job on the blocking
-//! pool therefore finds the first records that a range needs, and the async task that sends the range starts
-//! from there.
+//! Iterating over 100,000 zip records takes 0.1 s, which is too long for an async task. A job on
+//! the blocking pool therefore finds the first records that a range needs, and the async task that
+//! sends the range starts from there.
 
 use bytes::Bytes;
 use crc32fast::Hasher;
@@ -87,8 +87,8 @@ impl Archive {
         before.map(|entry| entry.content_before(position)).sum()
     }
 
-    /// Returns the first records for a range that starts at `position`, when the content is read starting at
-    /// `content_offset`.
+    /// Returns the first records for a range that starts at `position`, when the content is read
+    /// starting at `content_offset`.
     pub(super) fn first_records(&self, position: u64, content_offset: u64) -> FirstRecords {
         let [entry, directory_entry] = [FilePosition::default(); 2];
         let mut first = FirstRecords {
@@ -147,8 +147,8 @@ impl Archive {
 pub(super) struct ArchiveWriter {
     /// The content, starting at `content_offset`.
     pub(super) content: ContentReader,
-    /// The current offset in the content. Initially, this is neither past the end of the bytes checksummed so
-    /// far, nor past the first content byte in `range`.
+    /// The current offset in the content. Initially, this is neither past the end of the bytes
+    /// checksummed so far, nor past the first content byte in `range`.
     pub(super) content_offset: u64,
     pub(super) checksums: Arc<Mutex<Checksums>>,
     pub(super) range: Range<u64>,
@@ -253,8 +253,8 @@ impl ArchiveWriter {
     }
 }
 
-/// Adds the part of `bytes` that has not been checksummed yet to the file's checksum. The bytes belong to a
-/// single file, and start at offset `offset` in the content.
+/// Adds the part of `bytes` that has not been checksummed yet to the file's checksum. The bytes
+/// belong to a single file, and start at offset `offset` in the content.
 fn update_checksum(checksums: &mut Checksums, file: usize, offset: u64, bytes: &[u8]) {
     let Some(unhashed) = checksums
         .covered_bytes
@@ -274,8 +274,8 @@ fn update_checksum(checksums: &mut Checksums, file: usize, offset: u64, bytes: &
 
 impl Output<'_> {
     async fn add(&mut self, bytes: Bytes) {
-        // Yield to the runtime now and then. Bytes before the range are discarded without awaiting anything,
-        // and there can be many of them while the checksums catch up.
+        // Yield to the runtime now and then. Bytes before the range are discarded without awaiting
+        // anything, and there can be many of them while the checksums catch up.
         tokio::task::coop::consume_budget().await;
         let [from, to] = [self.range.start, self.range.end]
             .map(|edge| edge.saturating_sub(self.offset).min(bytes.len() as u64) as usize);

@@ -1,5 +1,5 @@
-//! Relays the content of a transfer in a room: the sender uploads parts, and the receiver downloads them as
-//! one stream.
+//! Relays the content of a transfer in a room: the sender uploads parts, and the receiver downloads
+//! them as one stream.
 
 use super::archive::{Archive, ArchiveWriter};
 use super::{participant, room_failure};
@@ -23,8 +23,9 @@ use sha2::{Digest, Sha256};
 use std::ops::Range;
 use tokio::sync::{mpsc, watch};
 
-/// The body type of a part. The media type is not checked, because browsers do not send one for a slice of a
-/// file. That does not allow cross-site requests, because no other site can send the participant's token.
+/// The body type of a part. The media type is not checked, because browsers do not send one for a
+/// slice of a file. That does not allow cross-site requests, because no other site can send the
+/// participant's token.
 pub(crate) const MEDIA: &[Media] = &[(response::BYTES, bytes_schema)];
 
 /// Responds with the content, or with a range of it.
@@ -143,7 +144,8 @@ impl Source {
     }
 }
 
-/// Adds headers that make a browser save the content under `name`, and that stop proxies from storing it.
+/// Adds headers that make a browser save the content under `name`, and that stop proxies from
+/// storing it.
 fn mark_as_download(headers: &mut HeaderMap, name: &str) {
     headers.insert(
         header::CONTENT_TYPE,
@@ -197,7 +199,8 @@ fn header_value(text: String) -> HeaderValue {
     HeaderValue::try_from(text).expect("the value is plain ASCII")
 }
 
-/// Returns a body that is aborted when the server shuts down, so that it does not delay the shutdown.
+/// Returns a body that is aborted when the server shuts down, so that it does not delay the
+/// shutdown.
 fn abortable_body(content: Source, shutdown: watch::Receiver<bool>) -> Body {
     let frames = stream::try_unfold(
         (content, shutdown),
@@ -234,8 +237,8 @@ pub(crate) fn put(streamed: StreamedCall) -> PendingResponse {
     })
 }
 
-/// Forwards a request body to `part`. The body is drained even if it is not needed, so that the sender
-/// receives the response and keeps its connection.
+/// Forwards a request body to `part`. The body is drained even if it is not needed, so that the
+/// sender receives the response and keeps its connection.
 async fn receive(
     mut body: Incoming,
     mut part: larder_core::Result<PartUpload>,

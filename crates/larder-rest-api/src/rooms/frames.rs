@@ -1,7 +1,7 @@
 //! The wire format of chunks on a room's WebSocket.
 //!
-//! A text frame is a JSON object with the content in `data`, as base64. A binary frame is the same object
-//! without `data`, followed by a newline and the raw content.
+//! A text frame is a JSON object with the content in `data`, as base64. A binary frame is the same
+//! object without `data`, followed by a newline and the raw content.
 
 use crate::call::json;
 use base64::Engine;

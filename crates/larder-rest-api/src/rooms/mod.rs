@@ -1,7 +1,7 @@
-//! The HTTP endpoints for rooms. All room logic is in `larder-rooms`.
-//! `content` relays file content, `socket` relays messages and the chunks that `frames` encodes, and
-//! `archive` packs several files into an archive for a browser. These endpoints take no `Idempotency-Key`.
-//! Clients choose the IDs, so retries are already idempotent.
+//! The HTTP endpoints for rooms. All room logic is in `larder-rooms`. `content` relays file
+//! content, `socket` relays messages and the chunks that `frames` encodes, and `archive` packs
+//! several files into an archive for a browser. These endpoints take no `Idempotency-Key`. Clients
+//! choose the IDs, so retries are already idempotent.
 
 mod archive;
 pub(crate) mod content;
@@ -89,8 +89,8 @@ fn room_service(call: &ApiCall) -> Result<&RoomService> {
     Ok(&rest.0.rooms)
 }
 
-/// Converts a caller to a room user. As soon as the caller's session, device or app password is revoked, the
-/// caller is removed from rooms, and the rooms that it created are closed.
+/// Converts a caller to a room user. As soon as the caller's session, device or app password is
+/// revoked, the caller is removed from rooms, and the rooms that it created are closed.
 fn room_user(call: &ApiCall, caller: &Caller) -> RoomUser {
     let services = call.services.clone();
     let owned_caller = caller.clone();
@@ -163,8 +163,8 @@ pub(crate) fn transfers(call: &ApiCall) -> HandlerResult {
     }))
 }
 
-/// Receives an offer. This is a streaming handler so that the memory reserved depends on the size of the
-/// body, and only an offer with a long file list reserves a lot.
+/// Receives an offer. This is a streaming handler so that the memory reserved depends on the size
+/// of the body, and only an offer with a long file list reserves a lot.
 pub(crate) fn offer(streamed: StreamedCall) -> PendingResponse {
     Box::pin(async move {
         let StreamedCall {

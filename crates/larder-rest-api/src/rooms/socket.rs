@@ -1,4 +1,5 @@
-//! A room participant's WebSocket. A rejected message gets an error reply, and the socket stays open.
+//! A room participant's WebSocket. A rejected message gets an error reply, and the socket stays
+//! open.
 
 use super::frames::{self, CHUNK_TYPE};
 use super::{participant, room_failure, room_service};
@@ -19,14 +20,15 @@ use tokio::time::{Instant, sleep_until};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 
-/// Maximum message size in bytes, which fits the largest chunk in base64. An offer with a longer file list
-/// must be made over HTTP.
+/// Maximum message size in bytes, which fits the largest chunk in base64. An offer with a longer
+/// file list must be made over HTTP.
 const MAX_MESSAGE_BYTES: usize = MAX_SOCKET_CHUNK_BYTES as usize * 3 / 2;
 /// Chunks of at least this size are limited by bandwidth instead of [`MIN_MESSAGE_INTERVAL`].
 const MIN_BULK_BYTES: usize = 16 << 10;
 /// Maximum size of a `SIGNAL` message in bytes.
 const MAX_SIGNAL_BYTES: usize = 16 << 10;
-/// Minimum interval between messages, so that a socket cannot cause more work than HTTP requests could.
+/// Minimum interval between messages, so that a socket cannot cause more work than HTTP requests
+/// could.
 const MIN_MESSAGE_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Accepts the WebSocket handshake.
@@ -159,7 +161,8 @@ async fn serve(
     }
 }
 
-/// Waits for the next event. The socket is not read while a chunk is waiting for space in the relay.
+/// Waits for the next event. The socket is not read while a chunk is waiting for space in the
+/// relay.
 async fn next_event(
     socket: &mut Socket,
     feed: &mut ChunkFeed,
@@ -223,8 +226,8 @@ fn handle_message(
             .reject(id, json::<RoomReject>(text)?.reason.as_deref())
             .map(drop),
         "FILE_SHARE_PROGRESS" => sender.report(id, &json(text)?).map(drop),
-        // Ignore this message if it comes from the file's sender, because only the server and the receiver
-        // can tell when everything has arrived.
+        // Ignore this message if it comes from the file's sender, because only the server and the
+        // receiver can tell when everything has arrived.
         "FILE_SHARE_COMPLETE" if sender.check_readable(id).is_err() => {
             sender.transfer(id).map(drop)
         }

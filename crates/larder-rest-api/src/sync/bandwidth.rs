@@ -1,5 +1,5 @@
-//! The calling user's bandwidth limits, which `larder limit --user` also shows and sets. They apply to all
-//! frontends combined.
+//! The calling user's bandwidth limits, which `larder limit --user` also shows and sets. They apply
+//! to all frontends combined.
 
 use crate::call::ApiCall;
 use crate::reply::{HandlerResult, Reply};
@@ -18,20 +18,20 @@ const HOURS_PER_DAY: u8 = 24;
 /// `throttle_enabled`.
 #[derive(Deserialize, ToSchema)]
 pub(crate) struct NewBandwidthLimits {
-    /// The upload limit for the user's devices, in bytes per second. Must be at least 1,024. Use 0 or null
-    /// for no limit.
+    /// The upload limit for the user's devices, in bytes per second. Must be at least 1,024. Use 0
+    /// or null for no limit.
     #[serde(default, deserialize_with = "words::given")]
     #[schema(value_type = Option<u64>)]
     upload_speed_limit: Option<Option<u64>>,
-    /// The download limit for the user's devices, in bytes per second. Must be at least 1,024. Use 0 or null
-    /// for no limit.
+    /// The download limit for the user's devices, in bytes per second. Must be at least 1,024. Use
+    /// 0 or null for no limit.
     #[serde(default, deserialize_with = "words::given")]
     #[schema(value_type = Option<u64>)]
     download_speed_limit: Option<Option<u64>>,
     /// Set to false to suspend the limits, and to true to apply them again.
     throttle_enabled: Option<bool>,
-    /// When the limits apply, such as `mon-fri 08:00-18:00`, in the server's time zone. Without any windows,
-    /// they always apply.
+    /// When the limits apply, such as `mon-fri 08:00-18:00`, in the server's time zone. Without any
+    /// windows, they always apply.
     windows: Option<Vec<String>>,
     /// The start hour of an additional daily window. Requires `throttle_end_hour`.
     throttle_start_hour: Option<u8>,
@@ -42,15 +42,15 @@ pub(crate) struct NewBandwidthLimits {
 /// A user's bandwidth limits.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct BandwidthLimits {
-    /// The upload limit for the user's devices, in bytes per second. Null if there is no limit. If the limit
-    /// varies over time, this is its lowest value.
+    /// The upload limit for the user's devices, in bytes per second. Null if there is no limit. If
+    /// the limit varies over time, this is its lowest value.
     upload_speed_limit: Option<u64>,
     /// The download limit for the user's devices, in the same form as `upload_speed_limit`.
     download_speed_limit: Option<u64>,
     /// True if a limit is set and enabled.
     throttle_enabled: bool,
-    /// When the limits apply. Empty if they always apply, or if their schedule cannot be expressed as such a
-    /// list.
+    /// When the limits apply. Empty if they always apply, or if their schedule cannot be expressed
+    /// as such a list.
     windows: Vec<String>,
     /// The start hour of the window. Null unless there is exactly one window.
     throttle_start_hour: Option<u8>,
@@ -91,7 +91,8 @@ pub(crate) fn set(call: &ApiCall) -> HandlerResult {
 
 /// Removes the limits of a user who was just removed.
 pub(crate) fn prune_removed_users(call: &ApiCall) {
-    // There is no limiter for a command on the server's machine. Such a command removes the limits itself.
+    // There is no limiter for a command on the server's machine. Such a command removes the limits
+    // itself.
     let Ok(limiter) = limiter(call) else { return };
     if let Err(error) = limiter.prune_removed_users() {
         tracing::warn!(%error, "cannot remove the limits of a removed user");

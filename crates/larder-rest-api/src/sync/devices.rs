@@ -1,7 +1,7 @@
 //! The status of devices, and remote commands for them.
 //!
-//! Only a device's own user can see its reports, because they contain paths in projects. Likewise, only that
-//! user can send it commands.
+//! Only a device's own user can see its reports, because they contain paths in projects. Likewise,
+//! only that user can send it commands.
 
 use crate::call::ApiCall;
 use crate::page::PageRequest;
@@ -18,8 +18,8 @@ use larder_services::{Caller, ProjectAction, Token, TokenKind};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Maximum size of a report in bytes. This allows for the longest possible strings, with room for JSON
-/// escapes.
+/// Maximum size of a report in bytes. This allows for the longest possible strings, with room for
+/// JSON escapes.
 pub(crate) const MAX_REPORT_BYTES: usize = 128 << 10;
 /// Memory needed for a report's text and parsed values, in bytes.
 pub(crate) const MEMORY_BYTES: usize = 4 * MAX_REPORT_BYTES;
@@ -39,12 +39,13 @@ pub(crate) struct Device {
     current: bool,
     /// True while the device is connected and following a project's changes.
     online: bool,
-    /// When the device was last online, accurate to a few minutes. Null if it has never been online.
+    /// When the device was last online, accurate to a few minutes. Null if it has never been
+    /// online.
     #[schema(format = DateTime)]
     last_seen_at: Option<String>,
-    /// The state that the device last reported. Each request asks the device for a fresh report, which
-    /// appears in later responses. Null before the first report, while the device is offline, and for other
-    /// users.
+    /// The state that the device last reported. Each request asks the device for a fresh report,
+    /// which appears in later responses. Null before the first report, while the device is offline,
+    /// and for other users.
     state: Option<DeviceState>,
 }
 
@@ -91,8 +92,8 @@ pub(crate) struct NewDeviceCommand {
     file: Option<String>,
 }
 
-/// Lists the devices of the user in the query. By default, lists the calling user's devices, or all devices
-/// if the caller is allowed to manage them.
+/// Lists the devices of the user in the query. By default, lists the calling user's devices, or all
+/// devices if the caller is allowed to manage them.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     caller.require_all_projects()?;

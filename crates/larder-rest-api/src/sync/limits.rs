@@ -1,4 +1,5 @@
-//! Weekly rate limit schedules for a user or device. These are the same limits that `larder limit` shows.
+//! Weekly rate limit schedules for a user or device. These are the same limits that `larder limit`
+//! shows.
 
 use super::bandwidth::limiter;
 use crate::call::ApiCall;
@@ -22,7 +23,8 @@ pub(crate) const MEMORY_BYTES: usize = 256 << 10;
 /// The rate limits for a time window in the week.
 #[derive(Serialize, Deserialize, ToSchema)]
 pub(crate) struct SpeedWindow {
-    /// The window in the server's time zone, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for always.
+    /// The window in the server's time zone, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for
+    /// always.
     window: String,
     /// The upload limit in bytes per second, at least 1,024. Null for no limit.
     up: Option<u64>,
@@ -33,7 +35,8 @@ pub(crate) struct SpeedWindow {
 /// New rate limits, which replace all previous ones.
 #[derive(Deserialize, ToSchema)]
 pub(crate) struct NewSpeeds {
-    /// Up to 168 windows. Where windows overlap, the last one applies. There is no limit outside the windows.
+    /// Up to 168 windows. Where windows overlap, the last one applies. There is no limit outside
+    /// the windows.
     windows: Vec<SpeedWindow>,
 }
 

@@ -1,10 +1,10 @@
 //! Devices and their sync settings.
 //!
 //! - `devices` shows the status of devices and sends them commands.
-//! - `placements` configures selective sync, and `limits` configures rate limits. `selective` and `bandwidth`
-//!   do the same in the formats of older clients.
-//! - `schedules` configures when devices sync folders, and `runs` is used by the devices that run those
-//!   schedules.
+//! - `placements` configures selective sync, and `limits` configures rate limits. `selective` and
+//!   `bandwidth` do the same in the formats of older clients.
+//! - `schedules` configures when devices sync folders, and `runs` is used by the devices that run
+//!   those schedules.
 
 pub(super) mod bandwidth;
 pub(super) mod devices;

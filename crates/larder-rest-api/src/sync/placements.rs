@@ -1,5 +1,5 @@
-//! The selective sync placement of each folder on a device. Placements are derived from the device's rules,
-//! the same ones that `larder rules` shows.
+//! The selective sync placement of each folder on a device. Placements are derived from the
+//! device's rules, the same ones that `larder rules` shows.
 
 use super::selective::device_and_project;
 use crate::call::ApiCall;
@@ -55,7 +55,8 @@ pub(crate) struct RuleEntry {
     placement: FolderPlacement,
 }
 
-/// A new placement for a folder. Pattern rules, and rules for paths under the folder, remain in effect.
+/// A new placement for a folder. Pattern rules, and rules for paths under the folder, remain in
+/// effect.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct PlacementChange {
@@ -78,7 +79,8 @@ pub(crate) struct PlacedFolder {
     placement: FolderPlacement,
     /// The total size of all files under the folder, in bytes.
     total_size: u64,
-    /// False if the folder has too many files to count, in which case `total_size` is a lower bound.
+    /// False if the folder has too many files to count, in which case `total_size` is a lower
+    /// bound.
     total_size_known: bool,
 }
 
@@ -137,8 +139,8 @@ pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
     )?;
     let rules =
         Rules::parse_stored(&rules::read(&handle.drive, &device.id)?.text)?.for_folder(&path);
-    // If the caller is itself a device, filter the drive by the caller's own rules, as all other endpoints
-    // do.
+    // If the caller is itself a device, filter the drive by the caller's own rules, as all other
+    // endpoints do.
     let drive = open_named_project(
         &call.services,
         call.require_caller()?,
@@ -158,7 +160,8 @@ pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
     found.retain(|entry| entry.node.is_folder());
     let budget = Cell::new(MAX_COUNTED_ENTRIES);
     let to_entry = |DirEntry { name, node }: DirEntry| {
-        // Spend at most half of the remaining budget, so that a large folder leaves some for later ones.
+        // Spend at most half of the remaining budget, so that a large folder leaves some for later
+        // ones.
         let size = FolderSize::measure(&drive, node.id, budget.get() / 2)?;
         budget.set(budget.get() - size.entries);
         Ok(PlacedFolder {

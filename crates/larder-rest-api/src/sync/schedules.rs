@@ -1,4 +1,5 @@
-//! Schedules, which determine when devices sync their folders and when the server runs its own tasks.
+//! Schedules, which determine when devices sync their folders and when the server runs its own
+//! tasks.
 
 use crate::call::ApiCall;
 use crate::create::create;
@@ -103,7 +104,8 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     Ok(Reply::empty())
 }
 
-/// Parses when a schedule runs. Returns `None` for a schedule that runs whenever its folder changes.
+/// Parses when a schedule runs. Returns `None` for a schedule that runs whenever its folder
+/// changes.
 fn timing(request: &NewSchedule) -> Result<Option<Timing>, Failure> {
     let days = match request.schedule_type {
         ScheduleType::OnChange if request.window.is_some() => {

@@ -1,5 +1,5 @@
-//! Selective sync, presented as a list of folders. The list is stored as the device's rules, the same ones
-//! that `larder rules` shows.
+//! Selective sync, presented as a list of folders. The list is stored as the device's rules, the
+//! same ones that `larder rules` shows.
 
 use crate::call::ApiCall;
 use crate::reply::{HandlerResult, Reply};
@@ -25,8 +25,8 @@ pub(crate) struct NewSelection {
     device_id: String,
     /// The ID or name of the project. Defaults to `home`.
     project: Option<String>,
-    /// The folders. If one is inside another, the inner folder's setting applies to it. Anything that is
-    /// not listed is hidden, unless the list is empty or enables `/`.
+    /// The folders. If one is inside another, the inner folder's setting applies to it. Anything
+    /// that is not listed is hidden, unless the list is empty or enables `/`.
     folders: Vec<SelectedFolder>,
 }
 
@@ -52,8 +52,8 @@ pub(crate) struct Selection {
     folders: Vec<SelectedFolder>,
     /// The number of entries in `folders`.
     folders_configured: usize,
-    /// The device's other rules, such as `pin Photos` or `exclude *.iso`. They are applied after the folders,
-    /// and are preserved when the folders are replaced.
+    /// The device's other rules, such as `pin Photos` or `exclude *.iso`. They are applied after
+    /// the folders, and are preserved when the folders are replaced.
     other_rules: Vec<String>,
     /// Pin rules that this request removed, because it hides their paths.
     removed_rules: Vec<String>,
@@ -109,8 +109,8 @@ pub(crate) fn configure(call: &ApiCall) -> HandlerResult {
     Ok(Reply::ok(&describe(&device, &record, &removed)?))
 }
 
-/// Returns a device that the caller may manage, and the project that the rules apply to. Members may set
-/// their devices' rules regardless of their role.
+/// Returns a device that the caller may manage, and the project that the rules apply to. Members
+/// may set their devices' rules regardless of their role.
 pub(super) fn device_and_project(
     call: &ApiCall,
     id: &str,

@@ -1,9 +1,9 @@
-//! The endpoint table. It is the only list of the REST API's endpoints: HTTP routing, commands and the API
-//! documentation all use it.
+//! The endpoint table. It is the only list of the REST API's endpoints: HTTP routing, commands and
+//! the API documentation all use it.
 //!
-//! Parts of the table are in submodules: `history` for earlier versions and deleted files, `locks` for locks,
-//! `logins` for passkeys and login links, `rooms` for rooms, `sync` for uploads and devices, and
-//! `guests` for the guests of share links.
+//! Parts of the table are in submodules: `history` for earlier versions and deleted files, `locks`
+//! for locks, `logins` for passkeys and login links, `rooms` for rooms, `sync` for uploads and
+//! devices, and `guests` for the guests of share links.
 //!
 //! See `docs/decisions/0181-rest-endpoint-table.md`.
 

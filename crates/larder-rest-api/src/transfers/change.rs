@@ -1,5 +1,5 @@
-//! Pauses, resumes and cancels transfers, and accepts progress reports. `larder-services` decides who may do
-//! so, and `larder-policy` defines the state transitions.
+//! Pauses, resumes and cancels transfers, and accepts progress reports. `larder-services` decides
+//! who may do so, and `larder-policy` defines the state transitions.
 
 use super::describe;
 use super::request::{validate_hash, wake_receiver};
@@ -43,8 +43,9 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     Ok(Reply::ok(&describe(changed)))
 }
 
-/// Translates a requested `status` into the action that leads to it. If the status is "in progress", the
-/// reported byte count is capped below `total_bytes`, so that the report cannot complete the transfer.
+/// Translates a requested `status` into the action that leads to it. If the status is "in
+/// progress", the reported byte count is capped below `total_bytes`, so that the report cannot
+/// complete the transfer.
 fn status_to_action(
     change: TransferChange,
     status: TransferState,
@@ -89,8 +90,8 @@ fn status_to_action(
     })
 }
 
-/// Converts a change to an input for the transfer's state machine. `find_mismatch` returns what is wrong with
-/// the content that a receiver reports, if anything.
+/// Converts a change to an input for the transfer's state machine. `find_mismatch` returns what is
+/// wrong with the content that a receiver reports, if anything.
 fn to_input(
     change: TransferChange,
     find_mismatch: impl FnOnce(TransferReport<'_>) -> Result<Option<String>>,
@@ -151,8 +152,8 @@ fn validate_reason(message: String) -> Result<String, Failure> {
     Ok(message)
 }
 
-/// Converts an update error to a response. A command that arrives too late conflicts with the transfer's
-/// state, not with a request precondition, so it gets 409 instead of 412.
+/// Converts an update error to a response. A command that arrives too late conflicts with the
+/// transfer's state, not with a request precondition, so it gets 409 instead of 412.
 fn update_failure(error: Error) -> Failure {
     let is_late = error.kind() == ErrorKind::Conflict;
     let failure = Failure::from(error);

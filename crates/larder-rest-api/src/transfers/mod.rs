@@ -1,5 +1,5 @@
-//! Transfers over REST: their progress and event logs. File content does not pass through here. It is
-//! downloaded from the URL returned when the file is requested.
+//! Transfers over REST: their progress and event logs. File content does not pass through here. It
+//! is downloaded from the URL returned when the file is requested.
 //!
 //! - `request` requests a file.
 //! - `change` pauses, resumes and cancels transfers, and accepts progress reports.
@@ -175,8 +175,8 @@ fn describe_event(logged: LoggedTransferEvent, transfer: &Transfer) -> TransferE
         .as_ref()
         .and_then(TransferSource::device)
         .map(str::to_owned);
-    // The log does not store the error code. These events are always a transfer's last, so its current code
-    // is the one that they had.
+    // The log does not store the error code. These events are always a transfer's last, so its
+    // current code is the one that they had.
     let error_code = match event {
         TransferEvent::Failed | TransferEvent::Cancelled => transfer.file.error_code(),
         _ => None,

@@ -1,7 +1,7 @@
 //! Requests a file, and returns the URL of its content. `larder-services` chooses the source.
 //!
-//! The content does not pass through here: whole files are served by WebDAV, and chunks by the device
-//! protocol.
+//! The content does not pass through here: whole files are served by WebDAV, and chunks by the
+//! device protocol.
 
 use crate::call::ApiCall;
 use crate::create::{create_then, original_reply};
@@ -23,7 +23,8 @@ const HASH_DIGITS: usize = 64;
 const MAX_PRIORITY: u8 = 10;
 const NS_PER_MS: i64 = 1_000_000;
 
-/// Requests a file. A retried request gets the original response, even if the file has changed since.
+/// Requests a file. A retried request gets the original response, even if the file has changed
+/// since.
 pub(crate) fn request(call: &ApiCall) -> HandlerResult {
     let NewDownload {
         file_path,
@@ -203,7 +204,8 @@ impl FileRequest<'_> {
     }
 }
 
-/// Converts a name from its JSON spelling to a URL segment, which encodes the name's original bytes.
+/// Converts a name from its JSON spelling to a URL segment, which encodes the name's original
+/// bytes.
 fn url_segment(name: &str) -> String {
     let mut segment = Vec::new();
     percent::encode(&name_text::decode(name), &mut segment);

@@ -1,7 +1,8 @@
-//! Receives one part of an upload, which the API calls a chunk, either as a multipart form field or as the
-//! raw body.
+//! Receives one part of an upload, which the API calls a chunk, either as a multipart form field or
+//! as the raw body.
 //!
-//! A chunk is only stored if it has the expected length and hash. Otherwise the client has to send it again.
+//! A chunk is only stored if it has the expected length and hash. Otherwise the client has to send
+//! it again.
 
 use super::hashing::{HashFunction, HashedPart};
 use super::multipart::{FORM, FormEvent, Multipart};
@@ -80,7 +81,8 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
     .await?;
     let length_bytes = chunk_length(&upload, number)?;
     let form = form_parser(&headers)?;
-    // Compute both hashes for a form, whose hash can be of either kind and can come after the chunk.
+    // Compute both hashes for a form, whose hash can be of either kind and can come after the
+    // chunk.
     let (hash, functions): (_, &[HashFunction]) = match &form {
         Some(_) => (None, &[HashFunction::Sha256, HashFunction::Blake3]),
         None => match content_digest(&headers)? {
@@ -212,8 +214,8 @@ impl IncomingChunk {
     }
 }
 
-/// Converts an error from storing a chunk. Here, `Conflict` means that another request is sending the same
-/// chunk, not that a precondition failed, so it gets 409 instead of 412.
+/// Converts an error from storing a chunk. Here, `Conflict` means that another request is sending
+/// the same chunk, not that a precondition failed, so it gets 409 instead of 412.
 fn store_failure(error: Error) -> Failure {
     let is_conflict = error.kind() == ErrorKind::Conflict;
     let failure = Failure::from(error);
@@ -262,8 +264,8 @@ fn form_parser(headers: &HeaderMap) -> Result<Option<Multipart>, Failure> {
     }
 }
 
-/// Returns the SHA-256 hash in the Content-Digest header, such as `sha-256=:…:` with the hash in base64.
-/// Sources: RFC 9530 § 2, RFC 9651 § 3.3.5.
+/// Returns the SHA-256 hash in the Content-Digest header, such as `sha-256=:…:` with the hash in
+/// base64. Sources: RFC 9530 § 2, RFC 9651 § 3.3.5.
 pub(crate) fn content_digest(headers: &HeaderMap) -> Result<Option<Vec<u8>>, Failure> {
     if !headers.contains_key(CONTENT_DIGEST) {
         return Ok(None);

@@ -1,5 +1,5 @@
-//! Hashes request bodies, for comparison with the hash that the client sent. The written part is only
-//! accessible through `verify`, so that no handler can forget the comparison.
+//! Hashes request bodies, for comparison with the hash that the client sent. The written part is
+//! only accessible through `verify`, so that no handler can forget the comparison.
 
 use bytes::Bytes;
 use larder_core::Result;

@@ -1,11 +1,11 @@
-//! Resumable uploads. A file is sent in equally sized parts, which the API calls chunks, in any order and
-//! over several connections.
+//! Resumable uploads. A file is sent in equally sized parts, which the API calls chunks, in any
+//! order and over several connections.
 //!
-//! - This file starts, reports on, resumes and cancels uploads. `chunk` receives a chunk, and `unfinished`
-//!   lists unfinished uploads.
+//! - This file starts, reports on, resumes and cancels uploads. `chunk` receives a chunk, and
+//!   `unfinished` lists unfinished uploads.
 //! - `tus` receives files from tus clients, which send the bytes in order.
-//! - `numbered` receives the numbered parts that Nextcloud clients send. Their requests are handled by
-//!   `larder-server`.
+//! - `numbered` receives the numbered parts that Nextcloud clients send. Their requests are handled
+//!   by `larder-server`.
 //! - `hashing` hashes incoming data, and `multipart` parses forms.
 
 pub(super) mod chunk;
@@ -45,15 +45,15 @@ const MAX_MISSING_RANGES: usize = 1000;
 pub(crate) struct UploadResumption {
     /// The `resume_token` returned when the upload was started. Optional, but checked if given.
     resume_token: Option<String>,
-    /// The version of the file that the upload should now replace. Use 0 if the file must not exist, and null
-    /// to accept any version.
+    /// The version of the file that the upload should now replace. Use 0 if the file must not
+    /// exist, and null to accept any version.
     #[serde(default, deserialize_with = "words::given")]
     #[schema(value_type = Option<u64>)]
     if_version: Option<Option<u64>>,
 }
 
-/// Starts an upload, or returns the existing one if the same client has already started uploading the same
-/// file. An empty file is published immediately.
+/// Starts an upload, or returns the existing one if the same client has already started uploading
+/// the same file. An empty file is published immediately.
 pub(crate) fn start(call: &ApiCall) -> HandlerResult {
     let request: NewUpload = call.json()?;
     if request.file_name.is_empty() {
@@ -89,8 +89,8 @@ pub(crate) fn start(call: &ApiCall) -> HandlerResult {
         let response = reply.clone().value()?;
         let id = response["upload_id"].as_str().unwrap_or_default();
         if let Err(error) = call.services.uploads().finish(caller, id) {
-            // Cancel the upload, because without an Idempotency-Key the client has no way to learn its ID. If
-            // canceling fails, the upload expires eventually.
+            // Cancel the upload, because without an Idempotency-Key the client has no way to learn
+            // its ID. If canceling fails, the upload expires eventually.
             if call.idempotent.is_none() {
                 let _ = call.services.uploads().cancel(caller, id);
             }
@@ -109,8 +109,8 @@ pub(crate) fn progress(call: &ApiCall) -> HandlerResult {
     Ok(Reply::ok(&describe_progress(&status)))
 }
 
-/// Renews an upload and returns its missing chunks. If none are missing, retries publishing the file, which a
-/// concurrent change may have prevented earlier.
+/// Renews an upload and returns its missing chunks. If none are missing, retries publishing the
+/// file, which a concurrent change may have prevented earlier.
 pub(crate) fn resume(call: &ApiCall) -> HandlerResult {
     let request: UploadResumption = call.json()?;
     let services = &call.services;
@@ -148,8 +148,8 @@ pub(crate) fn cancel(call: &ApiCall) -> HandlerResult {
     Ok(Reply::empty())
 }
 
-/// Describes an upload's progress. The description stays the same once the file is published, because a
-/// client may retry its last chunk.
+/// Describes an upload's progress. The description stays the same once the file is published,
+/// because a client may retry its last chunk.
 fn describe_progress(status: &UploadStatus) -> UploadProgress {
     let Upload {
         path,
@@ -202,8 +202,8 @@ fn chunk_range(bytes: Range<u64>, chunk_bytes: u64) -> ChunkRange {
     }
 }
 
-/// Joins a folder and a file name. If the folder already ends in the name, it is returned as is, because some
-/// clients send the file's full path as the folder.
+/// Joins a folder and a file name. If the folder already ends in the name, it is returned as is,
+/// because some clients send the file's full path as the folder.
 fn join_path(folder: &str, name: &str) -> String {
     let is_full_path = folder.rsplit('/').next() == Some(name);
     // Redundant slashes are ignored later.
@@ -239,8 +239,8 @@ pub(crate) fn bytes_schema(_: &mut Schemas) -> Value {
     json!({ "type": "string", "format": "binary" })
 }
 
-/// Runs `job` on a blocking thread on behalf of the caller of `call`, provided that the caller still has
-/// access.
+/// Runs `job` on a blocking thread on behalf of the caller of `call`, provided that the caller
+/// still has access.
 ///
 /// # Errors
 /// Errors from `job`, and `Denied` if the user or token has been removed.

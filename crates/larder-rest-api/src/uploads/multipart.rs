@@ -1,7 +1,7 @@
 //! A streaming parser for `multipart/form-data`. Sources: RFC 7578, RFC 2046 § 5.1.1.
 //!
-//! The parser only buffers a part's headers and the few bytes that could be the start of a delimiter, so
-//! parts can be arbitrarily large.
+//! The parser only buffers a part's headers and the few bytes that could be the start of a
+//! delimiter, so parts can be arbitrarily large.
 
 use bytes::{Buf, Bytes, BytesMut};
 use larder_core::{Error, Result};
@@ -72,7 +72,8 @@ impl Multipart {
         })
     }
 
-    /// Feeds received bytes to the parser. Afterward, call [`Multipart::next`] until it returns `None`.
+    /// Feeds received bytes to the parser. Afterward, call [`Multipart::next`] until it returns
+    /// `None`.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
@@ -80,7 +81,8 @@ impl Multipart {
     /// Returns the next event, or `None` if more input is needed.
     ///
     /// # Errors
-    /// `Invalid` if the form is malformed, has too many parts, or has a part whose headers are too large.
+    /// `Invalid` if the form is malformed, has too many parts, or has a part whose headers are too
+    /// large.
     #[allow(clippy::should_implement_trait, reason = "`None` is not the end")]
     pub fn next(&mut self) -> Result<Option<FormEvent>> {
         loop {
@@ -118,8 +120,8 @@ impl Multipart {
         self.file_name.as_deref()
     }
 
-    /// Consumes the bytes that are known to precede the next delimiter, and the delimiter itself if it has
-    /// arrived.
+    /// Consumes the bytes that are known to precede the next delimiter, and the delimiter itself if
+    /// it has arrived.
     fn take_until_delimiter(&mut self) -> Bytes {
         let length = self.delimiter.needle().len();
         if let Some(end) = self.delimiter.find(&self.buffer) {
@@ -134,8 +136,8 @@ impl Multipart {
             .freeze()
     }
 
-    /// Consumes a part's headers and returns its name. Returns `None` at the end of the form, or if the
-    /// headers are incomplete.
+    /// Consumes a part's headers and returns its name. Returns `None` at the end of the form, or if
+    /// the headers are incomplete.
     fn headers(&mut self) -> Result<Option<String>> {
         if self.buffer.starts_with(b"--") {
             self.state = ParserState::End;
@@ -189,8 +191,8 @@ fn header_parameter(value: &str, name: &str) -> Option<String> {
     }
 }
 
-/// Parses the rest of a quoted string, and returns it along with the text after the closing quote. A
-/// backslash escapes the next character.
+/// Parses the rest of a quoted string, and returns it along with the text after the closing quote.
+/// A backslash escapes the next character.
 fn unquote(text: &str) -> Option<(String, &str)> {
     let mut plain = String::new();
     let mut characters = text.char_indices();
@@ -211,8 +213,8 @@ mod tests {
 
     const TYPE: &str = "multipart/form-data; charset=utf-8; boundary=\"a b\"";
 
-    /// Reads a form that arrives in packets of `length` bytes. Returns its parts, or `None` if it is
-    /// malformed.
+    /// Reads a form that arrives in packets of `length` bytes. Returns its parts, or `None` if it
+    /// is malformed.
     fn read(form: &[u8], length: usize) -> Option<Vec<(String, Vec<u8>)>> {
         let mut reader = Multipart::new(TYPE).expect("the type has a boundary");
         let mut parts: Vec<(String, Vec<u8>)> = Vec::new();

@@ -1,5 +1,5 @@
-//! Receives the numbered upload parts that Nextcloud clients send. `larder-server` handles their requests and
-//! joins the parts at the end. A part only counts once it has been received in full.
+//! Receives the numbered upload parts that Nextcloud clients send. `larder-server` handles their
+//! requests and joins the parts at the end. A part only counts once it has been received in full.
 
 use super::hashing::HashedPart;
 use futures_util::future::BoxFuture;
@@ -9,12 +9,12 @@ use larder_core::{Error, Result};
 use larder_http::{BODY_WRITER_BYTES, BodyWriter};
 use larder_services::{Caller, UploadStatus};
 
-/// Stores one part of an upload started by [`larder_services::Uploads::start_numbered`]. Must be polled on a
-/// tokio runtime.
+/// Stores one part of an upload started by [`larder_services::Uploads::start_numbered`]. Must be
+/// polled on a tokio runtime.
 ///
 /// # Errors
-/// `Invalid` if the body is cut off, and errors from [`larder_services::Uploads::begin_numbered_part`] and
-/// [`larder_services::PartWriter`].
+/// `Invalid` if the body is cut off, and errors from
+/// [`larder_services::Uploads::begin_numbered_part`] and [`larder_services::PartWriter`].
 ///
 /// # Cancel safety
 /// If the future is dropped before the end of the body, nothing is stored.

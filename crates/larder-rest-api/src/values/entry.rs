@@ -14,8 +14,8 @@ use std::cell::{Cell, OnceCell};
 /// The permissions of a caller, by role.
 const READ: &[&str] = &["read"];
 const READ_AND_WRITE: &[&str] = &["read", "write"];
-/// Maximum number of names read per response to count the entries of folders. Reading that many takes a few
-/// milliseconds.
+/// Maximum number of names read per response to count the entries of folders. Reading that many
+/// takes a few milliseconds.
 const COUNT_BUDGET: usize = 10_000;
 /// Maximum number of entries read to compute a folder's size. Reading that many takes about 0.1 s.
 const MAX_SUMMED_ENTRIES: usize = 20_000;
@@ -87,7 +87,8 @@ impl<'a> FileDescriber<'a> {
         }
     }
 
-    /// Creates a describer that only uses what the drive itself knows. The drive may be a device's mirror.
+    /// Creates a describer that only uses what the drive itself knows. The drive may be a device's
+    /// mirror.
     pub(crate) fn without_services(drive: &'a Drive) -> Self {
         Self {
             drive,
@@ -224,7 +225,8 @@ impl<'a> FileDescriber<'a> {
         if !node.is_folder() || self.services.is_none() || self.drive.past_time().is_some() {
             return Ok(None);
         }
-        // Spend at most half of the remaining budget, so that a large folder leaves some for later ones.
+        // Spend at most half of the remaining budget, so that a large folder leaves some for later
+        // ones.
         let limit = self.count_budget.get() / 2;
         let count = match self.at {
             None => self.drive.listing().count_names(node.id, limit)?,

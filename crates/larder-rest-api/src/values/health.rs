@@ -16,13 +16,16 @@ pub struct HealthSource(pub(crate) Arc<dyn Fn() -> Result<HealthReport> + Send +
 pub struct HealthReport {
     /// When the process started.
     pub started_at: Timestamp,
-    /// The size of the files in all projects, including deleted files that are still in the history.
+    /// The size of the files in all projects, including deleted files that are still in the
+    /// history.
     pub used_bytes: u64,
-    /// Approximate free space on the disk or, for a drive with a backup, within the configured drive size.
+    /// Approximate free space on the disk or, for a drive with a backup, within the configured
+    /// drive size.
     pub available_bytes: u64,
     /// Where the space went, if that has been measured.
     pub space: Option<SpaceReport>,
-    /// False if no backup is configured. This is not a warning, because the operator may use snapshots.
+    /// False if no backup is configured. This is not a warning, because the operator may use
+    /// snapshots.
     pub has_backup: bool,
     /// What the machine lacks to generate all thumbnails.
     pub missing_decoders: Vec<&'static str>,
@@ -53,8 +56,8 @@ pub struct ScrubSummary {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum HealthWarning {
-    /// Another server was restored from this drive's backup and has taken it over, so changes made here are
-    /// not backed up.
+    /// Another server was restored from this drive's backup and has taken it over, so changes made
+    /// here are not backed up.
     Replaced,
     /// The server shows a restore point, and changes made here are not backed up.
     RestorePointView,
@@ -112,7 +115,8 @@ impl fmt::Debug for HealthSource {
     }
 }
 
-/// Converts a measurement for a response. Files are left out if `project_name` returns `None` for their project.
+/// Converts a measurement for a response. Files are left out if `project_name` returns `None` for
+/// their project.
 pub fn describe_space(
     report: SpaceReport,
     project_name: impl Fn(ProjectNumber) -> Option<String>,

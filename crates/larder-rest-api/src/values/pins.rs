@@ -1,5 +1,5 @@
-//! Finds which of a user's devices pin a file. This only reflects the rules, so a device may not have fetched
-//! the file yet.
+//! Finds which of a user's devices pin a file. This only reflects the rules, so a device may not
+//! have fetched the file yet.
 //!
 //! The work is bounded, so that many or expensive rules cannot slow down a listing.
 
@@ -14,7 +14,8 @@ use std::cell::Cell;
 
 /// Maximum number of tokens to read. A user cannot have more than this.
 const MAX_TOKENS: usize = 256;
-/// Maximum amount of rule text parsed per response, in bytes. This is as much as one device can have.
+/// Maximum amount of rule text parsed per response, in bytes. This is as much as one device can
+/// have.
 const MAX_RULE_TEXT_BYTES: usize = MAX_RECORD_BYTES;
 /// Maximum number of name comparisons per response. That many take about 0.1 s.
 const MAX_COMPARISONS: usize = 5_000_000;
@@ -27,8 +28,8 @@ pub(super) struct DevicePins {
 }
 
 impl DevicePins {
-    /// Reads the rules that the calling user's devices have for the project of `drive`. Returns no devices
-    /// for credentials that are limited to one project, which must not learn device names.
+    /// Reads the rules that the calling user's devices have for the project of `drive`. Returns no
+    /// devices for credentials that are limited to one project, which must not learn device names.
     pub(super) fn read(services: &Services, drive: &Drive, caller: &Caller) -> Result<Self> {
         let mut pins = Self::default();
         if caller.require_all_projects().is_err() {

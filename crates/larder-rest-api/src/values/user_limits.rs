@@ -15,8 +15,8 @@ pub struct UserLimits {
     pub down: Timetable,
 }
 
-/// Returns the limits of the calling user, or of the device with the given ID. If new limits are given,
-/// stores them first. Blocks.
+/// Returns the limits of the calling user, or of the device with the given ID. If new limits are
+/// given, stores them first. Blocks.
 type LimitsFn =
     dyn Fn(&Caller, Option<&str>, Option<UserLimits>) -> Result<UserLimits> + Send + Sync;
 
@@ -33,9 +33,9 @@ pub struct UserLimitsHandle {
 impl UserLimitsHandle {
     /// Creates a handle from two callbacks, both of which may block.
     ///
-    /// The first returns the limits of the calling user, or of the device whose ID it is given. If it is also
-    /// given new limits, it stores them first. `prune_removed_users` removes the limits of users who no
-    /// longer exist.
+    /// The first returns the limits of the calling user, or of the device whose ID it is given. If
+    /// it is also given new limits, it stores them first. `prune_removed_users` removes the limits
+    /// of users who no longer exist.
     pub fn new<L>(
         get_or_set: L,
         prune_removed_users: impl Fn() -> Result<()> + Send + Sync + 'static,
@@ -52,8 +52,8 @@ impl UserLimitsHandle {
         }
     }
 
-    /// Returns the limits of the calling user, or of the device with the ID `device`. If new limits are
-    /// given, stores them first.
+    /// Returns the limits of the calling user, or of the device with the ID `device`. If new limits
+    /// are given, stores them first.
     ///
     /// # Errors
     /// `Denied` if an admin has set the limits, and errors from saving them.
@@ -66,7 +66,8 @@ impl UserLimitsHandle {
         (self.get_or_set)(caller, device, new_limits)
     }
 
-    /// Removes the limits of users who no longer exist, because a future user could have the same name.
+    /// Removes the limits of users who no longer exist, because a future user could have the same
+    /// name.
     pub(crate) fn prune_removed_users(&self) -> Result<()> {
         (self.prune_removed_users)()
     }

@@ -1,4 +1,5 @@
-//! Tests transfers whose content travels over sockets, and IDs that stay the same for all receivers.
+//! Tests transfers whose content travels over sockets, and IDs that stay the same for all
+//! receivers.
 
 use crate::support::{Person, ROOM, Server, error_kind, file_offer, read_available, test_bytes};
 use futures_util::FutureExt;

@@ -1,4 +1,5 @@
-//! Tests the relay of file content: any byte range can be read, and only a few parts are buffered at a time.
+//! Tests the relay of file content: any byte range can be read, and only a few parts are buffered
+//! at a time.
 
 use crate::support::{PART_BYTES, Server, error_kind, file_offer, read_available, test_bytes};
 use larder_core::ErrorKind::Conflict;
@@ -132,8 +133,8 @@ fn resumed_range_does_not_count_earlier_gaps_as_delivered() {
 fn sequential_receiver_has_everything_before_its_position() {
     let (_server, mut anna, ben) = Server::with_two_participants(RoomLimits::default());
     let file = test_bytes(100);
-    // In the first case, a CLI receiver already has some bytes from another room. In the second, a browser
-    // received bytes over a direct channel and has not reported the latest ones.
+    // In the first case, a CLI receiver already has some bytes from another room. In the second, a
+    // browser received bytes over a direct channel and has not reported the latest ones.
     for (verifies, bytes_transferred) in [(true, None), (false, Some(40))] {
         let accept = RoomAccept {
             verifies,

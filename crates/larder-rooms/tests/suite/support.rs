@@ -227,7 +227,8 @@ impl Person {
             .count()
     }
 
-    /// Sends every part that the reader `content` requests, and returns the bytes that the reader receives.
+    /// Sends every part that the reader `content` requests, and returns the bytes that the reader
+    /// receives.
     pub fn serve(&mut self, id: &str, file: &[u8], content: &mut ContentReader) -> Vec<u8> {
         let mut received = read_available(content).expect("it continues");
         while self.send_requested(id, file) > 0 {

@@ -1,12 +1,13 @@
-//! Password authentication, with a second-factor code for users who have one. Applications send both in
-//! headers, and browsers in the body of a login request. See RFC 7617.
+//! Password authentication, with a second-factor code for users who have one. Applications send
+//! both in headers, and browsers in the body of a login request. See RFC 7617.
 //!
-//! argon2 runs once per set of credentials, on a small pool of blocking threads, and the result is cached
-//! under a keyed hash. Attempts are counted against a rate limit before argon2 runs, so that password
-//! guessing cannot overload the server. Correct passwords do not count against that limit, so they could
-//! still fill the pool. Senders therefore take turns on the pool, and users who connect from an address they
-//! have logged in from before get a separate pool. Repeating the same wrong password is not counted either,
-//! so that a device that keeps sending an old password does not lock its user out.
+//! argon2 runs once per set of credentials, on a small pool of blocking threads, and the result is
+//! cached under a keyed hash. Attempts are counted against a rate limit before argon2 runs, so that
+//! password guessing cannot overload the server. Correct passwords do not count against that limit,
+//! so they could still fill the pool. Senders therefore take turns on the pool, and users who
+//! connect from an address they have logged in from before get a separate pool. Repeating the same
+//! wrong password is not counted either, so that a device that keeps sending an old password does
+//! not lock its user out.
 
 use super::basic_header::{encoded_pair, parse_credentials};
 use super::login_limiter::{Attempt, LoginLimiter, network};
@@ -31,15 +32,15 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::Instrument;
 
 /// The maximum number of concurrent hashes in each of the two pools. One pool is for users at known
-/// addresses, and the other for everyone else. Each hash needs 19 MiB and one core. A single sender may use
-/// only part of a [`FairPool`], and that share is rounded up to one thread.
+/// addresses, and the other for everyone else. Each hash needs 19 MiB and one core. A single sender
+/// may use only part of a [`FairPool`], and that share is rounded up to one thread.
 const MAX_CONCURRENT_HASHES: usize = 2;
 /// Maximum time to wait for a hash before the client must retry.
 const HASH_TIMEOUT: Duration = Duration::from_secs(20);
 /// The header that carries the second-factor code.
 const CODE_HEADER: &str = "larder-code";
-/// Maximum number of entries in a credential cache. A full cache is cleared, after which each password has to
-/// be hashed once more.
+/// Maximum number of entries in a credential cache. A full cache is cleared, after which each
+/// password has to be hashed once more.
 const MAX_CACHED_CREDENTIALS: usize = 4096;
 /// The number of recent audit log events that are searched for known addresses at startup.
 const STARTUP_EVENTS: usize = 10_000;
@@ -50,35 +51,37 @@ pub struct Auth {
     pub(crate) random: Random,
     fingerprint_key: [u8; 32],
     verified: Mutex<HashMap<Fingerprint, Caller>>,
-    /// Correct passwords that were sent without the required code. Each maps to the access version (a counter
-    /// of changes to access records, such as accounts) at which it was checked, and is valid until that
-    /// version changes.
+    /// Correct passwords that were sent without the required code. Each maps to the access version
+    /// (a counter of changes to access records, such as accounts) at which it was checked, and is
+    /// valid until that version changes.
     missing_code: Mutex<HashMap<Fingerprint, u64>>,
-    /// Wrong passwords, keyed by the credentials and the network that sent them. Each maps to the access
-    /// version at which it was checked. The network is part of the key so that a client on another network
-    /// cannot learn from a fast response what a user has typed.
+    /// Wrong passwords, keyed by the credentials and the network that sent them. Each maps to the
+    /// access version at which it was checked. The network is part of the key so that a client on
+    /// another network cannot learn from a fast response what a user has typed.
     wrong_passwords: Mutex<HashMap<Fingerprint, u64>>,
     login_limiter: Arc<Mutex<LoginLimiter>>,
     events: PasswordEvents,
     pending_checks: Arc<PendingChecks>,
     known_address_pool: FairPool,
     default_pool: FairPool,
-    /// Allows only one lookup of earlier logins at a time. Unauthenticated clients can trigger a lookup for
-    /// any number of names, and the lookups compete with password checks for blocking threads.
+    /// Allows only one lookup of earlier logins at a time. Unauthenticated clients can trigger a
+    /// lookup for any number of names, and the lookups compete with password checks for blocking
+    /// threads.
     address_lookup_permit: Arc<Semaphore>,
 }
 
 /// A keyed hash of a user name and a password.
 type Fingerprint = [u8; 32];
 
-/// Credentials that are being checked. Requests with the same credentials wait for one check (single-flight).
+/// Credentials that are being checked. Requests with the same credentials wait for one check
+/// (single-flight).
 #[derive(Default)]
 struct PendingChecks(Mutex<HashMap<Fingerprint, Arc<CheckLock>>>);
 
 type CheckLock = tokio::sync::Mutex<()>;
 
-/// A request's reference to the lock that serializes checks of the same credentials. Dropping the last slot
-/// removes the lock from the map.
+/// A request's reference to the lock that serializes checks of the same credentials. Dropping the
+/// last slot removes the lock from the map.
 struct CheckSlot {
     checks: Arc<PendingChecks>,
     fingerprint: Fingerprint,
@@ -107,8 +110,9 @@ impl Drop for CheckSlot {
 }
 
 impl Auth {
-    /// Creates an authenticator with an empty cache. It loads the addresses of recent logins from the audit
-    /// log, so that even a user's first login after a restart does not queue behind password guessers.
+    /// Creates an authenticator with an empty cache. It loads the addresses of recent logins from
+    /// the audit log, so that even a user's first login after a restart does not queue behind
+    /// password guessers.
     pub fn new(services: Arc<Services>, random: fn(&mut [u8])) -> Self {
         let mut login_limiter = LoginLimiter::default();
         match services.audit().recent_logins(STARTUP_EVENTS) {
@@ -146,7 +150,8 @@ impl Auth {
     }
 
     /// Authenticates credentials that were sent in a request body. They are rate limited just like
-    /// credentials in headers. `request_headers` holds the request's headers, which describe the client.
+    /// credentials in headers. `request_headers` holds the request's headers, which describe the
+    /// client.
     ///
     /// # Errors
     /// A [`Rejection`] with the reason.
@@ -197,8 +202,8 @@ impl Auth {
         let fingerprint = self.fingerprint(headers).ok_or(Rejection::BadCredentials)?;
         let (user, password) =
             parse_credentials(value.as_bytes()).ok_or(Rejection::BadCredentials)?;
-        // A client that opens many connections at once sends the same credentials on each. That counts as one
-        // attempt.
+        // A client that opens many connections at once sends the same credentials on each. That
+        // counts as one attempt.
         let slot = self.pending_checks.slot(fingerprint);
         let guard = tokio::time::timeout(HASH_TIMEOUT, slot.lock.clone().lock_owned()).await;
         let guard = guard.map_err(|_| Rejection::Busy)?;
@@ -230,7 +235,8 @@ impl Auth {
             let _turn = guard;
             let checked = auth.check(login, guess, &client, attempt).await;
             match &checked {
-                // Each code is accepted only once, so cache the result only if the user does not need a code.
+                // Each code is accepted only once, so cache the result only if the user does not
+                // need a code.
                 Ok(caller) if auth.password_is_sufficient(caller) => {
                     insert_cached(&auth.verified, fingerprint, caller.clone());
                 }
@@ -284,8 +290,8 @@ impl Auth {
         checked
     }
 
-    /// Checks a password that does not belong to a user, such as a share link's. `check` hashes the password
-    /// and returns `None` if it is wrong. The attempt is counted under `name`.
+    /// Checks a password that does not belong to a user, such as a share link's. `check` hashes the
+    /// password and returns `None` if it is wrong. The attempt is counted under `name`.
     ///
     /// # Errors
     /// A [`Rejection`] with the reason.
@@ -329,9 +335,9 @@ impl Auth {
             .map_err(too_many_attempts)
     }
 
-    /// Looks up the addresses of a user's logins that were too old to be loaded at startup. The lookup runs
-    /// in the background and benefits only later attempts. The current attempt does not wait, because its
-    /// response time would reveal which names exist.
+    /// Looks up the addresses of a user's logins that were too old to be loaded at startup. The
+    /// lookup runs in the background and benefits only later attempts. The current attempt does not
+    /// wait, because its response time would reveal which names exist.
     fn load_known_addresses(&self, name: String, guard: OwnedSemaphorePermit) {
         let services = self.services.clone();
         let login_limiter = self.login_limiter.clone();
@@ -386,16 +392,16 @@ impl Auth {
         ok_or_reject(checked.map_err(|_| Rejection::Busy)?)
     }
 
-    /// Returns true if the password alone authenticates `caller`. This is false for a caller who sent a code,
-    /// even if the user has just removed the second factor, because the cached password would otherwise
-    /// remain sufficient after a new factor is added.
+    /// Returns true if the password alone authenticates `caller`. This is false for a caller who
+    /// sent a code, even if the user has just removed the second factor, because the cached
+    /// password would otherwise remain sufficient after a new factor is added.
     fn password_is_sufficient(&self, caller: &Caller) -> bool {
         matches!(self.services.logins().needs_code(caller), Ok(false))
             && matches!(self.services.callers().revalidate(caller), Ok(true))
     }
 
-    /// Returns the user in the Authorization header if the password has been verified before and the account
-    /// has not changed since. An account that cannot be read is treated as changed.
+    /// Returns the user in the Authorization header if the password has been verified before and
+    /// the account has not changed since. An account that cannot be read is treated as changed.
     pub(crate) fn cached_caller(&self, headers: &HeaderMap) -> Option<Caller> {
         let fingerprint = self.fingerprint(headers)?;
         let caller = self.verified.lock().get(&fingerprint).cloned()?;
@@ -406,8 +412,8 @@ impl Auth {
             .then_some(caller)
     }
 
-    /// Returns a keyed hash of the user name and password. It is independent of the header's formatting,
-    /// because each variant would otherwise cost an argon2 hash.
+    /// Returns a keyed hash of the user name and password. It is independent of the header's
+    /// formatting, because each variant would otherwise cost an argon2 hash.
     fn fingerprint(&self, headers: &HeaderMap) -> Option<Fingerprint> {
         let pair = encoded_pair(headers.get(header::AUTHORIZATION)?.as_bytes())?;
         Some(*blake3::keyed_hash(&self.fingerprint_key, pair).as_bytes())
@@ -423,8 +429,8 @@ impl Auth {
         .as_bytes()
     }
 
-    /// Runs `check`, which hashes a password, in the sender's queue of the thread pool. The check occupies
-    /// its thread until it finishes, even if the client disconnects.
+    /// Runs `check`, which hashes a password, in the sender's queue of the thread pool. The check
+    /// occupies its thread until it finishes, even if the client disconnects.
     async fn hash<T: Send + 'static>(
         &self,
         attempt: &Attempt,
@@ -443,8 +449,8 @@ impl Auth {
     }
 }
 
-/// Runs a check to completion even if the client disconnects, because an abandoned attempt would count as a
-/// wrong password.
+/// Runs a check to completion even if the client disconnects, because an abandoned attempt would
+/// count as a wrong password.
 async fn run_to_completion<T: Send + 'static>(
     check: impl Future<Output = Result<T, Rejection>> + Send + 'static,
 ) -> Result<T, Rejection> {

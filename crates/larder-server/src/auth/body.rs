@@ -1,5 +1,5 @@
-//! Authenticates a request by a password in its body. Web pages send the password there because a proxy may
-//! need the Authorization header for its own login.
+//! Authenticates a request by a password in its body. Web pages send the password there because a
+//! proxy may need the Authorization header for its own login.
 
 use super::basic::Auth;
 use super::rejection::Rejection;
@@ -20,8 +20,8 @@ struct Reauthentication {
     current_code: Option<String>,
 }
 
-/// Reads the request body, and returns the request together with its caller. Without a `session`, the body
-/// must be a login. With one, the body may contain the password of the session's user.
+/// Reads the request body, and returns the request together with its caller. Without a `session`,
+/// the body must be a login. With one, the body may contain the password of the session's user.
 pub(crate) async fn caller(
     auth: &Arc<Auth>,
     request: Request<impl HttpBody<Error: Into<BodyError>>>,

@@ -7,7 +7,8 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
-/// Maximum number of buckets. Beyond it the fullest are dropped, because they carry the least information.
+/// Maximum number of buckets. Beyond it the fullest are dropped, because they carry the least
+/// information.
 const MAX_BUCKETS: usize = 20_000;
 
 /// The size of a bucket, and how fast it fills.
@@ -30,7 +31,8 @@ struct Bucket {
 }
 
 impl Bucket {
-    /// Returns the number of tokens in the bucket at `now`, including those refilled since the last update.
+    /// Returns the number of tokens in the bucket at `now`, including those refilled since the last
+    /// update.
     fn tokens_at(&self, now: Tick, allowance: Allowance) -> f64 {
         let Allowance { burst, per_s } = allowance;
         (self.tokens + now.since(self.updated_at).as_secs_f64() * per_s).min(burst)
@@ -65,8 +67,8 @@ impl<K: BucketKey> Buckets<K> {
         Ok(())
     }
 
-    /// Takes a token, or reserves the next one if the bucket is empty. Returns the time until the token is
-    /// available.
+    /// Takes a token, or reserves the next one if the bucket is empty. Returns the time until the
+    /// token is available.
     ///
     /// # Errors
     /// If the wait would exceed `max_wait`, takes nothing and returns the wait.
@@ -77,7 +79,8 @@ impl<K: BucketKey> Buckets<K> {
         max_wait: Duration,
     ) -> Result<Duration, Duration> {
         let allowance = key.allowance();
-        // Look the key up only once, because this runs for every file request while holding a shared lock.
+        // Look the key up only once, because this runs for every file request while holding a
+        // shared lock.
         let bucket = self.0.entry(key).or_insert(Bucket {
             tokens: allowance.burst,
             updated_at: now,

@@ -1,23 +1,24 @@
-//! Reads and sets the cookies for sessions, pending logins and rooms. See RFC 6265 and, for the name prefix,
-//! draft-ietf-httpbis-rfc6265bis.
+//! Reads and sets the cookies for sessions, pending logins and rooms. See RFC 6265 and, for the
+//! name prefix, draft-ietf-httpbis-rfc6265bis.
 
 use http::header::{self, HeaderMap, HeaderValue};
 
-/// The session cookie's name over HTTPS. With this prefix, browsers accept the cookie only from this host,
-/// which prevents session fixation by other sites.
+/// The session cookie's name over HTTPS. With this prefix, browsers accept the cookie only from
+/// this host, which prevents session fixation by other sites.
 const NAME: &str = "__Host-larder";
 /// The session cookie's name over plain HTTP, where browsers reject the prefix.
 const PLAIN_NAME: &str = "larder";
 /// The names of the cookie for a login in progress, over HTTPS and plain HTTP.
 const LOGIN_NAME: &str = "__Host-larder-log-in";
 const PLAIN_LOGIN_NAME: &str = "larder-log-in";
-/// The session cookie's lifetime in seconds, which is the maximum that browsers accept. The server expires
-/// the session earlier.
+/// The session cookie's lifetime in seconds, which is the maximum that browsers accept. The server
+/// expires the session earlier.
 const MAX_AGE_S: u32 = 400 * 24 * 3600;
 /// The lifetime of a room's cookie in seconds. Rooms expire after a day.
 const ROOM_MAX_AGE_S: u32 = 24 * 3600;
 
-/// Returns the secret in a request's session cookie. `is_secure` is true if the request came over HTTPS.
+/// Returns the secret in a request's session cookie. `is_secure` is true if the request came over
+/// HTTPS.
 pub(crate) fn secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
     values(headers, if is_secure { NAME } else { PLAIN_NAME }).next()
 }
@@ -80,8 +81,8 @@ pub(crate) fn set(secret: Option<&str>, is_secure: bool) -> HeaderValue {
     )
 }
 
-/// Returns the Set-Cookie value for a login in progress, or deletes the cookie for `None`. The browser
-/// discards the cookie when it is closed.
+/// Returns the Set-Cookie value for a login in progress, or deletes the cookie for `None`. The
+/// browser discards the cookie when it is closed.
 pub(crate) fn set_login(secret: Option<&str>, is_secure: bool) -> HeaderValue {
     let name = if is_secure {
         LOGIN_NAME
@@ -95,8 +96,8 @@ pub(crate) fn set_login(secret: Option<&str>, is_secure: bool) -> HeaderValue {
     )
 }
 
-/// Returns the Set-Cookie value for `cookie`, with attributes that keep scripts and other sites' pages from
-/// using it.
+/// Returns the Set-Cookie value for `cookie`, with attributes that keep scripts and other sites'
+/// pages from using it.
 fn value(cookie: &str, is_secure: bool) -> HeaderValue {
     let secure = if is_secure { "; Secure" } else { "" };
     let text = format!("{cookie}; Path=/; HttpOnly; SameSite=Lax{secure}");

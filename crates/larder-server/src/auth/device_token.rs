@@ -1,22 +1,23 @@
-//! Token authentication for devices and applications: extracts the token from a request and looks up its
-//! user.
+//! Token authentication for devices and applications: extracts the token from a request and looks
+//! up its user.
 
 use super::basic_header::parse_credentials;
 use super::rejection::Rejection;
 use http::{HeaderMap, header};
 use larder_services::{Caller, Services};
 
-/// Returns the token of `Authorization: Bearer TOKEN`, or `None` if the header is missing or has another
-/// scheme. Source: RFC 6750 § 2.1.
+/// Returns the token of `Authorization: Bearer TOKEN`, or `None` if the header is missing or has
+/// another scheme. Source: RFC 6750 § 2.1.
 fn token(headers: &HeaderMap) -> Option<&str> {
     let value = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = value.split_once(' ')?;
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Returns the token of a WebDAV request, and whether it is certainly a token. Many clients have a field for
-/// a password but none for a token, so a token is also accepted in the password field, with any user name. In
-/// that case the flag is false, because the text may be a real password that only looks like a token.
+/// Returns the token of a WebDAV request, and whether it is certainly a token. Many clients have a
+/// field for a password but none for a token, so a token is also accepted in the password field,
+/// with any user name. In that case the flag is false, because the text may be a real password that
+/// only looks like a token.
 pub(crate) fn bearer_or_password_token(headers: &HeaderMap) -> Option<(String, bool)> {
     if let Some(token) = token(headers) {
         return Some((token.to_owned(), true));
@@ -25,9 +26,9 @@ pub(crate) fn bearer_or_password_token(headers: &HeaderMap) -> Option<(String, b
     larder_services::looks_like_token(&password).then_some((password, false))
 }
 
-/// Returns the caller that `token` belongs to. This takes at most two index lookups, so like WebDAV's path
-/// lookups it runs without a blocking thread. Attempts are not rate limited, because a token has 256 random
-/// bits and cannot be guessed.
+/// Returns the caller that `token` belongs to. This takes at most two index lookups, so like
+/// WebDAV's path lookups it runs without a blocking thread. Attempts are not rate limited, because
+/// a token has 256 random bits and cannot be guessed.
 ///
 /// # Errors
 /// `BadCredentials` if the token or its user is unknown; `Busy` if the lookup fails.

@@ -20,9 +20,9 @@ pub(crate) fn parse_login(form: &SubmittedForm) -> Login {
     }
 }
 
-/// Returns a message about wrong credentials, or `None` if the request was rejected for another reason.
-/// Callers show the form again with this message and status 403, because a 401 would make the browser show
-/// its own password prompt.
+/// Returns a message about wrong credentials, or `None` if the request was rejected for another
+/// reason. Callers show the form again with this message and status 403, because a 401 would make
+/// the browser show its own password prompt.
 pub(crate) fn problem(rejection: &Rejection) -> Option<&'static str> {
     match rejection {
         Rejection::BadCredentials => Some("the name, password or code is wrong"),
@@ -34,8 +34,8 @@ pub(crate) fn problem(rejection: &Rejection) -> Option<&'static str> {
     }
 }
 
-/// Returns an HTML paragraph that shows `problem`, or an empty string if `problem` is empty. The caller must
-/// escape untrusted text.
+/// Returns an HTML paragraph that shows `problem`, or an empty string if `problem` is empty. The
+/// caller must escape untrusted text.
 pub(crate) fn alert(problem: &str) -> String {
     if problem.is_empty() {
         String::new()

@@ -1,10 +1,10 @@
 //! Rate limits password attempts, with token buckets per address and per user name.
 //!
-//! This module does no I/O, and takes the time as an argument. A correct password gets its token refunded, so
-//! only wrong passwords count. Once a user has logged in from an address, that user's attempts from that
-//! address no longer draw on the user name's bucket. After a restart, the caller recovers these addresses
-//! from the audit log. Even when a bucket is empty, each address keeps a few attempts per name, so that an
-//! attacker cannot lock users out.
+//! This module does no I/O, and takes the time as an argument. A correct password gets its token
+//! refunded, so only wrong passwords count. Once a user has logged in from an address, that user's
+//! attempts from that address no longer draw on the user name's bucket. After a restart, the caller
+//! recovers these addresses from the audit log. Even when a bucket is empty, each address keeps a
+//! few attempts per name, so that an attacker cannot lock users out.
 
 use super::buckets::{Allowance, BucketKey, Buckets};
 use larder_policy::Tick;
@@ -17,8 +17,9 @@ const PER_ADDRESS: Allowance = Allowance {
     burst: 10.0,
     per_s: 1.0 / 6.0,
 };
-/// Failed attempts from all networks (/64) of an IPv6 site (/48). It does not apply to a user who has logged
-/// in from the same network before. A site can have 65,536 networks, and each attempt costs a password hash.
+/// Failed attempts from all networks (/64) of an IPv6 site (/48). It does not apply to a user who
+/// has logged in from the same network before. A site can have 65,536 networks, and each attempt
+/// costs a password hash.
 const PER_SITE: Allowance = Allowance {
     burst: 50.0,
     per_s: 1.0,
@@ -28,31 +29,32 @@ const PER_USER: Allowance = Allowance {
     burst: 30.0,
     per_s: 1.0 / 3.0,
 };
-/// The fallback allowance once the buckets above are empty: failed attempts for one name from one address.
+/// The fallback allowance once the buckets above are empty: failed attempts for one name from one
+/// address.
 const FALLBACK: Allowance = Allowance {
     burst: 2.0,
     per_s: 1.0 / 60.0,
 };
-/// The fallback allowance for one address across all names. It does not apply if the user has logged in from
-/// that address before.
+/// The fallback allowance for one address across all names. It does not apply if the user has
+/// logged in from that address before.
 const FALLBACK_PER_ADDRESS: Allowance = Allowance {
     burst: 10.0,
     per_s: 1.0 / 2.0,
 };
-/// The fallback allowance for one name across all addresses. It does not apply to addresses that the user has
-/// logged in from before.
+/// The fallback allowance for one name across all addresses. It does not apply to addresses that
+/// the user has logged in from before.
 const FALLBACK_PER_USER: Allowance = Allowance {
     burst: 10.0,
     per_s: 1.0 / 30.0,
 };
-/// Wrong second-factor codes after a correct password, per user. Three codes in a million are valid at any
-/// time, so an attacker with a stolen password needs 26 years for a 50% chance.
+/// Wrong second-factor codes after a correct password, per user. Three codes in a million are valid
+/// at any time, so an attacker with a stolen password needs 26 years for a 50% chance.
 const CODES: Allowance = Allowance {
     burst: 10.0,
     per_s: 1.0 / 3600.0,
 };
-/// Failed attempts to join a room from one address. The allowance is generous, because receivers keep
-/// retrying the correct code after a server restart, and a code has 44 bits.
+/// Failed attempts to join a room from one address. The allowance is generous, because receivers
+/// keep retrying the correct code after a server restart, and a code has 44 bits.
 const ROOMS_PER_ADDRESS: Allowance = Allowance {
     burst: 60.0,
     per_s: 1.0,
@@ -75,8 +77,8 @@ enum Key {
     Fallback(IpAddr, String),
     FallbackAddress(IpAddr),
     FallbackUser(String),
-    /// Second-factor codes for one user from one address. All addresses that the user has not logged in from
-    /// share one bucket, whose address is `None`.
+    /// Second-factor codes for one user from one address. All addresses that the user has not
+    /// logged in from share one bucket, whose address is `None`.
     Code(Option<IpAddr>, String),
     RoomAddress(IpAddr),
     RoomSite(IpAddr),
@@ -120,8 +122,8 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// Returns the name of the queue in which the attempt waits, made up of the site and the user. A user's
-    /// logins therefore queue only behind attempts from the same site.
+    /// Returns the name of the queue in which the attempt waits, made up of the site and the user.
+    /// A user's logins therefore queue only behind attempts from the same site.
     pub(crate) fn queue_name(&self) -> String {
         format!("{} {}", site(self.address), self.user)
     }
@@ -131,7 +133,8 @@ impl LoginLimiter {
     /// Counts an attempt.
     ///
     /// # Errors
-    /// If the limit is reached, counts nothing and returns the time to wait before the next attempt.
+    /// If the limit is reached, counts nothing and returns the time to wait before the next
+    /// attempt.
     pub(crate) fn take(
         &mut self,
         address: IpAddr,
@@ -167,8 +170,8 @@ impl LoginLimiter {
         })
     }
 
-    /// Counts an attempt to join a room. Only the address matters, so that a stranger can neither find out
-    /// which rooms are open nor lock others out of a room.
+    /// Counts an attempt to join a room. Only the address matters, so that a stranger can neither
+    /// find out which rooms are open nor lock others out of a room.
     ///
     /// # Errors
     /// Same as [`LoginLimiter::take`].
@@ -190,11 +193,12 @@ impl LoginLimiter {
         })
     }
 
-    /// Additionally counts a second-factor code that came with a correct password. Codes are short, so far
-    /// fewer attempts are allowed.
+    /// Additionally counts a second-factor code that came with a correct password. Codes are short,
+    /// so far fewer attempts are allowed.
     ///
     /// # Errors
-    /// If the limit is reached, does not count the code and returns the time to wait before the next one.
+    /// If the limit is reached, does not count the code and returns the time to wait before the
+    /// next one.
     pub(crate) fn take_code(&mut self, attempt: &mut Attempt, now: Tick) -> Result<(), Duration> {
         let Attempt {
             address,
@@ -219,8 +223,9 @@ impl LoginLimiter {
         self.refund(attempt, now);
     }
 
-    /// Returns true if the caller should look up the user's earlier logins and pass their addresses to
-    /// [`LoginLimiter::add_known_addresses`]. It returns true only once per user, unless the lookup fails.
+    /// Returns true if the caller should look up the user's earlier logins and pass their addresses
+    /// to [`LoginLimiter::add_known_addresses`]. It returns true only once per user, unless the
+    /// lookup fails.
     pub(crate) fn needs_address_lookup(&mut self, user: &str) -> bool {
         if self.looked_up_users.len() >= MAX_KNOWN_LOGINS {
             self.looked_up_users.clear();
@@ -258,14 +263,14 @@ pub(crate) fn name_key(name: &str) -> String {
         .to_lowercase()
 }
 
-/// Returns the network that an address is counted under. An IPv6 user can pick any address in a /64, so the
-/// whole /64 counts as one.
+/// Returns the network that an address is counted under. An IPv6 user can pick any address in a
+/// /64, so the whole /64 counts as one.
 pub(crate) fn network(address: IpAddr) -> IpAddr {
     prefix(address, 64)
 }
 
-/// Returns the site that an address is counted under, in addition to its network. An ISP may assign a whole
-/// IPv6 /48 to one customer. See RFC 6177.
+/// Returns the site that an address is counted under, in addition to its network. An ISP may assign
+/// a whole IPv6 /48 to one customer. See RFC 6177.
 pub(crate) fn site(address: IpAddr) -> IpAddr {
     prefix(address, 48)
 }

@@ -1,6 +1,6 @@
-//! Records password use in the audit log. Failures also go to the server log, where tools such as fail2ban
-//! can find them. Clients could fill the disk through either log, so events and log lines are rate limited
-//! per user, link and address.
+//! Records password use in the audit log. Failures also go to the server log, where tools such as
+//! fail2ban can find them. Clients could fill the disk through either log, so events and log lines
+//! are rate limited per user, link and address.
 //!
 //! The fail2ban filter in `docs/guide/server.md` matches the path of this module.
 
@@ -19,20 +19,21 @@ const ALL_EVENTS: Allowance = Allowance {
     burst: 20.0,
     per_s: 1.0 / 360.0,
 };
-/// Events about wrong passwords for one user or link from one address. These may come from one of the user's
-/// own devices that still has an old password.
+/// Events about wrong passwords for one user or link from one address. These may come from one of
+/// the user's own devices that still has an old password.
 const FAILURE_EVENTS: Allowance = Allowance {
     burst: 3.0,
     per_s: 1.0 / 3600.0,
 };
-/// Events about correct passwords for one user from one address. The limit is low because applications send
-/// their password with every request.
+/// Events about correct passwords for one user from one address. The limit is low because
+/// applications send their password with every request.
 const SUCCESS_EVENTS: Allowance = Allowance {
     burst: 1.0,
     per_s: 1.0 / 3600.0,
 };
-/// Log lines about one address. This is enough for fail2ban, which bans an address after five failures within
-/// ten minutes, to ban it again once the ten-minute ban has expired. Source: fail2ban's jail.conf.
+/// Log lines about one address. This is enough for fail2ban, which bans an address after five
+/// failures within ten minutes, to ban it again once the ten-minute ban has expired. Source:
+/// fail2ban's jail.conf.
 const LINES_PER_ADDRESS: Allowance = Allowance {
     burst: 20.0,
     per_s: 1.0 / 60.0,
@@ -49,8 +50,8 @@ const USE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The keys under which events and lines are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Key {
-    /// Events about the user or link with this name, for either correct or wrong passwords. The address is
-    /// `None` for the total over all addresses.
+    /// Events about the user or link with this name, for either correct or wrong passwords. The
+    /// address is `None` for the total over all addresses.
     Event {
         is_correct: bool,
         name: String,
@@ -73,14 +74,15 @@ impl BucketKey for Key {
 }
 
 /// The address of the last client whose password use was checked against the event rate limit on a
-/// connection, and the time of that check. Applications send the password with every request, and consulting
-/// the rate limit each time would take longer than checking the password.
+/// connection, and the time of that check. Applications send the password with every request, and
+/// consulting the rate limit each time would take longer than checking the password.
 #[derive(Default)]
 pub(crate) struct PasswordUse(Option<(Option<IpAddr>, Tick)>);
 
 impl PasswordUse {
-    /// Returns true if it may be time to record another event about the client at `address`. The address is
-    /// compared because, behind a proxy, each request on a connection may come from a different client.
+    /// Returns true if it may be time to record another event about the client at `address`. The
+    /// address is compared because, behind a proxy, each request on a connection may come from a
+    /// different client.
     pub(crate) fn is_due(&mut self, address: Option<IpAddr>, now: Tick) -> bool {
         let is_recent = self
             .0
@@ -136,8 +138,8 @@ impl PasswordEvents {
         }
     }
 
-    /// Logs that the client at `address` is rate limited. This is not logged as a failure, because other
-    /// clients' attempts may be the cause.
+    /// Logs that the client at `address` is rate limited. This is not logged as a failure, because
+    /// other clients' attempts may be the cause.
     pub(crate) fn log_rate_limited(&self, address: IpAddr, wait_s: u64) {
         if self.try_acquire(&line_keys(address)) {
             tracing::warn!(%address, wait_s, "too many wrong passwords");
@@ -174,7 +176,8 @@ impl PasswordEvents {
         self.buckets.lock().take(keys, tick()).is_ok()
     }
 
-    /// Writes an event in the background, because waiting would let response times reveal which names exist.
+    /// Writes an event in the background, because waiting would let response times reveal which
+    /// names exist.
     fn record(&self, write_event: impl FnOnce(&Services) + Send + 'static) {
         let services = self.services.clone();
         tokio::task::spawn_blocking(move || write_event(&services));

@@ -1,6 +1,6 @@
-//! Logins that are waiting to be completed in a browser: applications that have requested access, and logins
-//! through an identity provider. Anyone can start these, so their number is limited, and a single address
-//! cannot evict other clients' pending logins.
+//! Logins that are waiting to be completed in a browser: applications that have requested access,
+//! and logins through an identity provider. Anyone can start these, so their number is limited, and
+//! a single address cannot evict other clients' pending logins.
 
 use super::login_limiter::network;
 use crate::system::Random;
@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
-/// How long a user has to complete the login. Nextcloud expires a client's request after the same time.
+/// How long a user has to complete the login. Nextcloud expires a client's request after the same
+/// time.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
 /// The maximum number of entries in total, and per address. New entries evict the oldest.
 const MAX_ENTRIES: usize = 10_000;
@@ -64,7 +65,8 @@ impl<T> PendingLogins<T> {
         });
     }
 
-    /// Calls `visit` on each unexpired entry in turn, and returns the first result that is not `None`.
+    /// Calls `visit` on each unexpired entry in turn, and returns the first result that is not
+    /// `None`.
     pub(crate) fn find<R>(
         &self,
         now: Instant,

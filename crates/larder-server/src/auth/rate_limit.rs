@@ -1,12 +1,12 @@
 //! Rate limits requests from users and anonymous clients.
 //!
-//! Users are counted by name and anonymous clients by address, so nobody can use up someone else's allowance.
-//! Share link visitors get the same allowance as users, because a shared folder may contain thousands of
-//! files. Anonymous clients on this machine are not limited.
+//! Users are counted by name and anonymous clients by address, so nobody can use up someone else's
+//! allowance. Share link visitors get the same allowance as users, because a shared folder may
+//! contain thousands of files. Anonymous clients on this machine are not limited.
 //!
-//! File requests (WebDAV, device calls and upload parts) have a separate, higher limit, because a mount may
-//! read thousands of files per second. At that limit, requests are delayed rather than rejected, because many
-//! applications treat a rejection as a drive failure.
+//! File requests (WebDAV, device calls and upload parts) have a separate, higher limit, because a
+//! mount may read thousands of files per second. At that limit, requests are delayed rather than
+//! rejected, because many applications treat a rejection as a drive failure.
 
 use super::buckets::{Allowance, BucketKey, Buckets};
 use super::login_limiter::network;
@@ -21,8 +21,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// Requests from one user, or from one address to one share link. A script that sends more is probably buggy.
-/// Here and below, the burst is ten seconds' worth of requests.
+/// Requests from one user, or from one address to one share link. A script that sends more is
+/// probably buggy. Here and below, the burst is ten seconds' worth of requests.
 const PER_USER: Allowance = Allowance {
     burst: 6000.0,
     per_s: 600.0,
@@ -32,15 +32,16 @@ const PER_ADDRESS: Allowance = Allowance {
     burst: 600.0,
     per_s: 60.0,
 };
-/// Anonymous file requests from one address. Some clients first send every request without credentials.
+/// Anonymous file requests from one address. Some clients first send every request without
+/// credentials.
 const FILES_PER_ADDRESS: Allowance = Allowance {
     burst: 6000.0,
     per_s: 600.0,
 };
 /// The default limit on file requests per user per second.
 pub const FILES_PER_USER: u32 = 10_000;
-/// The maximum delay for a file request. Devices consider a connection lost if a response does not start
-/// within two seconds.
+/// The maximum delay for a file request. Devices consider a connection lost if a response does not
+/// start within two seconds.
 const MAX_DELAY: Duration = Duration::from_secs(1);
 
 /// The sender of requests.
@@ -80,8 +81,8 @@ pub struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Creates a limiter that allows each user `files_per_user` file requests per second. Delayed requests
-    /// are recorded in `counters`.
+    /// Creates a limiter that allows each user `files_per_user` file requests per second. Delayed
+    /// requests are recorded in `counters`.
     pub fn new(files_per_user: u32, counters: Arc<HttpCounters>) -> Self {
         Self {
             buckets: Mutex::default(),
@@ -90,7 +91,8 @@ impl RateLimiter {
         }
     }
 
-    /// Counts a user's file request. If the user is over the limit, waits until the request is allowed.
+    /// Counts a user's file request. If the user is over the limit, waits until the request is
+    /// allowed.
     ///
     /// # Errors
     /// `RateLimited` if the wait would exceed one second.
@@ -127,7 +129,8 @@ impl RateLimiter {
         self.count_unless_local(client, |address| Sender::Visitor(link.to_owned(), address))
     }
 
-    /// Counts an anonymous request that is neither a file request nor a request to a valid share link.
+    /// Counts an anonymous request that is neither a file request nor a request to a valid share
+    /// link.
     ///
     /// # Errors
     /// `RateLimited` if the limit is exceeded.

@@ -3,8 +3,8 @@
 use axum::response::{IntoResponse, Response};
 use http::{HeaderValue, StatusCode, header};
 
-/// The WWW-Authenticate challenge. It names the realm, and asks for names and passwords in UTF-8. Source: RFC
-/// 7617 § 2.
+/// The WWW-Authenticate challenge. It names the realm, and asks for names and passwords in UTF-8.
+/// Source: RFC 7617 § 2.
 const CHALLENGE: HeaderValue =
     HeaderValue::from_static("Basic realm=\"Larder\", charset=\"UTF-8\"");
 
@@ -21,8 +21,8 @@ pub(crate) enum Rejection {
     Busy,
     /// The password is correct, but the user also needs a second-factor code.
     NeedsCode,
-    /// A modifying request had only the session cookie and no CSRF token, so it could have come from another
-    /// site.
+    /// A modifying request had only the session cookie and no CSRF token, so it could have come
+    /// from another site.
     NeedsCsrfToken,
 }
 

@@ -1,9 +1,10 @@
 //! Extracts the room and the participant's token from a request.
 //!
-//! Applications and scripts send the token in a header. A browser cannot add a header to a download or a
-//! WebSocket, so it also gets a cookie. The cookie is accepted only for reads and for rejoining. Rejoining
-//! also requires proof that the client knows the room's code, so other sites cannot use the cookie to make
-//! changes. As everywhere else, `request_guard` rejects cross-site WebSockets.
+//! Applications and scripts send the token in a header. A browser cannot add a header to a download
+//! or a WebSocket, so it also gets a cookie. The cookie is accepted only for reads and for
+//! rejoining. Rejoining also requires proof that the client knows the room's code, so other sites
+//! cannot use the cookie to make changes. As everywhere else, `request_guard` rejects cross-site
+//! WebSockets.
 
 use super::cookie;
 use crate::request_guard;

@@ -1,5 +1,5 @@
-//! Selective sync for WebDAV: a client with a device token sees only the files that the device's rules
-//! include.
+//! Selective sync for WebDAV: a client with a device token sees only the files that the device's
+//! rules include.
 
 use larder_api_common::rules;
 use larder_core::{ProjectNumber, Result};
@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Maximum number of cached rule sets, one for each device in each project. A full cache is cleared.
+/// Maximum number of cached rule sets, one for each device in each project. A full cache is
+/// cleared.
 const MAX_CACHED_RULES: usize = 256;
 
 /// A project and the ID of a device.
@@ -21,8 +22,8 @@ type Key = (ProjectNumber, String);
 pub(crate) struct SelectiveSyncCache(Mutex<HashMap<Key, (u64, Arc<Placements>)>>);
 
 impl SelectiveSyncCache {
-    /// Returns the drive of `project` for one request, filtered by the current rules of `device`. If the
-    /// device has no rules, the drive is returned unfiltered.
+    /// Returns the drive of `project` for one request, filtered by the current rules of `device`.
+    /// If the device has no rules, the drive is returned unfiltered.
     pub(crate) fn filtered_drive(
         &self,
         project: &ProjectHandle,

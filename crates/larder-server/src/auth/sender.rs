@@ -8,7 +8,8 @@ use larder_services::Caller;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Authenticates a request for files, the API or the metrics. A token may also be sent as the password.
+/// Authenticates a request for files, the API or the metrics. A token may also be sent as the
+/// password.
 ///
 /// # Errors
 /// A [`Rejection`] with the reason.
@@ -17,8 +18,8 @@ pub(crate) async fn caller(
     headers: &HeaderMap,
     address: IpAddr,
 ) -> Result<Caller, Rejection> {
-    // Most requests repeat a password that has already been verified. In that case there is no need to check
-    // whether it is a token.
+    // Most requests repeat a password that has already been verified. In that case there is no need
+    // to check whether it is a token.
     if let Some(caller) = auth.cached_caller(headers) {
         return Ok(caller);
     }

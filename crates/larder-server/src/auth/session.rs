@@ -7,8 +7,8 @@ use crate::request_guard::{self, RequestGuard};
 use http::{HeaderMap, HeaderValue, Request, header};
 use larder_services::{BrowserSession, Caller, Services};
 
-/// Authenticates a request by its session cookie. Returns `None` if there is no cookie, or if the request has
-/// an Authorization header.
+/// Authenticates a request by its session cookie. Returns `None` if there is no cookie, or if the
+/// request has an Authorization header.
 pub(crate) fn caller<B>(
     services: &Services,
     guard: &RequestGuard,
@@ -40,8 +40,8 @@ pub(crate) fn caller<B>(
     })
 }
 
-/// Authenticates a form submission, which carries the session's CSRF token in a field. `is_secure` is true if
-/// the request came over HTTPS.
+/// Authenticates a form submission, which carries the session's CSRF token in a field. `is_secure`
+/// is true if the request came over HTTPS.
 pub(crate) fn form_caller(
     services: &Services,
     headers: &HeaderMap,

@@ -1,5 +1,5 @@
-//! The accounts that traffic is charged to. They form a tree of limits, in which a device is nested under its
-//! user, and the user under the total.
+//! The accounts that traffic is charged to. They form a tree of limits, in which a device is nested
+//! under its user, and the user under the total.
 
 use super::shaper::LimitNode;
 use larder_policy::Rate;
@@ -62,7 +62,8 @@ pub(crate) type RateLookup = Box<dyn Fn(&LimitTarget) -> RatePair + Send + Sync>
 pub struct AccountTree {
     root: Arc<LimitPair>,
     rate_lookup: RateLookup,
-    /// Accounts with connections. Accounts without connections are dropped together with their limits.
+    /// Accounts with connections. Accounts without connections are dropped together with their
+    /// limits.
     active: Mutex<HashMap<LimitTarget, Weak<LimitPair>>>,
     /// Serializes looking up and setting rates, so that an older rate never overwrites a newer one.
     rate_lock: Mutex<()>,
@@ -103,8 +104,8 @@ impl AccountTree {
         limits.set_rates((self.rate_lookup)(account));
     }
 
-    /// Returns the limits of two nested accounts: `parent`, which is under the total, and `child`, which is
-    /// under `parent`.
+    /// Returns the limits of two nested accounts: `parent`, which is under the total, and `child`,
+    /// which is under `parent`.
     pub fn nested_limits(
         &self,
         parent: LimitTarget,
@@ -115,8 +116,8 @@ impl AccountTree {
         (parent, child)
     }
 
-    /// Returns the limits of `account`, creating them under `parent` if necessary. The account exists for as
-    /// long as its limits are in use.
+    /// Returns the limits of `account`, creating them under `parent` if necessary. The account
+    /// exists for as long as its limits are in use.
     pub(crate) fn limits(&self, account: LimitTarget, parent: &LimitPair) -> Arc<LimitPair> {
         let mut active = self.active.lock();
         if let Some(limits) = active.get(&account).and_then(Weak::upgrade) {
@@ -126,8 +127,8 @@ impl AccountTree {
         let limits = Arc::new(parent.child());
         active.insert(account.clone(), Arc::downgrade(&limits));
         drop(active);
-        // Register the account before looking up its rates, so that a concurrent `refresh_rates` cannot miss
-        // it.
+        // Register the account before looking up its rates, so that a concurrent `refresh_rates`
+        // cannot miss it.
         self.refresh_rate(&account, &limits);
         limits
     }

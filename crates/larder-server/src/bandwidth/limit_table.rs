@@ -1,5 +1,5 @@
-//! The configured bandwidth limits, as saved in the catalog: limits for the whole server or mount, limits for
-//! users and devices, and a device's network mode.
+//! The configured bandwidth limits, as saved in the catalog: limits for the whole server or mount,
+//! limits for users and devices, and a device's network mode.
 
 use super::accounts::LimitTarget;
 use larder_core::{Error, ErrorKind, Result};
@@ -25,8 +25,8 @@ pub struct RateLimits {
     pub up: Option<Timetable>,
     /// The limit for both directions combined.
     pub total: Option<Timetable>,
-    /// True if the limits were set by the user they apply to. Users cannot change limits that someone else
-    /// has set for them.
+    /// True if the limits were set by the user they apply to. Users cannot change limits that
+    /// someone else has set for them.
     pub is_self_imposed: bool,
 }
 
@@ -52,7 +52,8 @@ impl RateLimits {
     /// Parses limits. With a window, they apply only within it.
     ///
     /// # Errors
-    /// `Invalid` for a bad rate or window, for a window without a limit, and if `down` or `total` is 0.
+    /// `Invalid` for a bad rate or window, for a window without a limit, and if `down` or `total`
+    /// is 0.
     pub fn parse(texts: &LimitTexts) -> Result<Self> {
         let LimitTexts {
             down,
@@ -116,8 +117,8 @@ impl RateLimits {
             .all(|(.., limit)| limit.as_ref().is_none_or(Timetable::is_off))
     }
 
-    /// Returns true if there is nothing to save: every limit is either unset or plain `off`, without a
-    /// schedule.
+    /// Returns true if there is nothing to save: every limit is either unset or plain `off`,
+    /// without a schedule.
     fn is_empty(&self) -> bool {
         let off = Timetable::always(None);
         self.entries()
@@ -132,8 +133,8 @@ impl RateLimits {
             .any(|(.., limit)| limit.as_ref().is_some_and(Timetable::has_pauses))
     }
 
-    /// Checks that these limits are valid for a server. Only devices may have a limit of 0, because they can
-    /// postpone their uploads, whereas a server's clients would get no responses.
+    /// Checks that these limits are valid for a server. Only devices may have a limit of 0, because
+    /// they can postpone their uploads, whereas a server's clients would get no responses.
     ///
     /// # Errors
     /// `Invalid` for a limit of 0.
@@ -231,8 +232,8 @@ impl LimitTable {
     /// Returns a copy with `change` applied.
     ///
     /// # Errors
-    /// `Denied` if a user would change limits that others have set; `Unavailable` if more than 10,000 users
-    /// and devices would have limits.
+    /// `Denied` if a user would change limits that others have set; `Unavailable` if more than
+    /// 10,000 users and devices would have limits.
     pub fn with_update(&self, change: LimitUpdate) -> Result<Self> {
         let mut table = self.clone();
         table.network_mode = change.network_mode.unwrap_or(table.network_mode);
@@ -260,8 +261,8 @@ impl LimitTable {
         }
     }
 
-    /// Returns a copy without the limits of users and devices that no longer exist in `services`, so that a
-    /// future user with the same name does not inherit them.
+    /// Returns a copy without the limits of users and devices that no longer exist in `services`,
+    /// so that a future user with the same name does not inherit them.
     pub fn without_deleted(&self, services: &Services) -> Result<Self> {
         let mut table = self.clone();
         for account in self.per_account.keys() {
@@ -272,8 +273,8 @@ impl LimitTable {
         Ok(table)
     }
 
-    /// Persists the differences from `before`. If there are any, the audit log operations in `audit_ops` are
-    /// committed with them.
+    /// Persists the differences from `before`. If there are any, the audit log operations in
+    /// `audit_ops` are committed with them.
     pub fn save(&self, drive: &Drive, before: &Self, audit_ops: Vec<Op>) -> Result<()> {
         let mut ops = Vec::new();
         let mut set_record = |key: String, value: Option<String>| {

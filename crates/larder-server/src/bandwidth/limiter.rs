@@ -1,6 +1,6 @@
-//! Enforces bandwidth limits, and updates them when they are changed or when a time window starts or ends. A
-//! change is saved before it takes effect, so a failed save changes nothing. The streams themselves are
-//! delayed by `shaper`.
+//! Enforces bandwidth limits, and updates them when they are changed or when a time window starts
+//! or ends. A change is saved before it takes effect, so a failed save changes nothing. The streams
+//! themselves are delayed by `shaper`.
 
 use super::accounts::{AccountTree, LimitPair, LimitTarget, RatePair};
 use super::limit_table::{LimitTable, LimitUpdate};
@@ -18,8 +18,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
-/// The maximum interval between wall clock checks. The clock can be adjusted, or jump after the machine has
-/// been suspended.
+/// The maximum interval between wall clock checks. The clock can be adjusted, or jump after the
+/// machine has been suspended.
 const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Enforces bandwidth limits.
@@ -42,13 +42,14 @@ pub struct Limiter {
 }
 
 impl Limiter {
-    /// Creates a limiter that enforces `table`. [`Limiter::run`] must run for as long as it is used.
+    /// Creates a limiter that enforces `table`. [`Limiter::run`] must run for as long as it is
+    /// used.
     pub fn new(table: LimitTable) -> Arc<Self> {
         Self::with_fetch_limits(table, |_| None)
     }
 
-    /// Creates a limiter for a device, like [`Limiter::new`]. `fetch_limit` returns the rate limit for a
-    /// user-requested fetch of the given file.
+    /// Creates a limiter for a device, like [`Limiter::new`]. `fetch_limit` returns the rate limit
+    /// for a user-requested fetch of the given file.
     pub fn with_fetch_limits(
         table: LimitTable,
         fetch_limit: impl Fn(NodeId) -> Option<Rate> + Send + Sync + 'static,
@@ -96,7 +97,8 @@ impl Limiter {
         &self.accounts
     }
 
-    /// Saves `change`, together with the audit log operations in `audit_ops`, and applies it immediately.
+    /// Saves `change`, together with the audit log operations in `audit_ops`, and applies it
+    /// immediately.
     ///
     /// # Errors
     /// Errors from validating or saving the change, in which case nothing changes.
@@ -161,8 +163,8 @@ impl Limiter {
         tokio::join!(granting, scheduling);
     }
 
-    /// Returns the time at which a device may resume sending, or `None` if its upload limit is not currently
-    /// 0.
+    /// Returns the time at which a device may resume sending, or `None` if its upload limit is not
+    /// currently 0.
     pub fn uploads_resume_at(&self) -> Option<Timestamp> {
         let remaining = self
             .table
@@ -216,7 +218,8 @@ impl Limiter {
     }
 }
 
-/// The server-wide limits are left out, because they protect the server's connection, which peers do not use.
+/// The server-wide limits are left out, because they protect the server's connection, which peers
+/// do not use.
 impl DeviceLimits for Limiter {
     fn current(&self, user: &str, device: &str) -> WireLimits {
         let table = self.table.lock();

@@ -5,8 +5,8 @@
 //! - `shaper` grants bytes to streams.
 //! - `user_limits` lets users set their own limits.
 //!
-//! [`larder_policy::Throttle`] decides how streams share a limit. This module connects it to the clock and to
-//! real streams.
+//! [`larder_policy::Throttle`] decides how streams share a limit. This module connects it to the
+//! clock and to real streams.
 
 pub mod accounts;
 pub mod limit_table;

@@ -1,9 +1,10 @@
-//! Applies a [`Throttle`] to async streams. One throttle covers everything that a process sends and receives.
+//! Applies a [`Throttle`] to async streams. One throttle covers everything that a process sends and
+//! receives.
 //!
-//! Each stream belongs to a [`LimitNode`] in a tree of limits. A stream requests bytes from its node and then
-//! polls the throttle itself, so that bytes that are available right away are granted without involving
-//! another task. Streams that have to wait are served by a single task, which sleeps until the throttle's
-//! next tick, or until a stream requests bytes or a rate changes.
+//! Each stream belongs to a [`LimitNode`] in a tree of limits. A stream requests bytes from its
+//! node and then polls the throttle itself, so that bytes that are available right away are granted
+//! without involving another task. Streams that have to wait are served by a single task, which
+//! sleeps until the throttle's next tick, or until a stream requests bytes or a rate changes.
 
 use crate::system::clock::{instant, tick};
 use larder_policy::{LimitLevel, Rate, StreamClass, Throttle, ThrottleStep, Ticket};
@@ -28,8 +29,8 @@ struct ShaperState {
 }
 
 impl Shaper {
-    /// Creates a shaper, and the top node of its tree. [`Shaper::run`] must run for as long as the shaper is
-    /// used.
+    /// Creates a shaper, and the top node of its tree. [`Shaper::run`] must run for as long as the
+    /// shaper is used.
     pub(crate) fn start() -> (Arc<Self>, Arc<LimitNode>) {
         let throttle = Throttle::new(None, tick());
         let state = ShaperState {
@@ -95,8 +96,8 @@ pub struct LimitNode {
     shaper: Arc<Shaper>,
     level: LimitLevel,
     parent: Option<Arc<LimitNode>>,
-    /// True if this node has a limit. A stream skips all accounting if neither its node nor any ancestor has
-    /// one.
+    /// True if this node has a limit. A stream skips all accounting if neither its node nor any
+    /// ancestor has one.
     is_limited: AtomicBool,
 }
 
@@ -125,9 +126,9 @@ impl LimitNode {
 
     /// Changes the rate, with immediate effect.
     pub(crate) fn set_limit(&self, limit: Option<Rate>) {
-        // When adding a limit, set `is_limited` before the throttle enforces it. When removing a limit, clear
-        // `is_limited` only after the throttle has been updated, so that streams keep using the throttle
-        // until the waiting streams can be granted their bytes.
+        // When adding a limit, set `is_limited` before the throttle enforces it. When removing a
+        // limit, clear `is_limited` only after the throttle has been updated, so that streams keep
+        // using the throttle until the waiting streams can be granted their bytes.
         if limit.is_some() {
             self.is_limited.store(true, Ordering::Release);
         }
@@ -178,9 +179,9 @@ impl StreamShare {
         }
     }
 
-    /// Returns how many of the `wanted` bytes may be transferred now, which is at least one. If `wanted` is
-    /// 0, returns 0 once all previously transferred bytes have been granted. Afterward, call
-    /// [`StreamShare::record_transferred`] with the number of bytes actually transferred.
+    /// Returns how many of the `wanted` bytes may be transferred now, which is at least one. If
+    /// `wanted` is 0, returns 0 once all previously transferred bytes have been granted. Afterward,
+    /// call [`StreamShare::record_transferred`] with the number of bytes actually transferred.
     pub fn poll_allowed(
         &mut self,
         context: &mut Context<'_>,

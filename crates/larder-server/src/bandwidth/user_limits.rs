@@ -1,5 +1,5 @@
-//! The limits that users set for themselves and their devices through the REST API. These are the same limits
-//! that `larder limit --user` and `--device` set.
+//! The limits that users set for themselves and their devices through the REST API. These are the
+//! same limits that `larder limit --user` and `--device` set.
 
 use super::accounts::LimitTarget;
 use super::limit_table::{LimitUpdate, RateLimits};
@@ -10,7 +10,8 @@ use larder_rest_api::{UserLimits, UserLimitsHandle};
 use larder_services::{Caller, Services};
 use std::sync::Arc;
 
-/// Returns the handle through which the REST API reads and changes the bandwidth limits of its callers.
+/// Returns the handle through which the REST API reads and changes the bandwidth limits of its
+/// callers.
 pub fn user_limiter(limiter: Arc<Limiter>, services: Arc<Services>) -> UserLimitsHandle {
     let prune_deleted = {
         let limiter = limiter.clone();
@@ -26,11 +27,11 @@ pub fn user_limiter(limiter: Arc<Limiter>, services: Arc<Services>) -> UserLimit
             None => LimitTarget::User(caller.user.clone()),
         };
         if let Some(UserLimits { up, down }) = new_limits {
-            // Limits of deleted devices would otherwise count toward the maximum number of accounts that can
-            // have limits.
+            // Limits of deleted devices would otherwise count toward the maximum number of accounts
+            // that can have limits.
             limiter.prune_deleted(&services)?;
-            // Limits that an admin sets are treated like the operator's, so users who are not admins cannot
-            // change them.
+            // Limits that an admin sets are treated like the operator's, so users who are not
+            // admins cannot change them.
             let limits = RateLimits {
                 up: Some(up),
                 down: Some(down),

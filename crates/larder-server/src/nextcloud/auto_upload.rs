@@ -1,8 +1,8 @@
-//! Lets the mobile apps upload to folders at the top level, where Larder has only projects. Such a folder is
-//! kept in the user's private project.
+//! Lets the mobile apps upload to folders at the top level, where Larder has only projects. Such a
+//! folder is kept in the user's private project.
 //!
-//! By default, iOS uploads photos to `/Photos`, and Android to `/InstantUpload` or its translation, so any
-//! name that is not a project is accepted. See
+//! By default, iOS uploads photos to `/Photos`, and Android to `/InstantUpload` or its translation,
+//! so any name that is not a project is accepted. See
 //! `docs/decisions/0730-phone-uploads-go-to-the-private-project.md`.
 
 use super::urls::{self, FilesRoot};
@@ -13,8 +13,8 @@ use larder_services::Caller;
 
 /// The parts of the User-Agent header that identify the mobile apps.
 const APPS: [&str; 2] = ["Nextcloud-android", "Nextcloud-iOS"];
-/// The methods that an upload involves. DELETE and MOVE are excluded, because they may be meant for a project
-/// that the user has left.
+/// The methods that an upload involves. DELETE and MOVE are excluded, because they may be meant for
+/// a project that the user has left.
 const METHODS: [&str; 6] = ["GET", "HEAD", "PROPFIND", "MKCOL", "PUT", "PROPPATCH"];
 
 /// Returns true if a mobile app sent these headers.
@@ -54,7 +54,8 @@ pub(crate) async fn rewrite_destination(
     caller: &Caller,
     headers: &mut HeaderMap,
 ) -> Result<()> {
-    // The iOS app does not create folders itself, and its library adds this header only to plain uploads.
+    // The iOS app does not create folders itself, and its library adds this header only to plain
+    // uploads.
     headers.insert("x-nc-webdav-auto-mkcol", HeaderValue::from_static("1"));
     let Some((path, files)) = urls::destination(headers) else {
         return Ok(());

@@ -1,6 +1,6 @@
-//! Direct URLs, from which the mobile apps stream video and audio, because their media players cannot log in.
-//! A direct URL stands in for the credentials that requested it, but only for reading one file. The URLs are
-//! kept in memory.
+//! Direct URLs, from which the mobile apps stream video and audio, because their media players
+//! cannot log in. A direct URL stands in for the credentials that requested it, but only for
+//! reading one file. The URLs are kept in memory.
 //!
 //! Sources: nextcloud/android, `StreamMediaFileOperation.kt`; nextcloud/NextcloudKit,
 //! `NextcloudKit+API.swift`.
@@ -23,7 +23,8 @@ use std::time::{Duration, Instant};
 pub(crate) const API_PATH: &str = "apps/dav/api/v1/direct";
 /// The path prefix of direct URLs, which is followed by the secret.
 pub(crate) const PREFIX: &str = "/remote.php/direct/";
-/// How long a URL works. It has to outlast a long movie, because a player requests it again for every seek.
+/// How long a URL works. It has to outlast a long movie, because a player requests it again for
+/// every seek.
 const LIFETIME: Duration = Duration::from_secs(4 * 3600);
 /// The maximum number of URLs per user. A new URL evicts the user's oldest.
 const MAX_PER_USER: usize = 16;
@@ -77,8 +78,9 @@ impl DirectUrls {
         Ok(json!({ "url": format!("{server_url}{PREFIX}{secret}") }))
     }
 
-    /// Rewrites a request for a direct URL to its file's URL, and adds a [`DirectCaller`]. Returns false
-    /// unless the request is a GET or HEAD, the URL is current, and its credentials are still valid.
+    /// Rewrites a request for a direct URL to its file's URL, and adds a [`DirectCaller`]. Returns
+    /// false unless the request is a GET or HEAD, the URL is current, and its credentials are still
+    /// valid.
     pub(crate) fn rewrite_request<B>(&self, request: &mut Request<B>, services: &Services) -> bool {
         let secret = request
             .uri()

@@ -1,5 +1,6 @@
-//! The envelope around responses of the OCS (Open Collaboration Services) API, which Nextcloud clients use:
-//! JSON or XML that carries its own status code. Source: Nextcloud, "OCS APIs overview".
+//! The envelope around responses of the OCS (Open Collaboration Services) API, which Nextcloud
+//! clients use: JSON or XML that carries its own status code. Source: Nextcloud, "OCS APIs
+//! overview".
 
 use axum::response::{IntoResponse, Response};
 use http::{HeaderMap, StatusCode, Uri, header};
@@ -34,7 +35,8 @@ pub(crate) fn unavailable(path: &str, error: &Error) -> Response {
         .into_response()
 }
 
-/// Returns the request URL, with `format=json` added to the query if the Accept header asks for JSON.
+/// Returns the request URL, with `format=json` added to the query if the Accept header asks for
+/// JSON.
 pub(crate) fn with_format(uri: &Uri, headers: &HeaderMap) -> Uri {
     let is_json = headers
         .get(header::ACCEPT)

@@ -1,8 +1,9 @@
-//! Browser-based login for clients. The client opens a page on which its user logs in, and then receives an
-//! app password. `larder login` obtains a device token in the same way. Source: Nextcloud, "Login flow v2".
+//! Browser-based login for clients. The client opens a page on which its user logs in, and then
+//! receives an app password. `larder login` obtains a device token in the same way. Source:
+//! Nextcloud, "Login flow v2".
 //!
-//! The user grants access by submitting a form that contains either the password or the session's CSRF token,
-//! so other sites cannot grant access on the user's behalf.
+//! The user grants access by submitting a form that contains either the password or the session's
+//! CSRF token, so other sites cannot grant access on the user's behalf.
 
 use super::NextcloudPages;
 use super::envelope::{self, unavailable};
@@ -73,16 +74,16 @@ impl ClientInfo {
 }
 
 impl PendingClient {
-    /// Returns true if `flow_secret` is the secret in the URL of this client's login page, and access has not
-    /// been granted yet.
+    /// Returns true if `flow_secret` is the secret in the URL of this client's login page, and
+    /// access has not been granted yet.
     fn awaits_grant(&self, flow_secret: &str) -> bool {
         self.flow_secret == flow_secret && self.granted_by.is_none()
     }
 }
 
 impl LoginFlows {
-    /// Registers a client. Returns the secret with which it polls, and the secret for the URL of its login
-    /// page.
+    /// Registers a client. Returns the secret with which it polls, and the secret for the URL of
+    /// its login page.
     fn begin(&self, client: ClientInfo, now: Instant, random: Random) -> [String; 2] {
         let secrets = [new_secret(random), new_secret(random)];
         let [poll_secret, flow_secret] = secrets.clone();
@@ -121,7 +122,8 @@ impl LoginFlows {
             .is_some()
     }
 
-    /// If access has been granted, removes the client and returns it with the user who granted access.
+    /// If access has been granted, removes the client and returns it with the user who granted
+    /// access.
     fn take(&self, poll: &str, now: Instant) -> Option<(Caller, PendingClient)> {
         let taken = self.0.take(now, |pending| {
             pending.poll_secret == poll && pending.granted_by.is_some()
@@ -129,8 +131,8 @@ impl LoginFlows {
         Some((taken.granted_by.clone()?, taken))
     }
 
-    /// Puts back a client whose token could not be issued, so that it can poll again. Its deadline is not
-    /// extended.
+    /// Puts back a client whose token could not be issued, so that it can poll again. Its deadline
+    /// is not extended.
     fn put_back(&self, pending: PendingClient) {
         let address = pending.client.address;
         let started_at = pending.started_at;
@@ -138,8 +140,8 @@ impl LoginFlows {
     }
 }
 
-/// Starts a login. A client that sends a `device` name gets a device token. If it also sends its current
-/// token in `replaces`, it remains the same device.
+/// Starts a login. A client that sends a `device` name gets a device token. If it also sends its
+/// current token in `replaces`, it remains the same device.
 pub(crate) async fn begin(
     State(pages): State<NextcloudPages>,
     Extension(client): Extension<Client>,
@@ -217,7 +219,8 @@ pub(crate) async fn show(
     };
     let services = pages.auth.services();
     let caller = session::caller(services, &pages.guard, &request, client).and_then(Result::ok);
-    // Offer to use the session only if its login is recent, because issuing the token requires that later.
+    // Offer to use the session only if its login is recent, because issuing the token requires that
+    // later.
     let caller = caller.filter(|caller| services.callers().require_recent_login(caller).is_ok());
     let alternatives = alternative_logins(services, request.uri(), caller.as_ref());
     form_page(StatusCode::OK, &pending, "", &alternatives)
@@ -274,8 +277,8 @@ pub(crate) async fn grant(
         client: Some(describe_client(client.address, &parts.headers)),
         ..caller
     };
-    // Check now that the token can be issued, because the user may have too many and clients do not display
-    // errors.
+    // Check now that the token can be issued, because the user may have too many and clients do not
+    // display errors.
     let token_request = pending.requested_token();
     let prepared = pages
         .api
@@ -295,8 +298,8 @@ pub(crate) async fn grant(
     }
 }
 
-/// Creates an app password or device token for a client. The token's name is derived from the name that the
-/// client reports.
+/// Creates an app password or device token for a client. The token's name is derived from the name
+/// that the client reports.
 ///
 /// # Errors
 /// Errors from [`larder_services::Tokens::create`].
@@ -343,8 +346,8 @@ fn token_name(agent: &str) -> String {
     }
 }
 
-/// Returns the HTML for the alternatives to the password form: granting access as the user who is logged in
-/// to this browser, and logging in through the identity provider.
+/// Returns the HTML for the alternatives to the password form: granting access as the user who is
+/// logged in to this browser, and logging in through the identity provider.
 fn alternative_logins(services: &Services, page: &Uri, caller: Option<&Caller>) -> String {
     let session_form = caller.and_then(|caller| {
         let user = escape_html(&caller.user);

@@ -1,13 +1,14 @@
-//! An adapter for Nextcloud and ownCloud clients. It translates their requests into calls to the services
-//! that all frontends share.
+//! An adapter for Nextcloud and ownCloud clients. It translates their requests into calls to the
+//! services that all frontends share.
 //!
 //! - `urls` parses their WebDAV URLs, under which `larder-dav` serves files and history. `previews`
 //!   handles thumbnail URLs.
-//! - `uploads` receives large files in parts, and `tus` does so through the tus protocol. `auto_upload` sends
-//!   uploads from phones to the private project by default.
-//! - `pages` describes the server and its users, and `login_flow` issues an app password once the user has
-//!   granted access in a browser. `envelope` is the format of their responses.
-//! - `shares` manages share links, and `search` finds files by name. `params` parses the parameters for both.
+//! - `uploads` receives large files in parts, and `tus` does so through the tus protocol.
+//!   `auto_upload` sends uploads from phones to the private project by default.
+//! - `pages` describes the server and its users, and `login_flow` issues an app password once the
+//!   user has granted access in a browser. `envelope` is the format of their responses.
+//! - `shares` manages share links, and `search` finds files by name. `params` parses the parameters
+//!   for both.
 //! - `direct` issues URLs for media players, and `push` tells clients when files have changed.
 
 pub(crate) mod auto_upload;

@@ -1,7 +1,8 @@
-//! Handles Nextcloud clients' requests for information about the server and its users. Only supported
-//! features are advertised.
+//! Handles Nextcloud clients' requests for information about the server and its users. Only
+//! supported features are advertised.
 //!
-//! Sources: Nextcloud, "OCS APIs overview" and "Capabilities"; observed requests of nextcloudcmd 3.7.
+//! Sources: Nextcloud, "OCS APIs overview" and "Capabilities"; observed requests of nextcloudcmd
+//! 3.7.
 
 use super::NextcloudPages;
 use super::envelope::{self, response};
@@ -22,11 +23,13 @@ use larder_core::{Error, percent};
 use larder_services::{Account, Caller, NewToken, Scopes, Services, TokenKind};
 use serde_json::{Value, json};
 
-/// The version of Nextcloud whose interface clients may expect. Clients warn about versions that are past
-/// their end of life, so keep it current, but first check what the apps do differently for the new version.
+/// The version of Nextcloud whose interface clients may expect. Clients warn about versions that
+/// are past their end of life, so keep it current, but first check what the apps do differently for
+/// the new version.
 const VERSION: [u32; 3] = [35, 0, 0];
-/// The largest part that desktop clients should upload. Without a limit, their parts grow beyond the 100 MB
-/// that Cloudflare accepts. An upload has at most 10,000 parts, so this still allows files of 625 GiB.
+/// The largest part that desktop clients should upload. Without a limit, their parts grow beyond
+/// the 100 MB that Cloudflare accepts. An upload has at most 10,000 parts, so this still allows
+/// files of 625 GiB.
 const MAX_PART_BYTES: u64 = 64 << 20;
 /// The name of the server, which clients show.
 const PRODUCT: &str = "Larder";
@@ -104,8 +107,8 @@ async fn call(
         ("GET", name) if name == "cloud/user" || is_own_user_record(name, &caller) => {
             pages.api.run(&caller, user).await
         }
-        // Require this header, which clients send but other sites' pages cannot, so that those pages cannot
-        // exhaust the user's app passwords.
+        // Require this header, which clients send but other sites' pages cannot, so that those
+        // pages cannot exhaust the user's app passwords.
         ("GET", "core/getapppassword") if parts.headers.contains_key("ocs-apirequest") => {
             let agent = parts
                 .headers
@@ -183,8 +186,8 @@ async fn share(api: &Api, caller: &Caller, call: ShareCall) -> larder_core::Resu
     .await
 }
 
-/// Returns the supported features. tus works but is not advertised, because the ownCloud 2.11 desktop client
-/// cannot resume uploads with it. Source: owncloud/client, `propagateuploadtus.cpp`.
+/// Returns the supported features. tus works but is not advertised, because the ownCloud 2.11
+/// desktop client cannot resume uploads with it. Source: owncloud/client, `propagateuploadtus.cpp`.
 fn capabilities(may_share: bool, server_url: &str) -> Value {
     let [major, minor, micro] = VERSION;
     let version = json!({
@@ -222,14 +225,15 @@ fn capabilities(may_share: bool, server_url: &str) -> Value {
                     "expire_date": { "enabled": false },
                 },
             },
-            // Tells clients to upload their conflict copies. Otherwise one side of a conflict would exist on
-            // only one machine.
+            // Tells clients to upload their conflict copies. Otherwise one side of a conflict would
+            // exist on only one machine.
             "uploadConflictFiles": true,
         },
     })
 }
 
-/// Returns true if the call requests the caller's own user record. Other users' records are not served.
+/// Returns true if the call requests the caller's own user record. Other users' records are not
+/// served.
 fn is_own_user_record(name: &str, caller: &Caller) -> bool {
     let user = name
         .strip_prefix("cloud/users/")

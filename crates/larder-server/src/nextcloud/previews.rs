@@ -1,5 +1,6 @@
-//! The URLs at which Nextcloud clients request previews. They are rewritten to the file's WebDAV URL, with
-//! the size in the query. Source: nextcloud/server, `core/routes.php` and `apps/files/appinfo/routes.php`.
+//! The URLs at which Nextcloud clients request previews. They are rewritten to the file's WebDAV
+//! URL, with the size in the query. Source: nextcloud/server, `core/routes.php` and
+//! `apps/files/appinfo/routes.php`.
 
 use super::urls::{self, UrlTarget};
 use http::uri::PathAndQuery;
@@ -11,10 +12,10 @@ const CORE_PATHS: [&str; 2] = ["/core/preview", "/core/preview.png"];
 /// The path prefix that is followed by the width, the height and the file's path.
 const THUMBNAIL_PREFIX: &str = "/apps/files/api/v1/thumbnail/";
 
-/// Returns the resource that a request refers to, or `None` if it is not a Nextcloud WebDAV request. A
-/// preview request is first rewritten to its file's URL. A SEARCH is rewritten to the project list, because
-/// its body specifies the scope. So are the Android app's probes of the same URL: OPTIONS before each search,
-/// and HEAD to learn how to log in.
+/// Returns the resource that a request refers to, or `None` if it is not a Nextcloud WebDAV
+/// request. A preview request is first rewritten to its file's URL. A SEARCH is rewritten to the
+/// project list, because its body specifies the scope. So are the Android app's probes of the same
+/// URL: OPTIONS before each search, and HEAD to learn how to log in.
 pub(crate) fn resolve_target<B>(request: &mut Request<B>) -> Option<UrlTarget> {
     if let Some(file) = file_url(request.uri()) {
         *request.uri_mut() = file;

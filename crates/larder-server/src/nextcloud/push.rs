@@ -1,6 +1,6 @@
-//! The `notify_push` WebSocket, which tells clients that files have changed, so that they need not poll. The
-//! client sends its user name and password as two messages. From then on, the socket is one of the user's
-//! notification streams.
+//! The `notify_push` WebSocket, which tells clients that files have changed, so that they need not
+//! poll. The client sends its user name and password as two messages. From then on, the socket is
+//! one of the user's notification streams.
 //!
 //! Sources: nextcloud/notify_push, `DEVELOPING.md`; nextcloud/desktop, `pushnotifications.cpp`.
 
@@ -42,8 +42,9 @@ pub(crate) const PATH: &str = "/push/ws";
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The minimum interval between two notifications, each of which makes the client run a sync.
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
-/// The maximum number of push sockets whose clients have not logged in yet. They need their own limit:
-/// the connection pool never closes a WebSocket to make room. A rejected client polls, and retries later.
+/// The maximum number of push sockets whose clients have not logged in yet. They need their own
+/// limit: the connection pool never closes a WebSocket to make room. A rejected client polls, and
+/// retries later.
 const MAX_ANONYMOUS_SOCKETS: usize = 32;
 /// How many of these sockets can come from one network.
 const MAX_ANONYMOUS_PER_NETWORK: usize = 8;
@@ -177,7 +178,8 @@ impl PushStream {
             CloseReason::Close(CloseCode::Away)
         };
         let mut access_changes = self.api.services().records().access_changes();
-        // Subscribe first. The client syncs once it is authenticated, and must not miss later changes.
+        // Subscribe first. The client syncs once it is authenticated, and must not miss later
+        // changes.
         self.follow_projects().await.map_err(close)?;
         socket.send(Message::text("authenticated")).await?;
         let changed = self.changed.clone();
@@ -206,8 +208,8 @@ impl PushStream {
         }
     }
 
-    /// Restarts the tasks if the caller's projects have changed or a task has failed, and returns whether it
-    /// did. Fails with `Denied` if the caller's credentials are no longer valid.
+    /// Restarts the tasks if the caller's projects have changed or a task has failed, and returns
+    /// whether it did. Fails with `Denied` if the caller's credentials are no longer valid.
     async fn follow_projects(&mut self) -> Result<bool> {
         if !self
             .api

@@ -1,7 +1,8 @@
-//! The search box in Nextcloud clients. Clients list the search providers and then query each of them. Larder
-//! has a single provider, which returns the same results as the web app's search.
+//! The search box in Nextcloud clients. Clients list the search providers and then query each of
+//! them. Larder has a single provider, which returns the same results as the web app's search.
 //!
-//! Sources: "Search" in Nextcloud's developer manual; nextcloud/NextcloudKit, `NextcloudKit+Search.swift`.
+//! Sources: "Search" in Nextcloud's developer manual; nextcloud/NextcloudKit,
+//! `NextcloudKit+Search.swift`.
 
 use super::params::Params;
 use crate::dav_projects::id_offset;
@@ -28,8 +29,8 @@ pub(crate) fn providers() -> Value {
     json!([{ "id": "files", "name": TITLE, "order": 0 }])
 }
 
-/// Returns a page of the files and folders whose names contain the search term. `server` is this server's
-/// URL.
+/// Returns a page of the files and folders whose names contain the search term. `server` is this
+/// server's URL.
 ///
 /// # Errors
 /// `Invalid` if the term is missing; errors from [`larder_drive::Search::by_name`].

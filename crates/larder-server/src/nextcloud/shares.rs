@@ -1,6 +1,6 @@
-//! Lets Nextcloud clients list, create, update and remove share links. These are the same links as in the web
-//! app, with the same permissions. Sharing with users and groups is rejected, because Larder uses projects
-//! for that.
+//! Lets Nextcloud clients list, create, update and remove share links. These are the same links as
+//! in the web app, with the same permissions. Sharing with users and groups is rejected, because
+//! Larder uses projects for that.
 //!
 //! Sources: Nextcloud, "OCS Share API"; nextcloud/android-library, `ShareXMLParser.java`;
 //! nextcloud/NextcloudKit, `NextcloudKit+Share.swift`.
@@ -127,8 +127,8 @@ impl ShareCall {
 
     /// Returns the settings given in the request. An empty value clears a setting.
     fn requested_update(&self) -> Result<ShareUpdate> {
-        // Reject `hideDownload` rather than ignoring it, because the user would rely on downloads being
-        // disabled.
+        // Reject `hideDownload` rather than ignoring it, because the user would rely on downloads
+        // being disabled.
         if self.params.is_set("hideDownload") {
             return Err(Error::invalid("downloads cannot be disabled for a link"));
         }
@@ -235,14 +235,15 @@ fn own_links(services: &Services, caller: &Caller) -> Result<Vec<LinkWithPath>> 
     Ok(links)
 }
 
-/// Returns the numeric ID by which clients know a link, which is the first 31 bits of its ID. The Android
-/// client cannot handle larger numbers.
+/// Returns the numeric ID by which clients know a link, which is the first 31 bits of its ID. The
+/// Android client cannot handle larger numbers.
 fn numeric_id(share: &Share) -> u32 {
     let digits = share.id.get(..8).unwrap_or_default();
     u32::from_str_radix(digits, 16).unwrap_or_default() >> 1
 }
 
-/// Returns the last second of a day in UTC. Some clients append a time to the date, which is ignored.
+/// Returns the last second of a day in UTC. Some clients append a time to the date, which is
+/// ignored.
 fn end_of_day(day: &str) -> Result<String> {
     let end = format!("{day:.10}T23:59:59Z")
         .parse::<jiff::Timestamp>()

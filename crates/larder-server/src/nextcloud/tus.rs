@@ -1,5 +1,5 @@
-//! tus uploads, which ownCloud Infinite Scale clients create by posting to a folder. The request is rewritten
-//! to create a REST API upload, which the client then continues directly.
+//! tus uploads, which ownCloud Infinite Scale clients create by posting to a folder. The request is
+//! rewritten to create a REST API upload, which the client then continues directly.
 
 use super::urls::FilesRoot;
 use axum::response::Response;
@@ -10,8 +10,8 @@ use larder_core::percent;
 /// The path at which the REST API creates uploads.
 const CREATION_PATH: &str = "/api/tus";
 
-/// Returns the REST API URL that creates the requested upload, or `None` if `request` is not a tus creation
-/// request.
+/// Returns the REST API URL that creates the requested upload, or `None` if `request` is not a tus
+/// creation request.
 pub(crate) fn creation_url<B>(request: &Request<B>, files: &FilesRoot) -> Option<Uri> {
     let is_creation =
         request.method() == Method::POST && request.headers().contains_key("tus-resumable");
@@ -29,8 +29,8 @@ pub(crate) fn creation_url<B>(request: &Request<B>, files: &FilesRoot) -> Option
     url.parse::<PathAndQuery>().ok().map(Uri::from)
 }
 
-/// Prepends `prefix` to the Location of a new upload. The prefix is normally just the base path, but for
-/// ownCloud clients it is the server's full URL, because they do not resolve relative URLs.
+/// Prepends `prefix` to the Location of a new upload. The prefix is normally just the base path,
+/// but for ownCloud clients it is the server's full URL, because they do not resolve relative URLs.
 pub(crate) fn with_location_prefix(mut response: Response, prefix: &str) -> Response {
     if prefix.is_empty() {
         return response;

@@ -1,8 +1,10 @@
-//! Nextcloud's chunked uploads, in which a large file is sent in parts. Clients use three dialects: parts are
-//! numbered from 0, from 1 or by their offset, and the destination comes with either the first or the last
-//! request. In all cases, the parts are joined in numeric order and published atomically.
+//! Nextcloud's chunked uploads, in which a large file is sent in parts. Clients use three dialects:
+//! parts are numbered from 0, from 1 or by their offset, and the destination comes with either the
+//! first or the last request. In all cases, the parts are joined in numeric order and published
+//! atomically.
 //!
-//! Sources: Nextcloud, "Chunked file upload"; observed requests of nextcloudcmd 3.7 and rclone 1.75.
+//! Sources: Nextcloud, "Chunked file upload"; observed requests of nextcloudcmd 3.7 and rclone
+//! 1.75.
 
 use super::auto_upload;
 use super::urls::{self, FilesRoot, UploadUrl};
@@ -32,8 +34,8 @@ const MOVE_ONLY_HEADERS: [&str; 5] = [
     "content-type",
 ];
 
-/// The maximum length of an upload's URL path when its parts are listed. It is limited because every entry of
-/// the listing repeats the path.
+/// The maximum length of an upload's URL path when its parts are listed. It is limited because
+/// every entry of the listing repeats the path.
 const MAX_LISTED_PATH_BYTES: usize = 1024;
 /// The maximum size of a part's listing entry, excluding its URL.
 const LISTING_ENTRY_BYTES: usize = 256;
@@ -155,8 +157,8 @@ impl ChunkedUploads<'_> {
         let mut reservation = self.api.reserve(&self.caller, reserved_bytes).await?;
         let text = listing(&path, &parts);
         reservation.shrink(text.len());
-        // Keep the memory reserved until the response has been sent, because a client that does not read the
-        // response keeps it in memory.
+        // Keep the memory reserved until the response has been sent, because a client that does not
+        // read the response keeps it in memory.
         let text = Arc::new(reservation).attach(text);
         let media = [(
             header::CONTENT_TYPE,
@@ -247,8 +249,8 @@ impl ChunkedUploads<'_> {
     }
 }
 
-/// Builds the head of a PUT to `path`, keeping the preconditions, modification time and checksum from the
-/// final request.
+/// Builds the head of a PUT to `path`, keeping the preconditions, modification time and checksum
+/// from the final request.
 fn to_put_request(mut head: Parts, path: &str) -> Result<Parts> {
     head.method = Method::PUT;
     head.uri = path
@@ -286,9 +288,9 @@ fn total_length(headers: &HeaderMap) -> Result<Option<u64>> {
         .ok_or_else(|| Error::invalid("OC-Total-Length: expected a number"))
 }
 
-/// Parses the number at the start of a part's name. rclone names parts by their first and last byte, so
-/// anything after a hyphen is ignored. Leading zeros are ignored too, because listings show `00001` as `1`,
-/// and a client may replace the part under either name.
+/// Parses the number at the start of a part's name. rclone names parts by their first and last
+/// byte, so anything after a hyphen is ignored. Leading zeros are ignored too, because listings
+/// show `00001` as `1`, and a client may replace the part under either name.
 fn part_number(part: &str) -> Result<u64> {
     let digits = part.split('-').next().unwrap_or_default();
     let number = digits
@@ -298,7 +300,8 @@ fn part_number(part: &str) -> Result<u64> {
     number.ok_or_else(|| Error::invalid(format!("{part}: expected a part number")))
 }
 
-/// Returns an upper bound on the size of a listing of `parts` parts whose URL path takes `path_bytes`.
+/// Returns an upper bound on the size of a listing of `parts` parts whose URL path takes
+/// `path_bytes`.
 fn listing_bytes(path_bytes: usize, parts: usize) -> usize {
     // The upload itself is listed first.
     (parts + 1) * (LISTING_ENTRY_BYTES + path_bytes)
@@ -315,8 +318,8 @@ fn listing(path: &str, parts: &[NumberedPart]) -> Bytes {
         out.close();
     });
     for NumberedPart { number, size_bytes } in parts {
-        // The number is not padded with zeros, because the Android client ignores parts whose names have more
-        // than six digits, and would upload them again.
+        // The number is not padded with zeros, because the Android client ignores parts whose names
+        // have more than six digits, and would upload them again.
         write_response(&mut out, &format!("{folder}/{number}"), |out| {
             out.empty("d:resourcetype");
             out.element("d:getcontentlength", &size_bytes.to_string());

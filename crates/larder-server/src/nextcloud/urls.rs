@@ -1,5 +1,5 @@
-//! Parses the WebDAV URLs used by Nextcloud clients. Source: the "Basic APIs" page of Nextcloud's WebDAV
-//! documentation.
+//! Parses the WebDAV URLs used by Nextcloud clients. Source: the "Basic APIs" page of Nextcloud's
+//! WebDAV documentation.
 
 use crate::proxy::rewrite::split_origin;
 use http::{HeaderMap, HeaderValue, Uri};
@@ -57,8 +57,8 @@ impl FilesRoot {
         names(path.strip_prefix(&self.prefix)?)
     }
 
-    /// Rewrites the user name in the Destination header to match its spelling in the request URL. Clients
-    /// percent-encode more characters in that header, such as `@`.
+    /// Rewrites the user name in the Destination header to match its spelling in the request URL.
+    /// Clients percent-encode more characters in that header, such as `@`.
     pub(crate) fn normalize_destination(&self, headers: &mut HeaderMap) {
         let same_user = |(_, files): &(String, FilesRoot)| files.user == self.user;
         let Some((_, FilesRoot { prefix, .. })) = destination(headers).filter(same_user) else {
@@ -123,7 +123,8 @@ pub(crate) fn parse_target(path: &str) -> Option<UrlTarget> {
     }
 }
 
-/// Returns the trash item or version that is identified by `names`, the path segments after the user name.
+/// Returns the trash item or version that is identified by `names`, the path segments after the
+/// user name.
 fn history_target(kind: &str, names: &[String]) -> Option<HistoryTarget> {
     let (top, names) = names.split_first()?;
     match (kind, top.as_str(), names) {
@@ -139,7 +140,8 @@ fn history_target(kind: &str, names: &[String]) -> Option<HistoryTarget> {
     }
 }
 
-/// Returns the path in the Destination header, which may be a full URL, and the file tree that it is in.
+/// Returns the path in the Destination header, which may be a full URL, and the file tree that it
+/// is in.
 pub(crate) fn destination(headers: &HeaderMap) -> Option<(String, FilesRoot)> {
     let text = headers.get("destination")?.to_str().ok()?.trim();
     let uri: Uri = split_origin(text).1.parse().ok()?;

@@ -1,7 +1,8 @@
-//! Validates what a provider says about the person who logged in: the ID token, and the UserInfo response.
+//! Validates what a provider says about the person who logged in: the ID token, and the UserInfo
+//! response.
 //!
-//! Only the claims that Larder needs are read, because some providers give others unusual types, such as a
-//! number for a phone number. Section numbers refer to OpenID Connect Core 1.0.
+//! Only the claims that Larder needs are read, because some providers give others unusual types,
+//! such as a number for a phone number. Section numbers refer to OpenID Connect Core 1.0.
 
 use super::jws::{KeySet, TokenError};
 use serde_json::Value;
@@ -28,11 +29,11 @@ pub(super) struct Person {
 }
 
 impl TokenValidator<'_> {
-    /// Validates an ID token for the login that sent `nonce`. `now_s` is the Unix time. The step numbers in
-    /// this file refer to § 3.1.3.7.
+    /// Validates an ID token for the login that sent `nonce`. `now_s` is the Unix time. The step
+    /// numbers in this file refer to § 3.1.3.7.
     ///
-    /// `iat` and `auth_time` are not checked: the nonce already ties the token to a recent login, and Larder
-    /// does not request `max_age` or `acr`.
+    /// `iat` and `auth_time` are not checked: the nonce already ties the token to a recent login,
+    /// and Larder does not request `max_age` or `acr`.
     pub(super) fn validate_id_token(
         &self,
         token: &str,
@@ -51,8 +52,8 @@ impl TokenValidator<'_> {
         person(&claims)
     }
 
-    /// Validates a UserInfo response (§ 5.3.2), which has to be about `subject`. The response is a signed
-    /// token if the client was registered that way, and plain JSON otherwise.
+    /// Validates a UserInfo response (§ 5.3.2), which has to be about `subject`. The response is a
+    /// signed token if the client was registered that way, and plain JSON otherwise.
     pub(super) fn validate_user_info(
         &self,
         body: &[u8],
@@ -78,7 +79,8 @@ impl TokenValidator<'_> {
         if claims["iss"] != self.issuer {
             return Err(TokenError::Invalid("the token is from another provider"));
         }
-        // Steps 3 to 5. With several audiences, `azp` has to name the client that the token was issued to.
+        // Steps 3 to 5. With several audiences, `azp` has to name the client that the token was
+        // issued to.
         let audiences = match &claims["aud"] {
             Value::Array(list) => &list[..],
             single => std::slice::from_ref(single),

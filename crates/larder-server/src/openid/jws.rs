@@ -12,8 +12,8 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::Value;
 
-/// Decodes the Base64-encoded numbers in a key. Some providers pad them, or leave stray bits in the last
-/// character.
+/// Decodes the Base64-encoded numbers in a key. Some providers pad them, or leave stray bits in the
+/// last character.
 const LENIENT_BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::URL_SAFE,
     NO_PAD
@@ -40,8 +40,8 @@ impl TokenError {
     }
 }
 
-/// The keys of a provider (RFC 7517 § 5). They are kept as raw JSON, so that an unknown or malformed key does
-/// not invalidate the others.
+/// The keys of a provider (RFC 7517 § 5). They are kept as raw JSON, so that an unknown or
+/// malformed key does not invalidate the others.
 #[derive(Deserialize)]
 pub(super) struct KeySet {
     keys: Vec<Value>,
@@ -105,8 +105,8 @@ impl Header {
 }
 
 impl Algorithm {
-    /// Looks up an algorithm by name. Only asymmetric signatures are supported, so `none` and HMAC are
-    /// rejected (RFC 7518 § 3.1).
+    /// Looks up an algorithm by name. Only asymmetric signatures are supported, so `none` and HMAC
+    /// are rejected (RFC 7518 § 3.1).
     fn from_name(name: &str) -> Option<Self> {
         Some(match name {
             "RS256" => Self::Rsa(&signature::RSA_PKCS1_2048_8192_SHA256),
@@ -122,8 +122,8 @@ impl Algorithm {
         })
     }
 
-    /// Returns `Some` if `key` is of the right kind for this algorithm (RFC 7518 § 6, RFC 8037 § 2), and
-    /// `signature` is a valid signature of `message` under that key.
+    /// Returns `Some` if `key` is of the right kind for this algorithm (RFC 7518 § 6, RFC 8037
+    /// § 2), and `signature` is a valid signature of `message` under that key.
     fn verify(self, key: &Value, message: &[u8], signature: &[u8]) -> Option<()> {
         let bytes = |name: &str| LENIENT_BASE64.decode(key[name].as_str()?).ok();
         match self {

@@ -7,7 +7,8 @@ use serde::Deserialize;
 /// The fields of § 3 that Larder uses.
 #[derive(Deserialize)]
 pub(super) struct Metadata {
-    /// The URL of the provider as its tokens spell it. Linked identities are stored under exactly this text.
+    /// The URL of the provider as its tokens spell it. Linked identities are stored under exactly
+    /// this text.
     pub issuer: String,
     pub authorization_endpoint: String,
     pub token_endpoint: String,
@@ -32,9 +33,9 @@ impl Metadata {
     pub(super) fn parse(json: &[u8], issuer: &str) -> Result<Self> {
         let metadata: Self = serde_json::from_slice(json)
             .map_err(|error| Error::invalid("invalid metadata").with_source(error))?;
-        // § 4.3 requires the two issuer URLs to be identical. However, some providers end theirs with a slash
-        // and others do not, and people often configure the wrong variant. Both variants have the same
-        // metadata URL, so both are accepted.
+        // § 4.3 requires the two issuer URLs to be identical. However, some providers end theirs
+        // with a slash and others do not, and people often configure the wrong variant. Both
+        // variants have the same metadata URL, so both are accepted.
         if without_trailing_slash(&metadata.issuer) != without_trailing_slash(issuer) {
             return Err(Error::invalid(format!(
                 "the issuer is {:?} instead of {issuer:?}",
@@ -54,7 +55,8 @@ impl Metadata {
         Ok(metadata)
     }
 
-    /// Returns true if the client secret goes into an HTTP Basic header, which is the default (§ 3).
+    /// Returns true if the client secret goes into an HTTP Basic header, which is the default
+    /// (§ 3).
     pub(super) fn accepts_basic_auth(&self) -> bool {
         let methods = self.token_endpoint_auth_methods_supported.as_ref();
         methods.is_none_or(|all| all.iter().any(|method| method == "client_secret_basic"))

@@ -1,9 +1,9 @@
 //! The pages for logging in through a provider. They work without scripts.
 //!
-//! A cookie binds each login to its browser, and each login can be completed only once. The browser then gets
-//! a new session and is redirected to a path on this server. If the identity is not linked to a user yet, a
-//! form asks for an existing user's password. [`crate::request_guard`] rejects cross-site submissions of that
-//! form.
+//! A cookie binds each login to its browser, and each login can be completed only once. The browser
+//! then gets a new session and is redirected to a path on this server. If the identity is not
+//! linked to a user yet, a form asks for an existing user's password. [`crate::request_guard`]
+//! rejects cross-site submissions of that form.
 
 use super::provider::{PendingLogin, Provider, ProviderSettings};
 use crate::auth::basic::Auth;
@@ -34,8 +34,8 @@ pub const CALLBACK_PATH: &str = "/oidc/callback";
 const MAX_CONCURRENT_CALLS: usize = 8;
 /// How long a login waits for its turn to call the provider.
 const CALL_QUEUE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum length of the path to redirect to after login. It is limited because anyone can supply a path,
-/// and thousands of pending logins may be stored at once.
+/// The maximum length of the path to redirect to after login. It is limited because anyone can
+/// supply a path, and thousands of pending logins may be stored at once.
 const MAX_RETURN_PATH_BYTES: usize = 2 << 10;
 
 /// The state for these pages.
@@ -169,8 +169,8 @@ async fn finish(
     }
 }
 
-/// Links the browser's identity to the user whose name and password were submitted, or to a new user, and
-/// logs that user in.
+/// Links the browser's identity to the user whose name and password were submitted, or to a new
+/// user, and logs that user in.
 async fn link(
     State(pages): State<ProviderPages>,
     Extension(client): Extension<Client>,
@@ -273,7 +273,8 @@ impl ProviderPages {
         let provider = self.provider.clone();
         let services = self.auth.services().clone();
         let called = tokio::task::spawn_blocking(move || {
-            // The blocking task holds the permit, because it keeps running even if the client disconnects.
+            // The blocking task holds the permit, because it keeps running even if the client
+            // disconnects.
             let _permit = permit;
             call(&provider, &services)
         });
@@ -291,7 +292,8 @@ impl ProviderPages {
         redirect(&self.auth.services().url_for(return_to), cookies)
     }
 
-    /// Shows the form that links an identity to a user. Untrusted text in `problem` must be escaped.
+    /// Shows the form that links an identity to a user. Untrusted text in `problem` must be
+    /// escaped.
     fn link_page(
         &self,
         status: StatusCode,
@@ -337,8 +339,8 @@ impl ProviderPages {
     }
 }
 
-/// Returns the path to redirect to after login. It is appended to this server's URL, so it cannot point to
-/// another site.
+/// Returns the path to redirect to after login. It is appended to this server's URL, so it cannot
+/// point to another site.
 fn return_path(start: &Uri) -> String {
     let return_to = field(start.query().unwrap_or_default(), "to");
     let is_path = |return_to: &String| {

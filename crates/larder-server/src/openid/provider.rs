@@ -1,5 +1,5 @@
-//! The OpenID Connect client. It builds the URL at which browsers log in, and asks the provider for the
-//! user's identity. All calls block.
+//! The OpenID Connect client. It builds the URL at which browsers log in, and asks the provider for
+//! the user's identity. All calls block.
 //!
 //! Sources: OpenID Connect Core 1.0 § 3.1 (the authorization code flow); RFC 6749; RFC 7636 (PKCE).
 
@@ -29,8 +29,8 @@ use tokio::runtime::Handle;
 const DISCOVERY_TTL: Duration = Duration::from_secs(24 * 3600);
 /// How long stale metadata stays in use after a failed refresh.
 const REFRESH_RETRY_INTERVAL: Duration = Duration::from_secs(60);
-/// The minimum interval between discovery requests while nothing is cached. Anyone can trigger these
-/// requests.
+/// The minimum interval between discovery requests while nothing is cached. Anyone can trigger
+/// these requests.
 const MIN_DISCOVERY_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout for a request to the provider. Other logins may have to wait for it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -83,8 +83,8 @@ impl DiscoveryCache {
         self.next_attempt.is_none_or(|next| now >= next)
     }
 
-    /// Records the outcome of a discovery attempt. After a failure, returns the previous result if there is
-    /// one.
+    /// Records the outcome of a discovery attempt. After a failure, returns the previous result if
+    /// there is one.
     fn record(&mut self, outcome: Result<Discovered>, now: Instant) -> Result<Arc<Discovered>> {
         match (outcome, &self.discovered) {
             (Ok(discovered), _) => {
@@ -110,8 +110,8 @@ struct Discovered {
     keys: KeySet,
 }
 
-/// A login for which a browser was redirected to the provider. Its random values ensure that only the
-/// response to this login is accepted.
+/// A login for which a browser was redirected to the provider. Its random values ensure that only
+/// the response to this login is accepted.
 pub(crate) struct PendingLogin {
     /// The `state` value that the browser must bring back.
     pub state: String,
@@ -141,8 +141,8 @@ impl Provider {
         })
     }
 
-    /// Starts a login. Returns the URL to redirect the browser to, and the state needed to complete the
-    /// login.
+    /// Starts a login. Returns the URL to redirect the browser to, and the state needed to complete
+    /// the login.
     ///
     /// # Errors
     /// `Unavailable` if discovery fails, including when the provider supplies a forbidden URL.
@@ -160,12 +160,12 @@ impl Provider {
         ))
     }
 
-    /// Completes a login and returns the confirmed identity. `code` is the authorization code that the
-    /// browser brought back together with the state in `pending`.
+    /// Completes a login and returns the confirmed identity. `code` is the authorization code that
+    /// the browser brought back together with the state in `pending`.
     ///
     /// # Errors
-    /// `Denied` if the provider does not confirm the login with valid tokens; `Unavailable` if discovery
-    /// fails.
+    /// `Denied` if the provider does not confirm the login with valid tokens; `Unavailable` if
+    /// discovery fails.
     pub(crate) fn identity(&self, code: &str, pending: &PendingLogin) -> Result<VerifiedIdentity> {
         let mut discovered = self.discovered(false)?;
         let tokens = self.exchange_code(&discovered.metadata, code, &pending.verifier);
@@ -185,9 +185,9 @@ impl Provider {
         }
         let mut person =
             validated.map_err(|error| unconfirmed_error().with_source(error.reason()))?;
-        // Some providers leave the email address out of the ID token, so request it from the UserInfo
-        // endpoint. A failure is not fatal, because a user who is already linked does not need an address to
-        // log in.
+        // Some providers leave the email address out of the ID token, so request it from the
+        // UserInfo endpoint. A failure is not fatal, because a user who is already linked does not
+        // need an address to log in.
         if person.email.is_none()
             && self.settings.links_by_email
             && let Some(endpoint) = &discovered.metadata.userinfo_endpoint
@@ -251,14 +251,14 @@ impl Provider {
             .map_err(|error| Error::invalid(error.reason()))
     }
 
-    /// Returns the provider's endpoints and keys. They are fetched again if `force_refresh` is set or the
-    /// cache has expired. Retries after a failure are rate limited.
+    /// Returns the provider's endpoints and keys. They are fetched again if `force_refresh` is set
+    /// or the cache has expired. Retries after a failure are rate limited.
     fn discovered(&self, force_refresh: bool) -> Result<Arc<Discovered>> {
-        // The lock is held during the request, so that other callers wait for its result instead of sending
-        // their own.
+        // The lock is held during the request, so that other callers wait for its result instead of
+        // sending their own.
         let mut cache = self.cache.lock();
-        // `force_refresh` is set only because of a token that came from the provider itself, so anonymous
-        // clients cannot force a refresh.
+        // `force_refresh` is set only because of a token that came from the provider itself, so
+        // anonymous clients cannot force a refresh.
         if !force_refresh && !cache.is_due(Instant::now()) {
             let cached = cache.discovered.clone();
             return cached
@@ -282,8 +282,8 @@ impl Provider {
         Ok(Discovered { metadata, keys })
     }
 
-    /// Sends a request, and returns the body of a successful response. Must run on a blocking thread of the
-    /// runtime.
+    /// Sends a request, and returns the body of a successful response. Must run on a blocking
+    /// thread of the runtime.
     fn send(&self, request: request::Builder, body: String) -> Result<Bytes> {
         let request = request
             .header(header::ACCEPT, "application/json")
@@ -295,8 +295,8 @@ impl Provider {
         if response.status() == StatusCode::OK {
             return Ok(response.into_body());
         }
-        // Include the `error` and `error_description` fields, which tell the operator what is wrong, such as
-        // the client secret (RFC 6749 § 5.2).
+        // Include the `error` and `error_description` fields, which tell the operator what is
+        // wrong, such as the client secret (RFC 6749 § 5.2).
         let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
         let mut message = format!("{url} responded with {}", response.status());
         for name in ["error", "error_description"] {
@@ -343,8 +343,8 @@ impl ProviderSettings {
             ("code_verifier", verifier),
             ("redirect_uri", &self.redirect_url),
         ];
-        // RFC 6749 § 2.3.1 requires the client ID and the secret to be percent-encoded before they are
-        // joined.
+        // RFC 6749 § 2.3.1 requires the client ID and the secret to be percent-encoded before they
+        // are joined.
         match &self.client_secret {
             Some(ClientSecret(secret)) if metadata.accepts_basic_auth() => {
                 let credentials = format!(

@@ -1,13 +1,13 @@
 //! The path prefix under which a reverse proxy exposes this server, such as `/drive` in
-//! `https://host/drive/dav/home/`. Only the code that checks requests or generates URLs needs to know about
-//! it.
+//! `https://host/drive/dav/home/`. Only the code that checks requests or generates URLs needs to
+//! know about it.
 
 use http::Extensions;
 use larder_core::{Error, Result};
 use std::str::FromStr;
 
-/// The first segments of this server's own paths. A base path must not start with any of them, because it
-/// would be ambiguous whether the proxy has stripped it.
+/// The first segments of this server's own paths. A base path must not start with any of them,
+/// because it would be ambiguous whether the proxy has stripped it.
 const RESERVED_SEGMENTS: [&str; 13] = [
     "api",
     "dav",
@@ -24,13 +24,14 @@ const RESERVED_SEGMENTS: [&str; 13] = [
     "status.php",
 ];
 
-/// A path without a trailing slash, which may be empty. It contains only characters that never need escaping.
+/// A path without a trailing slash, which may be empty. It contains only characters that never need
+/// escaping.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BasePath(String);
 
 impl BasePath {
-    /// Returns the base path stored in a request's extensions. It has already been stripped from the request
-    /// URL.
+    /// Returns the base path stored in a request's extensions. It has already been stripped from
+    /// the request URL.
     pub(crate) fn from_request(extensions: &Extensions) -> &str {
         extensions.get::<Self>().map_or("", Self::as_str)
     }
@@ -46,8 +47,8 @@ impl BasePath {
         if rest.starts_with('/') {
             return Some(rest.to_owned());
         }
-        // The path may also be exactly the base path, followed by nothing, by a query, or by the `>` that
-        // ends a URL in an If header.
+        // The path may also be exactly the base path, followed by nothing, by a query, or by the
+        // `>` that ends a URL in an If header.
         let is_exact_match = rest.is_empty() || rest.starts_with(['?', '>']);
         (is_exact_match && !self.0.is_empty()).then(|| format!("/{rest}"))
     }

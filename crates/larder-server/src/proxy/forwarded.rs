@@ -1,9 +1,9 @@
-//! Parses the headers in which reverse proxies describe the original request: Forwarded (RFC 7239) and the
-//! conventional X-Forwarded headers.
+//! Parses the headers in which reverse proxies describe the original request: Forwarded (RFC 7239)
+//! and the conventional X-Forwarded headers.
 //!
-//! A proxy either appends an entry to a list or replaces the whole list. With N trusted proxies, the client's
-//! request is therefore described by the Nth entry from the end, or by the first entry if the list is
-//! shorter.
+//! A proxy either appends an entry to a list or replaces the whole list. With N trusted proxies,
+//! the client's request is therefore described by the Nth entry from the end, or by the first entry
+//! if the list is shorter.
 
 use http::header::HeaderMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddrV4};
@@ -18,7 +18,8 @@ pub(crate) fn has_client_address(headers: &HeaderMap) -> bool {
     headers.contains_key(FORWARDED_FOR) || headers.contains_key(FORWARDED)
 }
 
-/// Returns the recorded addresses from last to first, stopping at the first entry that is not an address.
+/// Returns the recorded addresses from last to first, stopping at the first entry that is not an
+/// address.
 pub(crate) fn addresses(headers: &HeaderMap) -> impl Iterator<Item = IpAddr> {
     let mut listed = entries(headers, FORWARDED_FOR);
     if listed.is_empty() {
@@ -34,8 +35,8 @@ pub(crate) fn addresses(headers: &HeaderMap) -> impl Iterator<Item = IpAddr> {
         .map_while(|text| parse_address(&text))
 }
 
-/// Returns the host that the client requested. `proxies` is the number of trusted proxies that the request
-/// came through.
+/// Returns the host that the client requested. `proxies` is the number of trusted proxies that the
+/// request came through.
 pub(crate) fn host(headers: &HeaderMap, proxies: usize) -> Option<String> {
     client_entry(headers, "x-forwarded-host", "host", proxies)
 }
@@ -51,7 +52,8 @@ pub(crate) fn prefix(headers: &HeaderMap) -> Option<&str> {
     headers.get("x-forwarded-prefix")?.to_str().ok()
 }
 
-/// Returns the client's entry in the header `name`, falling back to the parameter `key` in Forwarded.
+/// Returns the client's entry in the header `name`, falling back to the parameter `key` in
+/// Forwarded.
 fn client_entry(headers: &HeaderMap, name: &str, key: &str, proxies: usize) -> Option<String> {
     let select_client = |entries: Vec<String>| entries.into_iter().rev().take(proxies).next_back();
     let listed = entries(headers, name);
@@ -74,7 +76,8 @@ fn entries(headers: &HeaderMap, name: &str) -> Vec<String> {
         .collect()
 }
 
-/// Returns the value of the parameter `key` in one element of a Forwarded header. Source: RFC 7239 § 4.
+/// Returns the value of the parameter `key` in one element of a Forwarded header. Source: RFC 7239
+/// § 4.
 fn parameter(element: &str, key: &str) -> Option<String> {
     let mut pairs = element
         .split(';')

@@ -1,8 +1,8 @@
 //! Determines the real client of a request that may have passed through trusted reverse proxies.
 //!
-//! Clients can forge forwarding headers, so the headers are honored only if the request comes from a trusted
-//! proxy. In a list of addresses, the client is the last one that is not a trusted proxy. Everything before
-//! it may have been forged by the client.
+//! Clients can forge forwarding headers, so the headers are honored only if the request comes from
+//! a trusted proxy. In a list of addresses, the client is the last one that is not a trusted proxy.
+//! Everything before it may have been forged by the client.
 //!
 //! - `forwarded` parses the proxies' headers.
 //! - `public_url` is the URL under which users reach the server, and `base_path` is its path.
@@ -21,8 +21,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-/// Headers that proxies add. A request with any of them did not come directly from an application on this
-/// machine.
+/// Headers that proxies add. A request with any of them did not come directly from an application
+/// on this machine.
 const ADDED_BY_PROXIES: [HeaderName; 4] = [
     HeaderName::from_static("x-forwarded-for"),
     header::FORWARDED,
@@ -99,7 +99,8 @@ pub struct TrustedProxies(Vec<Network>);
 /// The client that sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Client {
-    /// The client's address, as reported by trusted proxies, or otherwise the address of the connection.
+    /// The client's address, as reported by trusted proxies, or otherwise the address of the
+    /// connection.
     pub address: IpAddr,
     /// Number of trusted proxies that the request came through.
     pub proxy_count: usize,

@@ -67,8 +67,8 @@ impl fmt::Display for PublicUrl {
     }
 }
 
-/// Returns true if `origin`, such as `https://drive.example`, refers to `host`. The scheme is ignored,
-/// because a proxy may terminate TLS.
+/// Returns true if `origin`, such as `https://drive.example`, refers to `host`. The scheme is
+/// ignored, because a proxy may terminate TLS.
 pub(crate) fn origin_matches_host(origin: &str, host: &Authority) -> bool {
     let authority = origin
         .strip_prefix("https://")
@@ -96,7 +96,8 @@ pub fn is_loopback_url(url: &str) -> bool {
         .is_ok_and(|uri| uri.host().is_some_and(is_this_machine))
 }
 
-/// Returns a warning if the URL's host is an unqualified name, which other networks may be unable to resolve.
+/// Returns a warning if the URL's host is an unqualified name, which other networks may be unable
+/// to resolve.
 pub fn unqualified_name_warning(url: &str) -> Option<&'static str> {
     let uri: http::Uri = url.parse().ok()?;
     let warning =

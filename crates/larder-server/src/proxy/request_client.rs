@@ -8,15 +8,16 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 
-/// The request ID header. The server sets it on the response and on the request, overwriting any value sent
-/// by the client.
+/// The request ID header. The server sets it on the response and on the request, overwriting any
+/// value sent by the client.
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 
 /// Returns the id of a new request: 16 hexadecimal digits.
 pub(crate) fn new_request_id() -> HeaderValue {
     static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
     static COUNTER: AtomicU64 = AtomicU64::new(0);
-    // Hashed, because sequential IDs would reveal to each client how many requests others are sending.
+    // Hashed, because sequential IDs would reveal to each client how many requests others are
+    // sending.
     let id = KEY.hash_one(COUNTER.fetch_add(1, Ordering::Relaxed));
     HeaderValue::try_from(hex::encode(&id.to_be_bytes())).expect("digits are a valid value")
 }

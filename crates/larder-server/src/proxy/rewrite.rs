@@ -1,5 +1,5 @@
-//! Strips the base path from the URLs in a request, because the server's routes do not include it. WebDAV
-//! also has URLs in the Destination and If headers. See RFC 4918 § 10.3 and § 10.4.
+//! Strips the base path from the URLs in a request, because the server's routes do not include it.
+//! WebDAV also has URLs in the Destination and If headers. See RFC 4918 § 10.3 and § 10.4.
 
 use super::base_path::BasePath;
 use super::public_url::{PublicUrl, origin_matches_host};
@@ -7,8 +7,8 @@ use http::uri::PathAndQuery;
 use http::{HeaderValue, Request, Uri};
 
 /// Strips `base` from a request's URLs, unless the proxy already has, and stores it for
-/// [`BasePath::from_request`]. The public host is also removed from URLs in headers, because they are
-/// compared against Host, which the proxy may have rewritten.
+/// [`BasePath::from_request`]. The public host is also removed from URLs in headers, because they
+/// are compared against Host, which the proxy may have rewritten.
 pub(crate) fn strip_base_path<B>(
     request: &mut Request<B>,
     base: BasePath,
@@ -38,8 +38,8 @@ pub(crate) fn strip_base_path<B>(
     }
 }
 
-/// Reduces the slashes at the start of the path to one. Clients send `//dav/` if they append a path to a URL
-/// that ends with a slash.
+/// Reduces the slashes at the start of the path to one. Clients send `//dav/` if they append a path
+/// to a URL that ends with a slash.
 pub(crate) fn merge_leading_slashes(uri: &mut Uri) {
     let Some(target) = uri
         .path_and_query()
@@ -67,8 +67,8 @@ fn strip_from_uri(uri: &Uri, base: &BasePath) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Strips the base path and the public origin from the URL or path at the start of `text`. The rest of `text`
-/// is unchanged.
+/// Strips the base path and the public origin from the URL or path at the start of `text`. The rest
+/// of `text` is unchanged.
 fn strip_from_header_url(text: &str, base: &BasePath, public_url: Option<&PublicUrl>) -> String {
     let (origin, path) = split_origin(text);
     let path = base.strip_from(path).unwrap_or_else(|| path.to_owned());
@@ -80,8 +80,8 @@ fn strip_from_header_url(text: &str, base: &BasePath, public_url: Option<&Public
     }
 }
 
-/// Splits a URL into its origin and its path. A bare path has an empty origin. Newer Nextcloud desktop
-/// clients percent-encode the colons in the origin, which is accepted too.
+/// Splits a URL into its origin and its path. A bare path has an empty origin. Newer Nextcloud
+/// desktop clients percent-encode the colons in the origin, which is accepted too.
 pub(crate) fn split_origin(url: &str) -> (&str, &str) {
     let after = |separator: &str| {
         let (scheme, rest) = url.split_once(separator)?;
@@ -97,8 +97,8 @@ mod tests {
     use super::*;
     use larder_testkit::fuzz;
 
-    /// Returns the URL and the Destination header of a request to `url` after the base path has been
-    /// stripped.
+    /// Returns the URL and the Destination header of a request to `url` after the base path has
+    /// been stripped.
     fn converted(public_url: &str, url: &str, destination: &str) -> [String; 2] {
         let public_url: PublicUrl = public_url.parse().expect("the URL is valid");
         let request = Request::builder()

@@ -1,9 +1,9 @@
 //! Counts the downloads of share links.
 //!
-//! A download counts once more than half of the file has been sent, so previewing the first bytes does not
-//! count. All requests from one address for the same content within a day count as a single download, so that
-//! clients can resume it or fetch several ranges in parallel. Partial transfers to different addresses are
-//! added up until they amount to a download.
+//! A download counts once more than half of the file has been sent, so previewing the first bytes
+//! does not count. All requests from one address for the same content within a day count as a
+//! single download, so that clients can resume it or fetch several ranges in parallel. Partial
+//! transfers to different addresses are added up until they amount to a download.
 
 use crate::auth::login_limiter::network;
 use crate::system::clock::tick;
@@ -24,7 +24,8 @@ use std::time::Duration;
 
 /// How long a download can be resumed after it was counted.
 const RESUME_WINDOW: Duration = Duration::from_secs(24 * 3600);
-/// The maximum number of remembered downloads. On overflow, all are forgotten and would be counted again.
+/// The maximum number of remembered downloads. On overflow, all are forgotten and would be counted
+/// again.
 const MAX_TRACKED_DOWNLOADS: usize = 10_000;
 
 type Hash = [u8; 32];
@@ -43,8 +44,8 @@ pub(crate) struct DownloadKey {
 pub(crate) struct DownloadCounter {
     /// When each download was counted, keyed by [`DownloadKey::client`].
     counted_at: Mutex<HashMap<Hash, Tick>>,
-    /// The bytes sent since the last counted download, keyed by [`DownloadKey::content`]. For parcels
-    /// (one-time links), bytes are also tracked by [`DownloadKey::client`].
+    /// The bytes sent since the last counted download, keyed by [`DownloadKey::content`]. For
+    /// parcels (one-time links), bytes are also tracked by [`DownloadKey::client`].
     sent_bytes: Mutex<HashMap<Hash, u64>>,
     /// Serializes the counting for each link.
     locks: KeyedLocks,
@@ -90,8 +91,9 @@ impl DownloadKey {
 }
 
 impl DownloadCounter {
-    /// Wraps `body` so that it calls `count` once more than half of a file of `size_bytes` has been sent. If
-    /// `count` returns false, because other downloads have used up the link, the body fails at that point.
+    /// Wraps `body` so that it calls `count` once more than half of a file of `size_bytes` has been
+    /// sent. If `count` returns false, because other downloads have used up the link, the body
+    /// fails at that point.
     pub(crate) fn counting_body<C, F>(
         self: Arc<Self>,
         body: Body,
@@ -126,8 +128,8 @@ impl DownloadCounter {
         Body::from_stream(try_unfold((body, Some(count)), next))
     }
 
-    /// Wraps `body` so that it calls `on_complete` once the client has been sent the whole file, including
-    /// bytes from earlier responses. `headers` are this response's headers.
+    /// Wraps `body` so that it calls `on_complete` once the client has been sent the whole file,
+    /// including bytes from earlier responses. `headers` are this response's headers.
     pub(crate) fn notify_when_complete(
         self: Arc<Self>,
         body: Body,
@@ -172,8 +174,8 @@ impl DownloadCounter {
             .is_some_and(|at| tick().since(*at) < RESUME_WINDOW)
     }
 
-    /// Counts a download for the link `link_id` by calling `count`, unless it has already been counted.
-    /// Returns false if `count` rejects it. Blocks.
+    /// Counts a download for the link `link_id` by calling `count`, unless it has already been
+    /// counted. Returns false if `count` rejects it. Blocks.
     ///
     /// # Errors
     /// Errors from `count`; `Unavailable` if the request was canceled first.

@@ -1,9 +1,12 @@
-//! Share links for visitors without an account. Resolves a link to its file or folder, and handles the
-//! requests for it. Browsers get the web app in place of the plain pages, and the app calls the guest API.
+//! Share links for visitors without an account. Resolves a link to its file or folder, and handles
+//! the requests for it. Browsers get the web app in place of the plain pages, and the app calls the
+//! guest API.
 //!
-//! - `password` prompts for a link's password, and recognizes browsers that have already entered it.
+//! - `password` prompts for a link's password, and recognizes browsers that have already entered
+//!   it.
 //! - `downloads` counts downloads for links that have a download limit.
-//! - `upload_page` accepts uploads into a folder whose contents stay hidden, and `multipart` parses them.
+//! - `upload_page` accepts uploads into a folder whose contents stay hidden, and `multipart` parses
+//!   them.
 
 mod downloads;
 mod multipart;
@@ -40,8 +43,8 @@ use tracing::Span;
 pub(crate) const PREFIX: &str = "/s";
 /// The prefix of the REST endpoints for guests.
 pub(crate) const API_PREFIX: &str = "/api/guest";
-/// The maximum number of threads for share links. They have their own pool, so that users never wait behind
-/// visitors.
+/// The maximum number of threads for share links. They have their own pool, so that users never
+/// wait behind visitors.
 const MAX_THREADS: usize = 32;
 
 /// Handles requests for share links.
@@ -53,8 +56,8 @@ pub struct Shares {
 }
 
 impl Shares {
-    /// Creates the service for the share links on the server that `auth` belongs to. It uses the WebDAV
-    /// settings `dav`, except for the prefix and the number of threads.
+    /// Creates the service for the share links on the server that `auth` belongs to. It uses the
+    /// WebDAV settings `dav`, except for the prefix and the number of threads.
     pub fn new(auth: Arc<Auth>, dav: DavSettings, guard: Arc<RequestGuard>) -> Self {
         let service = ShareService::new(DavSettings {
             prefix: PREFIX.to_owned(),
@@ -70,8 +73,8 @@ impl Shares {
         }
     }
 
-    /// Looks up the link in a path under [`PREFIX`] or [`API_PREFIX`]. This reads a few records and never
-    /// waits for a project.
+    /// Looks up the link in a path under [`PREFIX`] or [`API_PREFIX`]. This reads a few records and
+    /// never waits for a project.
     ///
     /// # Errors
     /// `NotFound` if the link is not valid; errors from the catalog.
@@ -193,8 +196,9 @@ impl Shares {
                 .is_admitted(&link, request.headers(), client.address)
                 .await
             {
-                // If the user navigates back to the password form, the browser submits it again even though
-                // it is already admitted. The arm with `prompt` handles that submission.
+                // If the user navigates back to the password form, the browser submits it again
+                // even though it is already admitted. The arm with `prompt` handles that
+                // submission.
                 Ok(true) if !is_password_submission(&request) => {}
                 Ok(false) if link.downloads_left == Some(0) => {
                     return Err(Error::not_found("no downloads are left"));
@@ -281,8 +285,8 @@ impl Shares {
         };
         match download_key {
             _ if !is_allowed => Err(Error::not_found("not found")),
-            // The expiry wraps the body that counts the download, so the download is counted first. Counting
-            // would fail once the parcel has expired.
+            // The expiry wraps the body that counts the download, so the download is counted first.
+            // Counting would fail once the parcel has expired.
             Some(download) if is_get && link.parcel_version.is_some() => {
                 Ok(self.expire_after_download(response, download, link))
             }
@@ -290,8 +294,8 @@ impl Shares {
         }
     }
 
-    /// Wraps a response so that the parcel (a one-time link) expires once the client has received the whole
-    /// file.
+    /// Wraps a response so that the parcel (a one-time link) expires once the client has received
+    /// the whole file.
     fn expire_after_download(
         &self,
         response: Response,
@@ -372,8 +376,8 @@ fn secret_in_path(path: &str) -> &str {
         .unwrap_or_default()
 }
 
-/// Returns the page for any invalid link or path. It is always the same, so it does not reveal which links
-/// have existed.
+/// Returns the page for any invalid link or path. It is always the same, so it does not reveal
+/// which links have existed.
 fn invalid_link_page() -> Response {
     let content = "<h1>This link does not work</h1>\n<p>It may have expired or be incomplete. Ask the sender for a \
          new link.</p>\n";

@@ -1,5 +1,5 @@
-//! Streams the files out of a multipart form. Each file's content is exposed as a separate body, so it can be
-//! stored like any other upload.
+//! Streams the files out of a multipart form. Each file's content is exposed as a separate body, so
+//! it can be stored like any other upload.
 
 use crate::request_body::RequestBody;
 use hyper::body::{Body, Bytes, Frame};
@@ -21,8 +21,8 @@ pub(crate) struct FileContent(Arc<Mutex<FormReader>>);
 struct FormReader {
     body: RequestBody,
     form: Multipart,
-    /// True if the parser has reached the start of the next part, and `poll_file` has not examined that part
-    /// yet.
+    /// True if the parser has reached the start of the next part, and `poll_file` has not examined
+    /// that part yet.
     is_at_part_start: bool,
 }
 
@@ -40,8 +40,8 @@ impl MultipartForm {
         }))))
     }
 
-    /// Returns the name of the next file, or `None` at the end. The name is empty if the user did not choose
-    /// a file.
+    /// Returns the name of the next file, or `None` at the end. The name is empty if the user did
+    /// not choose a file.
     ///
     /// # Errors
     /// `Invalid` if the form is malformed or the connection fails.
@@ -56,7 +56,8 @@ impl MultipartForm {
 }
 
 impl FormReader {
-    /// Advances to the next file, skipping the rest of the current part and any parts that are not files.
+    /// Advances to the next file, skipping the rest of the current part and any parts that are not
+    /// files.
     fn poll_file(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<String>>> {
         loop {
             if std::mem::take(&mut self.is_at_part_start)

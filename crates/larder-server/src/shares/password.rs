@@ -1,6 +1,6 @@
-//! Password protection for share links. Browsers submit the password through a form and receive a cookie.
-//! Applications send it with Basic authentication, under any user name. Attempts are rate limited like
-//! logins.
+//! Password protection for share links. Browsers submit the password through a form and receive a
+//! cookie. Applications send it with Basic authentication, under any user name. Attempts are rate
+//! limited like logins.
 
 use super::{API_PREFIX, PREFIX, secret_in_path};
 use crate::auth::basic::Auth;
@@ -42,8 +42,8 @@ pub(crate) struct LinkPasswords {
     guard: Arc<RequestGuard>,
     /// The key of the hashes in `verified`.
     key: [u8; 32],
-    /// Keyed hashes of verified link passwords. They are cached because applications send the password with
-    /// every request, and anyone who knows it can submit the form repeatedly.
+    /// Keyed hashes of verified link passwords. They are cached because applications send the
+    /// password with every request, and anyone who knows it can submit the form repeatedly.
     verified: Mutex<HashSet<[u8; 32]>>,
 }
 
@@ -58,12 +58,12 @@ impl LinkPasswords {
         }
     }
 
-    /// Returns true if the request has a valid cookie or the correct password for the link, and false if it
-    /// has neither a valid cookie nor a password.
+    /// Returns true if the request has a valid cookie or the correct password for the link, and
+    /// false if it has neither a valid cookie nor a password.
     ///
     /// # Errors
-    /// `BadCredentials` for a wrong password; another [`Rejection`] after too many attempts or if the server
-    /// is busy.
+    /// `BadCredentials` for a wrong password; another [`Rejection`] after too many attempts or if
+    /// the server is busy.
     pub(crate) async fn is_admitted(
         &self,
         link: &Arc<ShareLink>,
@@ -83,8 +83,8 @@ impl LinkPasswords {
         Ok(true)
     }
 
-    /// Handles a request that has not been admitted yet. Shows the password form or, if the request is a
-    /// submission of that form, checks the password and sets the cookie.
+    /// Handles a request that has not been admitted yet. Shows the password form or, if the request
+    /// is a submission of that form, checks the password and sets the cookie.
     pub(crate) async fn prompt(
         &self,
         request: Request<RequestBody>,
@@ -111,7 +111,8 @@ impl LinkPasswords {
         }
     }
 
-    /// Checks a link's password. A correct password is cached, so that it is hashed only the first time.
+    /// Checks a link's password. A correct password is cached, so that it is hashed only the first
+    /// time.
     async fn check(
         &self,
         link: &Arc<ShareLink>,
@@ -168,7 +169,8 @@ impl LinkPasswords {
         }
     }
 
-    /// Returns a response that sets the cookie and redirects to the page that was originally requested.
+    /// Returns a response that sets the cookie and redirects to the page that was originally
+    /// requested.
     fn admit(&self, request: &Parts, client: Client, value: &str) -> Response {
         let base = BasePath::from_request(&request.extensions);
         let path = request.uri.path();
@@ -190,8 +192,8 @@ impl LinkPasswords {
     }
 }
 
-/// Returns true if the request is a submission of the password form. No other request to a link uses this
-/// media type.
+/// Returns true if the request is a submission of the password form. No other request to a link
+/// uses this media type.
 pub(crate) fn is_password_submission<B>(request: &Request<B>) -> bool {
     let media = request.headers().get(header::CONTENT_TYPE);
     request.method() == Method::POST
@@ -214,8 +216,8 @@ fn has_cookie(services: &Services, link: &ShareLink, headers: &HeaderMap) -> boo
     })
 }
 
-/// Returns the context under which a link's cookie is encrypted. It changes with the password, and differs
-/// from the context of any pagination cursor.
+/// Returns the context under which a link's cookie is encrypted. It changes with the password, and
+/// differs from the context of any pagination cursor.
 fn cookie_context(link: &ShareLink) -> String {
     format!(
         "password of link {} {}",

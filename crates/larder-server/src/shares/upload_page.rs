@@ -16,8 +16,8 @@ const ALLOWED_METHODS: &str = "GET, HEAD, POST, PUT";
 /// The start of the query that reports how many files were added.
 const ADDED_PARAM: &str = "plain&added=";
 
-/// Handles a request for a link that accepts uploads. `publisher` adds the files to the folder, and `meter`
-/// counts their bytes as they arrive.
+/// Handles a request for a link that accepts uploads. `publisher` adds the files to the folder, and
+/// `meter` counts their bytes as they arrive.
 ///
 /// # Errors
 /// `NotFound` for any attempt to read the folder's contents.
@@ -49,8 +49,8 @@ pub(crate) async fn response(
                 .into_response());
         }
     };
-    // Reject partial and encoded bodies, because storing them as they are would not produce the file that the
-    // client intends.
+    // Reject partial and encoded bodies, because storing them as they are would not produce the
+    // file that the client intends.
     if [header::CONTENT_RANGE, header::CONTENT_ENCODING]
         .iter()
         .any(|name| head.headers.contains_key(name))
@@ -123,7 +123,8 @@ async fn receive_form(folder: &DropFolder, content_type: &str, body: RequestBody
         .into_response()
 }
 
-/// Returns the page for a form in which the file `name` was rejected, after `added` files had been stored.
+/// Returns the page for a form in which the file `name` was rejected, after `added` files had been
+/// stored.
 fn rejected_form_page(status: StatusCode, name: &str, added: u32) -> Response {
     let name = escape_html(&larder_core::name_text::sanitize_for_display(name));
     let reason = match status {
@@ -141,7 +142,8 @@ fn rejected_form_page(status: StatusCode, name: &str, added: u32) -> Response {
     page(status, &content)
 }
 
-/// Returns the name under which a file is stored. Some browsers send the path of the file on their machine.
+/// Returns the name under which a file is stored. Some browsers send the path of the file on their
+/// machine.
 fn stored_name(client_name: &str) -> Name {
     let name = Name::truncated(client_name.rsplit(['/', '\\']).next().unwrap_or_default());
     name.unwrap_or_else(|_| Name::new("file").expect("`file` is a valid name"))

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 /// The delay after accept(2) has failed, for example because no file descriptors are left.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The maximum number of pending connections to accept while closing a socket. The limit is needed because
-/// new ones may keep arriving.
+/// The maximum number of pending connections to accept while closing a socket. The limit is needed
+/// because new ones may keep arriving.
 const MAX_PENDING: usize = 1024;
 
 /// Returns the next connection from `accept`, pausing briefly after each error.
@@ -30,9 +30,9 @@ where
     }
 }
 
-/// Closes a non-blocking listening socket. Returns the connections that the kernel had already established
-/// but that were not yet accepted, so that their clients still get a response. The returned sockets are
-/// non-blocking too.
+/// Closes a non-blocking listening socket. Returns the connections that the kernel had already
+/// established but that were not yet accepted, so that their clients still get a response. The
+/// returned sockets are non-blocking too.
 pub fn close<S: From<OwnedFd>>(listener: impl AsFd) -> Vec<S> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let waiting = std::iter::from_fn(|| accept_with(&listener, flags).ok());

@@ -1,5 +1,5 @@
-//! The server's clocks: monotonic time as a [`Tick`], which larder-policy works with, and local time, which
-//! bandwidth schedules follow.
+//! The server's clocks: monotonic time as a [`Tick`], which larder-policy works with, and local
+//! time, which bandwidth schedules follow.
 
 use jiff::ZonedDateTime;
 use jiff::tz::TimeZone;
@@ -45,14 +45,14 @@ pub fn week_minute() -> WeekMinute {
     )
 }
 
-/// Returns the instant at which the local clock will show the current minute plus `minutes`. This accounts
-/// for daylight saving changes in between.
+/// Returns the instant at which the local clock will show the current minute plus `minutes`. This
+/// accounts for daylight saving changes in between.
 pub(crate) fn minutes_later(minutes: u16) -> Timestamp {
     minutes_after(&now(), minutes)
 }
 
-/// Returns the instant at which a clock in the time zone of `time` will show `time` plus `minutes`, rounded
-/// down to a whole minute.
+/// Returns the instant at which a clock in the time zone of `time` will show `time` plus `minutes`,
+/// rounded down to a whole minute.
 fn minutes_after(time: &ZonedDateTime, minutes: u16) -> Timestamp {
     let local = time
         .datetime()

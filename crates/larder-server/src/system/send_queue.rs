@@ -8,7 +8,8 @@ use std::time::Duration;
 
 /// Gets the number of bytes that have not been sent yet. Source: `include/uapi/linux/sockios.h`.
 const SIOCOUTQNSD: Opcode = 0x894b;
-/// How often the queue is checked. There is no event to wait for: a half-closed socket is always writable.
+/// How often the queue is checked. There is no event to wait for: a half-closed socket is always
+/// writable.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Half-closes `socket`, and waits until everything has been sent or the peer is gone.

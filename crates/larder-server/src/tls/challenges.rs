@@ -1,6 +1,6 @@
-//! Selects the certificate for a connection. Regular clients get the server's certificate. An ACME CA
-//! connects with a dedicated ALPN protocol, and gets a challenge certificate that proves control of the
-//! domain name. See RFC 8737.
+//! Selects the certificate for a connection. Regular clients get the server's certificate. An ACME
+//! CA connects with a dedicated ALPN protocol, and gets a challenge certificate that proves control
+//! of the domain name. See RFC 8737.
 
 use parking_lot::Mutex;
 use rustls::server::{ClientHello, ResolvesServerCert};

@@ -1,9 +1,10 @@
-//! TLS with a certificate that is loaded from files and reloaded on SIGHUP. `self_signed` generates a
-//! certificate. `acme` obtains one from a CA and renews it, and `challenges` responds to the CA's validation.
-//! `validity` reads a certificate's validity period, and `redirect` sends plain HTTP clients to HTTPS.
+//! TLS with a certificate that is loaded from files and reloaded on SIGHUP. `self_signed` generates
+//! a certificate. `acme` obtains one from a CA and renews it, and `challenges` responds to the CA's
+//! validation. `validity` reads a certificate's validity period, and `redirect` sends plain HTTP
+//! clients to HTTPS.
 //!
-//! The crypto provider is ring, which has much less C code to build than aws-lc-rs. It is passed explicitly,
-//! so no process-wide provider is needed.
+//! The crypto provider is ring, which has much less C code to build than aws-lc-rs. It is passed
+//! explicitly, so no process-wide provider is needed.
 
 pub mod acme;
 pub(crate) mod challenges;
@@ -106,8 +107,8 @@ impl Tls {
     }
 }
 
-/// Returns the certificates in a PEM file, which must contain at least one. `setting` is the name of the
-/// setting to mention in error messages.
+/// Returns the certificates in a PEM file, which must contain at least one. `setting` is the name
+/// of the setting to mention in error messages.
 ///
 /// # Errors
 /// `Invalid`, with a message that names the setting.

@@ -1,20 +1,20 @@
-//! Redirects plain HTTP requests that arrive on the TLS port. Browsers send them for an address that was
-//! typed without `https://`, or that was bookmarked before the server had a certificate.
+//! Redirects plain HTTP requests that arrive on the TLS port. Browsers send them for an address
+//! that was typed without `https://`, or that was bookmarked before the server had a certificate.
 
 use crate::request_guard::host;
 use axum::response::{IntoResponse, Response};
 use http::{Request, StatusCode, header};
 use tokio::net::TcpStream;
 
-/// Waits for a connection's first byte without consuming it, and returns true if it starts an HTTP method. A
-/// TLS handshake starts with the byte 22. Source: RFC 8446 § 5.1.
+/// Waits for a connection's first byte without consuming it, and returns true if it starts an HTTP
+/// method. A TLS handshake starts with the byte 22. Source: RFC 8446 § 5.1.
 pub(crate) async fn is_plain_http(socket: &TcpStream) -> bool {
     let mut first = [0];
     socket.peek(&mut first).await.is_ok() && first[0].is_ascii_uppercase()
 }
 
-/// Returns a redirect to the same URL with `https://`. It is temporary, because browsers cache a permanent
-/// redirect, and the server may run without TLS the next time.
+/// Returns a redirect to the same URL with `https://`. It is temporary, because browsers cache a
+/// permanent redirect, and the server may run without TLS the next time.
 pub(crate) fn to_https<B>(request: &Request<B>) -> Response {
     let text = "this server uses TLS: use https:// in its URL\n";
     let Some(host) = host(request, 0) else {

@@ -13,21 +13,22 @@ use std::path::Path;
 pub const CERT_FILE: &str = "tls-cert.pem";
 /// The name of the private key file in the data directory.
 pub const KEY_FILE: &str = "tls-key.pem";
-/// Addresses that are reserved for documentation, and are therefore outside any local network. See RFC 5737
-/// and RFC 3849.
+/// Addresses that are reserved for documentation, and are therefore outside any local network. See
+/// RFC 5737 and RFC 3849.
 pub const EXTERNAL_ADDRESSES: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
 
-/// Returns the certificate files in the data directory, generating them if they do not exist. The certificate
-/// covers the host names and addresses in `extra_names`, the loopback names and this machine's own addresses.
+/// Returns the certificate files in the data directory, generating them if they do not exist. The
+/// certificate covers the host names and addresses in `extra_names`, the loopback names and this
+/// machine's own addresses.
 pub fn load_or_generate(data_dir: &Path, extra_names: Vec<String>) -> Result<TlsFiles> {
     load_or_store(data_dir, [CERT_FILE, KEY_FILE], || generate(extra_names))
 }
 
-/// Like [`load_or_generate`], for a device's peer listener. Peers pin the certificate, so it has no names,
-/// which would reveal the addresses of the network where it was generated.
+/// Like [`load_or_generate`], for a device's peer listener. Peers pin the certificate, so it has no
+/// names, which would reveal the addresses of the network where it was generated.
 pub fn load_or_generate_for_peers(data_dir: &Path) -> Result<TlsFiles> {
     load_or_store(data_dir, ["peer-cert.pem", "peer-key.pem"], || {
         sign(Vec::new()).map_err(signing_error)
@@ -62,8 +63,8 @@ pub(crate) struct NewCertificate {
     pub key: String,
 }
 
-/// Generates a certificate for the host names and addresses in `extra_names`, the loopback names and this
-/// machine's own addresses.
+/// Generates a certificate for the host names and addresses in `extra_names`, the loopback names
+/// and this machine's own addresses.
 ///
 /// # Errors
 /// `Internal` if certificate generation fails.
@@ -102,7 +103,8 @@ fn source_addresses() -> Vec<String> {
     own.map(|address| address.to_string()).collect()
 }
 
-/// Returns the source address that this machine would use to reach `destination`. No packets are sent.
+/// Returns the source address that this machine would use to reach `destination`. No packets are
+/// sent.
 pub fn source_address(destination: SocketAddr) -> Option<IpAddr> {
     let any: IpAddr = if destination.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()

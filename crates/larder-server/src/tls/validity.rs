@@ -12,8 +12,8 @@ const VERSION: u8 = 0xa0;
 const UTC_TIME: u8 = 0x17;
 /// The tag of times from 2050 on.
 const GENERALIZED_TIME: u8 = 0x18;
-/// If the first length byte is at least this value, its low seven bits give the number of length bytes that
-/// follow.
+/// If the first length byte is at least this value, its low seven bits give the number of length
+/// bytes that follow.
 const LONG_LENGTH: u8 = 0x80;
 
 /// The period during which a certificate is valid.
@@ -31,8 +31,8 @@ impl Validity {
         let mut signed = DerValues(certificate).sequence()?.sequence()?;
         let (first, _) = signed.next()?;
         if first == VERSION {
-            // Skip the serial number, which follows the version. Without a version, the first value was the
-            // serial number.
+            // Skip the serial number, which follows the version. Without a version, the first value
+            // was the serial number.
             signed.next()?;
         }
         // Skip the signature algorithm and the issuer.
@@ -44,8 +44,9 @@ impl Validity {
         })
     }
 
-    /// Returns the time until the certificate should be renewed, or `None` once less than a third of its
-    /// lifetime remains. Source: <https://letsencrypt.org/docs/integration-guide/#when-to-renew>
+    /// Returns the time until the certificate should be renewed, or `None` once less than a third
+    /// of its lifetime remains. Source:
+    /// <https://letsencrypt.org/docs/integration-guide/#when-to-renew>
     pub fn time_until_due(&self, now: Timestamp) -> Option<Duration> {
         let third = self.end.0.saturating_sub(self.start.0) / 3;
         let remaining_ns = self.end.0.saturating_sub(third).saturating_sub(now.0);
@@ -87,8 +88,8 @@ impl<'a> DerValues<'a> {
         (tag == SEQUENCE).then_some(DerValues(content))
     }
 
-    /// Reads the next value, which must be a time in the exact format that certificates allow. The format is
-    /// checked first because the parser panics on some others.
+    /// Reads the next value, which must be a time in the exact format that certificates allow. The
+    /// format is checked first because the parser panics on some others.
     fn time(&mut self) -> Option<Timestamp> {
         let (tag, text) = self.next()?;
         let digits = text

@@ -1,5 +1,5 @@
-//! Checks the response of every device protocol endpoint to every kind of caller against a table, and checks
-//! that the table covers all endpoints.
+//! Checks the response of every device protocol endpoint to every kind of caller against a table,
+//! and checks that the table covers all endpoints.
 
 use crate::callers::People;
 use crate::support::{World, actor, name};
@@ -20,8 +20,8 @@ const CONTENT: &[u8] = b"hello";
 /// The expected status for each caller, in this order:
 ///
 /// - a caller without credentials
-/// - the devices of a viewer, an editor, the owner, an admin who is not a member, and the owner of another
-///   project
+/// - the devices of a viewer, an editor, the owner, an admin who is not a member, and the owner of
+///   another project
 /// - the owner's tokens: expired, revoked, read-only and read-write
 /// - the owner with the password
 type Row = [u16; 11];
@@ -107,8 +107,8 @@ const EXPECTED: [(&str, RequestBody, Row); 24] = [
         RequestBody::Json("{}"),
         WRITE,
     ),
-    // These requests lack the required contents or the WebSocket handshake, so even authorized callers get an
-    // error.
+    // These requests lack the required contents or the WebSocket handshake, so even authorized
+    // callers get an error.
     (
         "POST /projects/PROJECT/held",
         RequestBody::Json("{}"),
@@ -246,7 +246,8 @@ impl PhotosProject {
     }
 }
 
-/// Registers a device for a user who authenticated with the password. Returns the device's id and its caller.
+/// Registers a device for a user who authenticated with the password. Returns the device's id and
+/// its caller.
 fn add_device(world: &World, user: &Caller) -> (String, Caller) {
     let created = world
         .services
@@ -265,8 +266,8 @@ fn add_device(world: &World, user: &Caller) -> (String, Caller) {
     )
 }
 
-/// Sends a request as `caller` and returns the response without reading its body, because a notification
-/// stream never ends.
+/// Sends a request as `caller` and returns the response without reading its body, because a
+/// notification stream never ends.
 fn send_unread(
     world: &World,
     caller: Result<&Caller, AuthError>,

@@ -21,14 +21,14 @@ pub struct People {
     pub admin: Caller,
     /// The owner of another project, which has the same name.
     pub other_owner: Caller,
-    /// The results of authenticating with the owner's app passwords, in this order: read-only, read-write,
-    /// expired and revoked.
+    /// The results of authenticating with the owner's app passwords, in this order: read-only,
+    /// read-write, expired and revoked.
     pub tokens: [Result<Caller, AuthError>; 4],
 }
 
 impl People {
-    /// Adds the project and the users to `world`. The viewer, the editor and the admin are also members of
-    /// `home`.
+    /// Adds the project and the users to `world`. The viewer, the editor and the admin are also
+    /// members of `home`.
     pub fn new(world: &World) -> Self {
         let owner = add_user(world, "olga");
         let other_owner = add_user(world, "otto");

@@ -1,5 +1,5 @@
-//! Tests that the change feed returns the current state of changed nodes, and that notification streams
-//! announce new changes.
+//! Tests that the change feed returns the current state of changed nodes, and that notification
+//! streams announce new changes.
 
 use crate::support;
 use crate::support::{World, name};
@@ -14,8 +14,8 @@ use larder_store::{Commit, Durability, Op};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// Requests the changes after a cursor. Returns them in short form (`name=id`, `name=-`, `node id`, `gone
-/// id`), and the whole response.
+/// Requests the changes after a cursor. Returns them in short form (`name=id`, `name=-`, `node id`,
+/// `gone id`), and the whole response.
 fn changes(world: &World, device: &str, after: &str, extra_query: &str) -> (Vec<String>, Value) {
     let response = world.get(device, &format!("/changes?after={after}{extra_query}"));
     assert_eq!(response.status, 200, "{}", response.text());
@@ -135,8 +135,8 @@ fn the_feed_can_be_read_in_pages() {
     assert_eq!(after, world.cursor(&ann));
 }
 
-/// Gives `node` the given number of 64 KiB extended attributes. Such nodes can exist because an earlier
-/// release did not limit their number.
+/// Gives `node` the given number of 64 KiB extended attributes. Such nodes can exist because an
+/// earlier release did not limit their number.
 fn add_large_xattrs(world: &World, node: NodeId, attributes: usize) {
     for number in 0..attributes {
         let name = format!("user.{number:04}").into_bytes();
@@ -280,8 +280,8 @@ fn unknown_cursors_return_a_conflict() {
         .expect("the cursor is base64");
     let mut wrong_position = current_cursor.clone();
     let mut wrong_epoch = current_cursor;
-    // Corrupt the first byte of the encrypted position in one cursor, and the first byte of the epoch in the
-    // other.
+    // Corrupt the first byte of the encrypted position in one cursor, and the first byte of the
+    // epoch in the other.
     (wrong_position[8], wrong_epoch[0]) = (wrong_position[8] ^ 0x80, wrong_epoch[0] ^ 0x80);
     for cursor in [wrong_position, wrong_epoch] {
         let path = format!("/changes?after={}", URL_SAFE_NO_PAD.encode(cursor));

@@ -1,5 +1,5 @@
-//! Tests that every completely received chunk of an upload is stored under the hash of its content, and only
-//! for users who may write.
+//! Tests that every completely received chunk of an upload is stored under the hash of its content,
+//! and only for users who may write.
 
 use crate::support::{TestResponse, World, encode_ids, random};
 use larder_core::ChunkId;
@@ -252,8 +252,8 @@ fn viewers_and_passwords_cannot_write() {
             problem["detail"], "this user has read-only access",
             "{path}"
         );
-        // The owner, ann, is rejected too, because she authenticates with her password instead of a device
-        // token.
+        // The owner, ann, is rejected too, because she authenticates with her password instead of a
+        // device token.
         world
             .post("Basic YW5uOnNlY3JldA==", path, BYTES, &[7; 32])
             .assert_problem(401, "denied");

@@ -1,5 +1,5 @@
-//! Tests that chunks are returned in the requested order, only through a file that contains them, and never
-//! corrupted.
+//! Tests that chunks are returned in the requested order, only through a file that contains them,
+//! and never corrupted.
 
 use crate::support::{World, actor, chunks_headers, chunks_path, encode_ids, frames, name, random};
 use larder_core::{ChunkId, DrivePath, ErrorKind, Manifest, NodeId, Timestamp};
@@ -101,8 +101,8 @@ fn unreadable_file_is_not_reported_as_missing() {
     let ids = world.chunk_ids(&file);
     // This request caches the device's access rights.
     assert_eq!(world.chunks(&ann, file.id, &ids).status, 200);
-    // The response must not be "not found", which makes a device give up on anything that it cannot read from
-    // its own disk.
+    // The response must not be "not found", which makes a device give up on anything that it cannot
+    // read from its own disk.
     world
         .faults
         .fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Unavailable);
@@ -443,7 +443,8 @@ fn a_slow_device_causes_little_readahead() {
     let file = world.put(NodeId::ROOT, "f", &random(32 << 20));
     let ids = world.chunk_ids(&file);
     let faults = world.faults.clone();
-    // Every read after the first 16 fails, so a response that prefetches too much fails immediately.
+    // Every read after the first 16 fails, so a response that prefetches too much fails
+    // immediately.
     faults.fail(StoreCall::Get, 16, u64::MAX, ErrorKind::Corrupt);
     let response = world.send_streaming(
         "POST",

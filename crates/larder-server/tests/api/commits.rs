@@ -1,5 +1,5 @@
-//! Tests that outbox entries from devices are applied in order, atomically and exactly once, and never
-//! overwrite a concurrent change.
+//! Tests that outbox entries from devices are applied in order, atomically and exactly once, and
+//! never overwrite a concurrent change.
 
 pub mod batching;
 pub mod privileges;
@@ -331,7 +331,8 @@ fn repeating_a_request_is_idempotent() {
         (push(&world, &ed, &entries), world.feed_end()),
         (first, before)
     );
-    // This also holds when the entry could no longer be applied: the file is locked, replaced or deleted.
+    // This also holds when the entry could no longer be applied: the file is locked, replaced or
+    // deleted.
     let request = LockRequest {
         root: NodeId::ROOT,
         deep: true,
@@ -371,7 +372,8 @@ fn missing_chunks_are_listed_and_can_be_uploaded() {
     push_ok(&world, &ed, &entries);
 }
 
-/// Builds a manifest of `count` 10-byte chunks. Returns its root, its pages (deepest first) and its chunks.
+/// Builds a manifest of `count` 10-byte chunks. Returns its root, its pages (deepest first) and its
+/// chunks.
 fn long_manifest(count: u32) -> (ManifestRoot, Vec<Vec<u8>>, Vec<Vec<u8>>) {
     let bodies: Vec<Vec<u8>> = (0..count)
         .map(|i| format!("{i:010}").into_bytes())

@@ -1,4 +1,5 @@
-//! Devices are created with a password, authenticate with a token, and lose access when they are removed.
+//! Devices are created with a password, authenticate with a token, and lose access when they are
+//! removed.
 
 use crate::support::{TestResponse, World};
 use base64::Engine;

@@ -1,5 +1,5 @@
-//! Tests device-hosted content, whose chunks the server requests from the host device when a client reads
-//! them.
+//! Tests device-hosted content, whose chunks the server requests from the host device when a client
+//! reads them.
 
 mod edited;
 mod host_selection;
@@ -154,8 +154,8 @@ impl HostDevice {
         }
     }
 
-    /// Connects the device, which responds to each chunk request with the result of `response`, given the
-    /// chunk and the number of earlier requests. Returns a counter of the requests.
+    /// Connects the device, which responds to each chunk request with the result of `response`,
+    /// given the chunk and the number of earlier requests. Returns a counter of the requests.
     fn serve(
         &self,
         world: &World,
@@ -371,8 +371,8 @@ fn a_published_file_has_the_hash_that_its_device_reports() {
         failed["error_message"], "the received content has a different hash",
         "{failed}"
     );
-    // The server must not read the file to verify the hash. For a large file, that would take longer than
-    // clients wait.
+    // The server must not read the file to verify the hash. For a large file, that would take
+    // longer than clients wait.
     world
         .faults
         .fail(StoreCall::Get, 0, u64::MAX, ErrorKind::Internal);
@@ -415,8 +415,8 @@ fn retry_after_reflects_the_hosts_pause() {
         7 * 24 * 3600,
         "limit schedules repeat weekly"
     );
-    // With a second host device that is offline, the wait is short, because that device may reconnect at any
-    // moment.
+    // With a second host device that is offline, the wait is short, because that device may
+    // reconnect at any moment.
     let other = host.second_host(&world);
     assert_eq!(wait_s(Some(7200)), 5);
     drop(connection);

@@ -1,4 +1,5 @@
-//! Tests the device protocol and the REST API with real requests. Each file covers one group of endpoints.
+//! Tests the device protocol and the REST API with real requests. Each file covers one group of
+//! endpoints.
 
 mod access;
 mod callers;

@@ -1,5 +1,5 @@
-//! Tests the device protocol with several projects. Each project has its own tree, change feed and rules, and
-//! only its members can find it.
+//! Tests the device protocol with several projects. Each project has its own tree, change feed and
+//! rules, and only its members can find it.
 
 use crate::support::{TestResponse, World, actor, name};
 use larder_core::NodeId;

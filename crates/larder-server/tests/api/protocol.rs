@@ -50,7 +50,8 @@ fn parse_example(block: &str) -> Example<'_> {
 
 #[test]
 fn every_example_matches_the_servers_response() {
-    // The examples show generated ids and tokens, so other tests must not draw from the same sequence.
+    // The examples show generated ids and tokens, so other tests must not draw from the same
+    // sequence.
     static STATE: AtomicU64 = AtomicU64::new(1);
     let world = World::with_random(|bytes| noise_from(&STATE, bytes), |settings| settings);
     let docs = world.folder(NodeId::ROOT, "docs");

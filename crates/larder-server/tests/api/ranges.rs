@@ -101,8 +101,8 @@ fn an_unused_range_is_granted_again_only_to_its_device() {
         ],
         [3, 3, 2]
     );
-    // After a while, even an unused range is not granted again, because it may contain nodes that the server
-    // has forgotten by being restored from a backup.
+    // After a while, even an unused range is not granted again, because it may contain nodes that
+    // the server has forgotten by being restored from a backup.
     let secs_to_advance = 1_767_225_600 - world.drive.now().secs() + 64 * 10;
     world.clock.advance(secs_to_advance * 1_000_000_000);
     assert_eq!(
@@ -192,8 +192,8 @@ fn restored_server_never_grants_a_range_twice() {
     let world = World::new();
     let device = world.device("ed");
     assert_eq!(request_range(&world, &device), 1);
-    // Simulate a restore from a backup that is 40 days old. The server's uptime does not confirm that this
-    // time has passed, so the known time does not follow the clock.
+    // Simulate a restore from a backup that is 40 days old. The server's uptime does not confirm
+    // that this time has passed, so the known time does not follow the clock.
     let days = 40 * 24 * 3600;
     world.clock.jump(days * 1_000_000_000);
     assert!(
@@ -274,7 +274,8 @@ fn no_range_is_granted_after_the_last() {
     let world = World::new();
     let device = world.device("ed");
     set_last_range(&world, b"16777214");
-    // Put a node into every span of ranges, so that no span can be reused as if it had been skipped.
+    // Put a node into every span of ranges, so that no span can be reused as if it had been
+    // skipped.
     (1..32).for_each(|i| use_range(&world, i << 19));
     assert_eq!(
         world.post(&device, "/ranges", JSON, b"{}").json(),

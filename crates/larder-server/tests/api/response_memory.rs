@@ -1,5 +1,5 @@
-//! Tests that responses use bounded memory, which counts against their user until the client has read them.
-//! Otherwise, a few small requests could exhaust the server's memory.
+//! Tests that responses use bounded memory, which counts against their user until the client has
+//! read them. Otherwise, a few small requests could exhaust the server's memory.
 
 use crate::support::World;
 use http_body::Body as _;

@@ -108,8 +108,8 @@ fn ok(world: &World, requester: &Caller, line: &str, body: Value) -> Value {
     }
 }
 
-/// Sends a POST with an `Idempotency-Key`, and sends the same request again just before the first request's
-/// next commit.
+/// Sends a POST with an `Idempotency-Key`, and sends the same request again just before the first
+/// request's next commit.
 fn send_twice_concurrently(
     world: &World,
     requester: &Caller,
@@ -187,7 +187,8 @@ fn retried_creation_gets_the_first_response() {
         "keys belong to their user"
     );
 
-    // The response is stored, but it cannot be decrypted without the idempotency key, which is not stored.
+    // The response is stored, but it cannot be decrypted without the idempotency key, which is not
+    // stored.
     let scan = RecordScan {
         table: RecordTable::SavedResponses,
         index: None,

@@ -1,4 +1,5 @@
-//! Tests device rules: who may change them, which updates are rejected, and that the device is notified.
+//! Tests device rules: who may change them, which updates are rejected, and that the device is
+//! notified.
 
 use crate::support::{TestResponse, World};
 use larder_api_common::{ApiSettings, rules};

@@ -322,8 +322,8 @@ fn wrong_method_response_lists_the_allowed_methods() {
     }
 }
 
-/// Lists subtrees. Returns the number of processed folders, and the names in each listed folder, followed by
-/// `+` if it has more.
+/// Lists subtrees. Returns the number of processed folders, and the names in each listed folder,
+/// followed by `+` if it has more.
 fn subtrees(world: &World, folders: &[NodeId], limit: usize) -> Value {
     let body =
         json!({ "folders": folders.iter().map(NodeId::to_string).collect::<Vec<_>>() }).to_string();

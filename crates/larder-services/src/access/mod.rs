@@ -1,5 +1,5 @@
-//! Authorization: decides what a caller may do in a project, and who may grant or revoke access. Every
-//! frontend delegates these decisions to this module.
+//! Authorization: decides what a caller may do in a project, and who may grant or revoke access.
+//! Every frontend delegates these decisions to this module.
 //!
 //! See `docs/design/users.md` and `docs/decisions/0175-admins-see-projects-not-files.md`.
 
@@ -45,8 +45,8 @@ pub enum ProjectAction {
     Administer,
 }
 
-/// Checks that `caller`, who has `role` in `project`, may do `action` there. `role` is `None` for a caller
-/// who is not a member.
+/// Checks that `caller`, who has `role` in `project`, may do `action` there. `role` is `None` for a
+/// caller who is not a member.
 ///
 /// # Errors
 /// `NotFound` if the caller may not even learn that the project exists; `Denied` if the role or the
@@ -130,14 +130,14 @@ pub struct ProjectHandle {
     pub id: String,
     /// The project name as the caller sees it.
     pub name: Name,
-    /// The effective role: the user's role, or [`Role::Viewer`] for a read-only token, a view of the past,
-    /// or a folder that is shown in place.
+    /// The effective role: the user's role, or [`Role::Viewer`] for a read-only token, a view of
+    /// the past, or a folder that is shown in place.
     pub role: Role,
-    /// Which usage figures the caller sees. Credentials that are restricted to one project must not reveal
-    /// the usage of the payer's other projects.
+    /// Which usage figures the caller sees. Credentials that are restricted to one project must not
+    /// reveal the usage of the payer's other projects.
     pub usage_audience: Audience,
-    /// The unfiltered drive. All protocols except the device protocol filter it by the rules of the caller's
-    /// device.
+    /// The unfiltered drive. All protocols except the device protocol filter it by the rules of the
+    /// caller's device.
     pub drive: Arc<Drive>,
 }
 
@@ -167,11 +167,12 @@ impl Access {
         })
     }
 
-    /// Checks that owning `project` entitles the caller to find and invite people. Anyone who signs up owns a
-    /// private project, so a project without storage does not count.
+    /// Checks that owning `project` entitles the caller to find and invite people. Anyone who signs
+    /// up owns a private project, so a project without storage does not count.
     ///
     /// # Errors
-    /// `QuotaExceeded` if the payer has a quota of 0 and the caller is not an admin; catalog errors.
+    /// `QuotaExceeded` if the payer has a quota of 0 and the caller is not an admin; catalog
+    /// errors.
     pub(crate) fn check_can_invite(&self, caller: &Caller, project: ProjectNumber) -> Result<()> {
         if caller.is_admin() {
             Ok(())
@@ -180,9 +181,10 @@ impl Access {
         }
     }
 
-    /// Checks that the caller may add `user` as a member without an invitation. The caller must be an admin
-    /// or already share a project with the user, because strangers could otherwise flood the user's project
-    /// list and devices. Non-admins also need an invitation once the user is in 100 projects.
+    /// Checks that the caller may add `user` as a member without an invitation. The caller must be
+    /// an admin or already share a project with the user, because strangers could otherwise flood
+    /// the user's project list and devices. Non-admins also need an invitation once the user is in
+    /// 100 projects.
     ///
     /// # Errors
     /// `Denied` if an invitation is required; `Corrupt` for a damaged record; catalog errors.
@@ -205,12 +207,12 @@ impl Access {
         Err(error.with_hint("create an invitation with `larder invite create`"))
     }
 
-    /// Checks that the caller may perform `action` in a project, and opens it. `project` is the ID or the
-    /// name as the caller sees it. Opening can be slow; see [`Access::try_open_project`].
+    /// Checks that the caller may perform `action` in a project, and opens it. `project` is the ID
+    /// or the name as the caller sees it. Opening can be slow; see [`Access::try_open_project`].
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `NotFound` for an unknown or deleted project; `Unsupported` for a view of
-    /// the past; store errors.
+    /// Errors from [`authorize`]; `NotFound` for an unknown or deleted project; `Unsupported` for a
+    /// view of the past; store errors.
     pub fn open_project(
         &self,
         caller: &Caller,
@@ -227,13 +229,13 @@ impl Access {
         Ok(project_handle(caller, resolved, drive))
     }
 
-    /// Like [`Access::open_project`], but `project` may also be `PROJECT@TIME`, which opens a read-only view of
-    /// the project at that time. Use this only to read files, because the handle's ID and number still refer to
-    /// the present project.
+    /// Like [`Access::open_project`], but `project` may also be `PROJECT@TIME`, which opens a
+    /// read-only view of the project at that time. Use this only to read files, because the
+    /// handle's ID and number still refer to the present project.
     ///
     /// # Errors
-    /// The same as [`Access::open_project`]; `Invalid` for a time such as `2h`, which would differ from one
-    /// request to the next; errors from [`Drive::at`].
+    /// The same as [`Access::open_project`]; `Invalid` for a time such as `2h`, which would differ
+    /// from one request to the next; errors from [`Drive::at`].
     pub fn open_project_or_past(
         &self,
         caller: &Caller,
@@ -253,8 +255,8 @@ impl Access {
         })
     }
 
-    /// Finds a project with `resolve`, and checks the permission for `action`. For `PROJECT@TIME`, also returns
-    /// the time. A project whose own name has that form takes precedence.
+    /// Finds a project with `resolve`, and checks the permission for `action`. For `PROJECT@TIME`,
+    /// also returns the time. A project whose own name has that form takes precedence.
     fn resolve_and_authorize<'a>(
         &self,
         caller: &Caller,
@@ -285,9 +287,9 @@ impl Access {
         Ok((resolved, time))
     }
 
-    /// Like [`Access::open_project`], but returns `None` instead of opening a drive that is not open yet, and
-    /// for a view of the past. This is cheap enough to call on every request, since it only reads records on an
-    /// access cache miss.
+    /// Like [`Access::open_project`], but returns `None` instead of opening a drive that is not
+    /// open yet, and for a view of the past. This is cheap enough to call on every request, since
+    /// it only reads records on an access cache miss.
     ///
     /// # Errors
     /// `NotFound` and `Denied`, as for [`Access::open_project`]; catalog errors.
@@ -307,7 +309,8 @@ impl Access {
         Ok(drive.map(|drive| project_handle(caller, resolved, drive)))
     }
 
-    /// Checks the permission for `action` in an active or deleted project or its past, without opening it.
+    /// Checks the permission for `action` in an active or deleted project or its past, without
+    /// opening it.
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project; catalog errors.
@@ -316,9 +319,9 @@ impl Access {
             .map(drop)
     }
 
-    /// Repeats the permission check during a long request, so that, for example, a removed member's upload is
-    /// not published. Returns true if the caller's credentials are still valid and still permit `action`. If
-    /// a record cannot be read, access is assumed to be unchanged.
+    /// Repeats the permission check during a long request, so that, for example, a removed member's
+    /// upload is not published. Returns true if the caller's credentials are still valid and still
+    /// permit `action`. If a record cannot be read, access is assumed to be unchanged.
     pub fn still_permits(
         &self,
         caller: &Caller,
@@ -328,8 +331,8 @@ impl Access {
         self.callers.is_still_valid(caller) && self.permits(caller, project, action).unwrap_or(true)
     }
 
-    /// Returns true if the user's role permits `action` in the project. Meant for work that outlives the
-    /// user's request, so the request's credentials are not considered.
+    /// Returns true if the user's role permits `action` in the project. Meant for work that
+    /// outlives the user's request, so the request's credentials are not considered.
     pub(crate) fn permits_user(
         &self,
         user: &str,

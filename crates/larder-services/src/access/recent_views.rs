@@ -1,7 +1,8 @@
-//! Opens the past of a project for names such as `home@yesterday`, and keeps recently used views open.
+//! Opens the past of a project for names such as `home@yesterday`, and keeps recently used views
+//! open.
 //!
-//! WebDAV and the REST API have no notion of an open view. Keeping a view between requests is what protects
-//! its history from the purge while someone is copying files out of it.
+//! WebDAV and the REST API have no notion of an open view. Keeping a view between requests is what
+//! protects its history from the purge while someone is copying files out of it.
 
 use jiff::tz::TimeZone;
 use larder_core::{Error, Result};
@@ -12,7 +13,8 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Maximum number of views that are kept open for one user. Opening another closes the least recently used.
+/// Maximum number of views that are kept open for one user. Opening another closes the least
+/// recently used.
 const MAX_VIEWS_PER_USER: usize = 16;
 /// How long an unused view is kept open. A mount makes a request at least every five minutes.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3600);

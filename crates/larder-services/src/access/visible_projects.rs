@@ -1,8 +1,8 @@
-//! Lists the projects that a caller can see, and resolves project names. Permissions are checked separately,
-//! by `access`. Results are cached until access rights change.
+//! Lists the projects that a caller can see, and resolves project names. Permissions are checked
+//! separately, by `access`. Results are cached until access rights change.
 //!
-//! A new project may reuse the name of a deleted one. The deleted project then gets a numeric suffix, which
-//! it keeps after a restore for as long as the other project exists.
+//! A new project may reuse the name of a deleted one. The deleted project then gets a numeric
+//! suffix, which it keeps after a restore for as long as the other project exists.
 //!
 //! See `docs/decisions/0176-per-member-project-names.md`.
 
@@ -20,10 +20,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use unicode_normalization::UnicodeNormalization;
 
-/// The maximum number of projects per user. Deleted projects count if the user pays for them, so that a
-/// single user cannot exhaust the [server's project limit](crate::projects).
+/// The maximum number of projects per user. Deleted projects count if the user pays for them, so
+/// that a single user cannot exhaust the [server's project limit](crate::projects).
 const MAX_PROJECTS_PER_USER: usize = 1000;
-/// The folders to which Nextcloud's iOS and Android apps upload photos by default, in English and German.
+/// The folders to which Nextcloud's iOS and Android apps upload photos by default, in English and
+/// German.
 const PHONE_FOLDERS: [&str; 3] = ["Photos", "InstantUpload", "SofortUpload"];
 /// The number of random characters (5 bits each) in a project ID, after the `p` prefix.
 pub(crate) const PROJECT_ID_CHARS: usize = 15;
@@ -62,8 +63,8 @@ impl OwnProjects {
 }
 
 impl Access {
-    /// Returns the user's projects that the caller's credentials give access to, sorted by name. Only reads
-    /// records on an access cache miss.
+    /// Returns the user's projects that the caller's credentials give access to, sorted by name.
+    /// Only reads records on an access cache miss.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -79,8 +80,8 @@ impl Access {
         })
     }
 
-    /// Returns a page of a listing that goes through all of the caller's projects, one after another. `read`
-    /// returns one [`RecordPage`] from a single project.
+    /// Returns a page of a listing that goes through all of the caller's projects, one after
+    /// another. `read` returns one [`RecordPage`] from a single project.
     ///
     /// # Errors
     /// `Invalid` for a cursor from a different listing; errors from `read` and the catalog.
@@ -304,11 +305,12 @@ impl Access {
         }))
     }
 
-    /// Returns the project's own name, after checking that `user` can see the project under that name.
+    /// Returns the project's own name, after checking that `user` can see the project under that
+    /// name.
     ///
     /// # Errors
-    /// `Exists` if the user already sees another project under this name; `Denied` if the user has too many
-    /// projects; catalog errors.
+    /// `Exists` if the user already sees another project under this name; `Denied` if the user has
+    /// too many projects; catalog errors.
     pub(crate) fn require_exact_label(
         &self,
         user: &str,
@@ -323,9 +325,10 @@ impl Access {
             .with_params(ErrorParams::name(&project.name)))
     }
 
-    /// Returns the name under which `user` will see a project: the project's own name, with a numeric suffix
-    /// if another of the user's active projects has that name. Names are compared case-insensitively and in
-    /// Unicode NFC, because Windows and macOS clients list the projects in one folder.
+    /// Returns the name under which `user` will see a project: the project's own name, with a
+    /// numeric suffix if another of the user's active projects has that name. Names are compared
+    /// case-insensitively and in Unicode NFC, because Windows and macOS clients list the projects
+    /// in one folder.
     ///
     /// # Errors
     /// `Denied` if the user has too many projects; catalog errors.
@@ -334,8 +337,8 @@ impl Access {
         if *number == ProjectNumber::HOME {
             return Ok(HOME.to_owned());
         }
-        // Bypass the cache. The commit that uses this result requires the account to be unchanged, so a
-        // concurrent change to the user's projects cannot go unnoticed.
+        // Bypass the cache. The commit that uses this result requires the account to be unchanged,
+        // so a concurrent change to the user's projects cannot go unnoticed.
         let own = self.read_own_projects(user)?.unwrap_or_default();
         let others = || {
             own.active
@@ -351,9 +354,9 @@ impl Access {
         let mut taken: HashSet<String> = others()
             .map(|visible| fold_name(&visible.name.to_string()))
             .collect();
-        // An ID must always resolve to its project, even for a user who is not a member yet. Reserve every
-        // name that looks like an ID, whether or not a project has that ID, so that the resulting name does
-        // not reveal which projects exist.
+        // An ID must always resolve to its project, even for a user who is not a member yet.
+        // Reserve every name that looks like an ID, whether or not a project has that ID, so that
+        // the resulting name does not reveal which projects exist.
         let own = fold_name(name);
         if own == HOME || looks_like_project_id(name) {
             taken.insert(own);
@@ -361,9 +364,10 @@ impl Access {
         Ok(unique_name(name, &taken))
     }
 
-    /// Like [`Access::available_label`], but also avoids the name of a top-level folder in the user's private
-    /// project. The user's phone may be uploading to that folder, and would upload to this project instead.
-    /// See `docs/decisions/0730-phone-uploads-go-to-the-private-project.md`.
+    /// Like [`Access::available_label`], but also avoids the name of a top-level folder in the
+    /// user's private project. The user's phone may be uploading to that folder, and would upload
+    /// to this project instead. See
+    /// `docs/decisions/0730-phone-uploads-go-to-the-private-project.md`.
     pub(crate) fn label_for_splitting(
         &self,
         user: &str,
@@ -391,8 +395,8 @@ impl Access {
         Ok(label)
     }
 
-    /// Like [`Access::label_for_splitting`], for a user who did not choose the project's name. Also avoids
-    /// the phones' default folders, which do not exist before the first upload.
+    /// Like [`Access::label_for_splitting`], for a user who did not choose the project's name. Also
+    /// avoids the phones' default folders, which do not exist before the first upload.
     pub(crate) fn label_for_joining(&self, user: &str, project: &ProjectRecord) -> Result<String> {
         if PHONE_FOLDERS.contains(&project.name.as_str()) {
             return self.shared_label(user, project);
@@ -426,8 +430,8 @@ fn fold_name(name: &str) -> String {
     name.to_lowercase().nfc().collect()
 }
 
-/// Returns `name`, with a numeric suffix if it is taken. The names in `taken` must have been normalized with
-/// [`fold_name`].
+/// Returns `name`, with a numeric suffix if it is taken. The names in `taken` must have been
+/// normalized with [`fold_name`].
 fn unique_name(name: &str, taken: &HashSet<String>) -> String {
     let numbered = (2..=taken.len() + 2).map(|number| format!("{name} {number}"));
     let free = [name.to_owned()]

@@ -19,12 +19,13 @@ impl Accounts {
         Ok(page)
     }
 
-    /// Returns a page of the active users whose user name or display name has a word that begins with
-    /// `prefix`, ignoring case. Only admins and project owners, who can invite others, may search.
+    /// Returns a page of the active users whose user name or display name has a word that begins
+    /// with `prefix`, ignoring case. Only admins and project owners, who can invite others, may
+    /// search.
     ///
     /// # Errors
-    /// `Denied` for a non-admin who owns no project with storage, and for a token that only gives access to
-    /// files; catalog errors.
+    /// `Denied` for a non-admin who owns no project with storage, and for a token that only gives
+    /// access to files; catalog errors.
     pub fn search(
         &self,
         caller: &Caller,

@@ -18,8 +18,8 @@ use std::sync::Arc;
 pub const WRONG_PASSWORD: &str = "wrong-password";
 /// The audit log reason for a login with the correct password but a wrong code.
 pub const WRONG_CODE: &str = "wrong-code";
-/// A dummy hash with the default parameters. If the user does not exist, the password is checked against this
-/// hash, so that the check takes the usual time.
+/// A dummy hash with the default parameters. If the user does not exist, the password is checked
+/// against this hash, so that the check takes the usual time.
 const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$bm9ib2R5IGhhcyB0aGlz$NxhC5Po2Np5DoK8MW8Y2pLFBVjbHAAAf5p6TKHJNWuE";
 
 /// A request to change a user's password.
@@ -28,15 +28,16 @@ const DUMMY_HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$bm9ib2R5IGhhcyB0aGlz$Nx
 pub struct NewPassword {
     /// The new password.
     pub password: String,
-    /// If true, also removes the user's devices, app passwords, passkeys and linked identities, all of which
-    /// give access to the account without the password.
+    /// If true, also removes the user's devices, app passwords, passkeys and linked identities, all
+    /// of which give access to the account without the password.
     #[serde(default)]
     pub revoke_devices: bool,
 }
 
 impl Accounts {
-    /// Returns the caller if the password is correct and the user can log in. Ignores the case of the name.
-    /// Takes the same time for any name, so that timing does not reveal which users exist.
+    /// Returns the caller if the password is correct and the user can log in. Ignores the case of
+    /// the name. Takes the same time for any name, so that timing does not reveal which users
+    /// exist.
     ///
     /// If the user has a second factor, the returned caller has no access until it has passed
     /// [`crate::Logins::verify_code`].
@@ -58,9 +59,9 @@ impl Accounts {
             .map(|account| Caller::with_password(&account)))
     }
 
-    /// Records in the audit log that `client` has failed to log in as `name`, and the `reason`, such as
-    /// `wrong-password`. An unknown name is not recorded, because it may be a password that was typed into
-    /// the wrong field. An error is only logged.
+    /// Records in the audit log that `client` has failed to log in as `name`, and the `reason`,
+    /// such as `wrong-password`. An unknown name is not recorded, because it may be a password that
+    /// was typed into the wrong field. An error is only logged.
     pub fn audit_failed_login(
         &self,
         name: &str,
@@ -69,8 +70,8 @@ impl Accounts {
     ) {
         match self.records.account_ignoring_case(name) {
             Ok(Some(found)) => {
-                // `verify` rejects an inactive account whatever the password, so report the account's state
-                // as the reason.
+                // `verify` rejects an inactive account whatever the password, so report the
+                // account's state as the reason.
                 let is_inactive = found.record.state != AccountState::Active;
                 let reason = if is_inactive { "user-disabled" } else { reason };
                 self.record_password_event(anonymous_event(
@@ -85,7 +86,8 @@ impl Accounts {
         }
     }
 
-    /// Records in the audit log that `client` has sent a wrong password for `link`. An error is only logged.
+    /// Records in the audit log that `client` has sent a wrong password for `link`. An error is
+    /// only logged.
     pub fn audit_rejected_share(&self, link: &ShareLink, client: &Arc<RequestClient>) {
         let event = anonymous_event("share-refused", &link.id, client, WRONG_PASSWORD);
         self.record_password_event(AuditEvent {
@@ -94,8 +96,8 @@ impl Accounts {
         });
     }
 
-    /// Records in the audit log that an application authenticated with the user's password. Errors are only
-    /// logged.
+    /// Records in the audit log that an application authenticated with the user's password. Errors
+    /// are only logged.
     pub fn audit_password_use(&self, caller: &Caller) {
         self.record_password_event(caller.audit_event("password-used", &caller.user));
     }
@@ -113,12 +115,13 @@ impl Accounts {
     /// passwords, passkeys and linked identities. Revokes all of the user's sessions except the one
     /// identified by `cookie`.
     ///
-    /// Returns the number of remaining devices and app passwords, since anyone who knew the old password
-    /// could have created one.
+    /// Returns the number of remaining devices and app passwords, since anyone who knew the old
+    /// password could have created one.
     ///
     /// # Errors
-    /// `NotFound` if the user does not exist; `Invalid` for a bad password; `Denied` if the caller did not
-    /// send the old password, or the account has changed since the caller was authenticated; catalog errors.
+    /// `NotFound` if the user does not exist; `Invalid` for a bad password; `Denied` if the caller
+    /// did not send the old password, or the account has changed since the caller was
+    /// authenticated; catalog errors.
     pub fn change_password(
         &self,
         caller: &Caller,
@@ -155,8 +158,8 @@ impl Accounts {
                 record: session,
             }) = own_session
             {
-                // From now on, the session depends only on the new password, even if it began with an
-                // identity or a passkey.
+                // From now on, the session depends only on the new password, even if it began with
+                // an identity or a passkey.
                 let session = BrowserSession {
                     password_fingerprint: BrowserSession::password_fingerprint(&account),
                     identity_id: None,
@@ -172,8 +175,8 @@ impl Accounts {
         self.tokens.count(name)
     }
 
-    /// Returns everything that can log in as `user` without the password. These are exactly the things that
-    /// [`NewPassword::revoke_devices`] removes.
+    /// Returns everything that can log in as `user` without the password. These are exactly the
+    /// things that [`NewPassword::revoke_devices`] removes.
     ///
     /// # Errors
     /// `NotFound` if the user does not exist; catalog errors.

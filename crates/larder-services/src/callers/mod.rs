@@ -1,4 +1,5 @@
-//! Authenticated callers: who they are, which credentials they used, and whether those are still valid.
+//! Authenticated callers: who they are, which credentials they used, and whether those are still
+//! valid.
 
 mod token_uses;
 
@@ -29,8 +30,8 @@ pub const RECENT_LOGIN_WINDOW: Duration = Duration::from_secs(10 * 60);
 /// The credentials with which a caller was authenticated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Credentials {
-    /// The password, plus a second-factor code if the account requires one. Holds the account's fingerprint
-    /// at the time of authentication.
+    /// The password, plus a second-factor code if the account requires one. Holds the account's
+    /// fingerprint at the time of authentication.
     Password(AccountFingerprint),
     /// A token.
     Token(Token),
@@ -38,12 +39,13 @@ pub enum Credentials {
     Session(BrowserSession),
     /// Access to the data directory, for commands on the server's machine.
     Operator,
-    /// The secret of a share link, and its password if it has one. The caller is a guest, not a user.
+    /// The secret of a share link, and its password if it has one. The caller is a guest, not a
+    /// user.
     Link(Arc<ShareLink>),
 }
 
-/// A fingerprint of an account, used to invalidate password-authenticated callers. It changes with the
-/// password, second factor or server role, and when the account is disabled or removed.
+/// A fingerprint of an account, used to invalidate password-authenticated callers. It changes with
+/// the password, second factor or server role, and when the account is disabled or removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccountFingerprint([u8; 32]);
 
@@ -53,8 +55,8 @@ impl AccountFingerprint {
         Self::compute(account, account.has_second_factor())
     }
 
-    /// Returns the fingerprint that a caller holds after sending only the password. It does not match the
-    /// account if the account has a second factor.
+    /// Returns the fingerprint that a caller holds after sending only the password. It does not
+    /// match the account if the account has a second factor.
     pub(crate) fn password_only(account: &Account) -> Self {
         Self::compute(account, false)
     }
@@ -74,14 +76,15 @@ impl AccountFingerprint {
 /// An authenticated caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// The name of the user. For the operator (someone who runs commands on the server's machine), this is
-    /// the user on whose behalf the command acts.
+    /// The name of the user. For the operator (someone who runs commands on the server's machine),
+    /// this is the user on whose behalf the command acts.
     pub user: String,
     /// The role on the whole server. A session from a login link never has the role of an admin.
     pub server_role: ServerRole,
     /// The scope of the credentials.
     pub scopes: Scopes,
-    /// The project that the credentials are restricted to, or `None` for all of the user's projects.
+    /// The project that the credentials are restricted to, or `None` for all of the user's
+    /// projects.
     pub only_project: Option<ProjectNumber>,
     /// The credentials with which the caller was authenticated.
     pub credentials: Credentials,
@@ -102,8 +105,8 @@ impl Caller {
         }
     }
 
-    /// Returns a guest of a share link, whose password must already have been checked. A guest is not a
-    /// member of any project, because user names cannot contain spaces.
+    /// Returns a guest of a share link, whose password must already have been checked. A guest is
+    /// not a member of any project, because user names cannot contain spaces.
     pub fn guest(link: Arc<ShareLink>) -> Self {
         Self {
             user: format!("{}{}", ShareLink::GUEST_PREFIX, link.id),
@@ -124,8 +127,8 @@ impl Caller {
         }
     }
 
-    /// Returns the caller for a correct password. If the account has a second factor, the caller has no
-    /// access until it has passed [`crate::Logins::verify_code`].
+    /// Returns the caller for a correct password. If the account has a second factor, the caller
+    /// has no access until it has passed [`crate::Logins::verify_code`].
     pub(crate) fn with_password(account: &Account) -> Self {
         Self {
             user: account.name.clone(),
@@ -212,8 +215,8 @@ impl Caller {
         }
     }
 
-    /// Checks that the request itself includes the password, or comes from the operator. A session is not
-    /// enough: with a stolen one, an attacker could lock the user out.
+    /// Checks that the request itself includes the password, or comes from the operator. A session
+    /// is not enough: with a stolen one, an attacker could lock the user out.
     ///
     /// # Errors
     /// `Denied`.
@@ -226,8 +229,8 @@ impl Caller {
         }
     }
 
-    /// Rejects credentials that are restricted to one project, because user-level listings would reveal the
-    /// other projects.
+    /// Rejects credentials that are restricted to one project, because user-level listings would
+    /// reveal the other projects.
     ///
     /// # Errors
     /// `Denied`.
@@ -239,8 +242,8 @@ impl Caller {
         }
     }
 
-    /// Returns true if the caller may list and revoke the tokens of all users. Admins' devices may do so, for
-    /// compatibility with releases that had no scopes.
+    /// Returns true if the caller may list and revoke the tokens of all users. Admins' devices may
+    /// do so, for compatibility with releases that had no scopes.
     pub fn manages_all_tokens(&self) -> bool {
         let is_device = self
             .token()
@@ -248,9 +251,10 @@ impl Caller {
         self.is_admin() && (self.scopes == Scopes::Admin || is_device)
     }
 
-    /// Checks that the caller may manage the user's resources other than files: projects, limits, and devices
-    /// with their rules and schedules. Devices are allowed, because people manage these things from their
-    /// devices. An app password needs the `admin` scope, since the other scopes only cover files.
+    /// Checks that the caller may manage the user's resources other than files: projects, limits,
+    /// and devices with their rules and schedules. Devices are allowed, because people manage these
+    /// things from their devices. An app password needs the `admin` scope, since the other scopes
+    /// only cover files.
     ///
     /// # Errors
     /// `Denied`.
@@ -276,12 +280,12 @@ impl Caller {
         self.token().is_some_and(|own| own.id == token.id)
     }
 
-    /// Checks that the caller may change the credentials of `account`, which must be the current record of
-    /// the caller's own account.
+    /// Checks that the caller may change the credentials of `account`, which must be the current
+    /// record of the caller's own account.
     ///
     /// # Errors
-    /// `Denied` if the caller uses a token, because a stolen token could be used to lock the user out. Also
-    /// `Denied` if the account has changed since the caller was authenticated.
+    /// `Denied` if the caller uses a token, because a stolen token could be used to lock the user
+    /// out. Also `Denied` if the account has changed since the caller was authenticated.
     pub(crate) fn check_account(&self, account: &Account) -> Result<()> {
         self.require_password_login()?;
         let is_changed = match &self.credentials {
@@ -358,8 +362,8 @@ impl Callers {
         })
     }
 
-    /// Returns the caller whose token has this secret. Returns `None` for an unknown or expired token, and if
-    /// its user cannot log in. Reads records only on a miss in the access cache.
+    /// Returns the caller whose token has this secret. Returns `None` for an unknown or expired
+    /// token, and if its user cannot log in. Reads records only on a miss in the access cache.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -397,9 +401,9 @@ impl Callers {
         }))
     }
 
-    /// Returns true if the credentials of `caller` are still valid. A password stays valid while the
-    /// account's fingerprint is unchanged. A token or session stays valid while it exists, has not expired,
-    /// and its user is active and has the same server role.
+    /// Returns true if the credentials of `caller` are still valid. A password stays valid while
+    /// the account's fingerprint is unchanged. A token or session stays valid while it exists, has
+    /// not expired, and its user is active and has the same server role.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -459,12 +463,13 @@ impl Callers {
         }))
     }
 
-    /// Checks that the user has authenticated recently. This is required for anything that grants or revokes
-    /// access to an account: managing users, passwords, roles, second factors, devices and app passwords.
+    /// Checks that the user has authenticated recently. This is required for anything that grants
+    /// or revokes access to an account: managing users, passwords, roles, second factors, devices
+    /// and app passwords.
     ///
-    /// The request must include the password, use a session created in the last 10 minutes, or come from the
-    /// operator. A token or login link is never enough, so that a thief cannot use one to gain access that
-    /// outlives it.
+    /// The request must include the password, use a session created in the last 10 minutes, or come
+    /// from the operator. A token or login link is never enough, so that a thief cannot use one to
+    /// gain access that outlives it.
     ///
     /// # Errors
     /// `Denied`.

@@ -1,5 +1,5 @@
-//! Records the last use of tokens and sessions. Uses are kept in memory and stored together once a day, so
-//! that the polls of idle clients do not wake the disk.
+//! Records the last use of tokens and sessions. Uses are kept in memory and stored together once a
+//! day, so that the polls of idle clients do not wake the disk.
 //!
 //! See `docs/decisions/0680-an-idle-drive-writes-once-a-day.md`.
 
@@ -17,13 +17,13 @@ use std::time::Duration;
 
 /// The minimum interval between two recorded uses of a token.
 const MIN_RECORD_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum number of tracked tokens. At this limit the map is cleared, which costs one extra write per
-/// token.
+/// The maximum number of tracked tokens. At this limit the map is cleared, which costs one extra
+/// write per token.
 const MAX_TOKENS: usize = 4096;
 /// The maximum number of uses that are only in memory. Further uses are stored immediately.
 const MAX_UNSTORED_USES: usize = 4096;
-/// A use is stored immediately if the stored use is this old. This bounds what a server forgets if it keeps
-/// crashing before its daily call of [`Callers::store_uses`].
+/// A use is stored immediately if the stored use is this old. This bounds what a server forgets if
+/// it keeps crashing before its daily call of [`Callers::store_uses`].
 const MAX_STORED_AGE_NS: i64 = 2 * DAY_NS;
 /// How long a session lasts without use.
 const SESSION_IDLE_TIMEOUT_NS: i64 = 30 * DAY_NS;
@@ -41,7 +41,8 @@ impl TokenUses {
             .is_none_or(|recorded| now.saturating_sub(*recorded) >= MIN_RECORD_INTERVAL)
     }
 
-    /// Returns true if the caller should record the use now. Other callers then get false for a minute.
+    /// Returns true if the caller should record the use now. Other callers then get false for a
+    /// minute.
     pub(crate) fn claim(&self, token: &[u8], now: Duration) -> bool {
         let mut recorded = self.0.lock();
         if recorded
@@ -59,18 +60,19 @@ impl TokenUses {
 }
 
 impl Callers {
-    /// Returns true if the recorded use of the caller's token or session is more than a minute old. This is
-    /// cheap enough for each request.
+    /// Returns true if the recorded use of the caller's token or session is more than a minute old.
+    /// This is cheap enough for each request.
     pub fn is_use_due(&self, caller: &Caller) -> bool {
         caller
             .credential_key()
             .is_some_and(|key| self.token_uses.is_due(key, self.clock.monotonic()))
     }
 
-    /// Records the use of the caller's token or session, at most once a minute. A failure is only logged.
+    /// Records the use of the caller's token or session, at most once a minute. A failure is only
+    /// logged.
     ///
-    /// The first use, and the first use in two days, are stored immediately. Other uses stay in memory until
-    /// [`Callers::store_uses`].
+    /// The first use, and the first use in two days, are stored immediately. Other uses stay in
+    /// memory until [`Callers::store_uses`].
     pub fn record_use(&self, caller: &Caller) {
         let Some(key) = caller.credential_key() else {
             return;
@@ -106,8 +108,8 @@ impl Callers {
         }
     }
 
-    /// Stores the uses that are only in memory. Call this once a day and at shutdown. Failures are only
-    /// logged.
+    /// Stores the uses that are only in memory. Call this once a day and at shutdown. Failures are
+    /// only logged.
     pub fn store_uses(&self) {
         let uses = self.records.unstored_uses.lock().clone();
         for unstored in uses.values() {
@@ -155,8 +157,9 @@ impl Callers {
             return Ok(());
         };
         let mut changes = RecordChanges::default();
-        // Extending the session rewrites its record, which invalidates the access cache, so do it at most
-        // once a day. If the session was created while the clock was ahead, this moves its expiry earlier.
+        // Extending the session rewrites its record, which invalidates the access cache, so do it
+        // at most once a day. If the session was created while the clock was ahead, this moves its
+        // expiry earlier.
         if session.record.has_fixed_expiry
             || new_expiry.0.abs_diff(session.record.expires_at.0) < DAY_NS.unsigned_abs()
         {

@@ -1,5 +1,5 @@
-//! Registers device-hosted content, and limits how many projects may have it, because each such project needs
-//! its own threads.
+//! Registers device-hosted content, and limits how many projects may have it, because each such
+//! project needs its own threads.
 
 use super::Drives;
 use crate::callers::SERVER;
@@ -14,18 +14,19 @@ use larder_store::catalog::{HostDevice, HostedContent, MAX_HOSTS};
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 
-/// The maximum number of open projects with device-hosted content, excluding `home`. Each gets ten threads of
-/// its own, so that a hung device only delays readers of that project.
+/// The maximum number of open projects with device-hosted content, excluding `home`. Each gets ten
+/// threads of its own, so that a hung device only delays readers of that project.
 const MAX_HOSTED_PROJECTS: usize = 100;
 /// The maximum number of such projects per payer.
 const MAX_HOSTED_PROJECTS_PER_PAYER: usize = 20;
 
 impl Drives {
-    /// Records that the calling device hosts the chunks of `files`, so that commits to the project may
-    /// reference them.
+    /// Records that the calling device hosts the chunks of `files`, so that commits to the project
+    /// may reference them.
     ///
     /// # Errors
-    /// `Denied` if the caller is not a device, or too many projects have device-hosted content; store errors.
+    /// `Denied` if the caller is not a device, or too many projects have device-hosted content;
+    /// store errors.
     pub fn register_hosted(
         &self,
         caller: &Caller,
@@ -96,8 +97,8 @@ impl Drives {
         self.records.for_each(
             |Versioned { record: other, .. }: Versioned<ProjectRecord>| {
                 let is_active = other.number != ProjectNumber::HOME && other.purge_at.is_none();
-                // Open the project, because it may not have been opened since startup. A project that cannot be
-                // opened uses no threads, so it does not count.
+                // Open the project, because it may not have been opened since startup. A project
+                // that cannot be opened uses no threads, so it does not count.
                 if is_active
                     && self
                         .open(other.number)
@@ -123,8 +124,8 @@ impl Drives {
         Ok(())
     }
 
-    /// Checks the limits on projects with device-hosted content before a deleted project is restored, if the
-    /// project has such content.
+    /// Checks the limits on projects with device-hosted content before a deleted project is
+    /// restored, if the project has such content.
     ///
     /// # Errors
     /// Errors from [`Drives::check_hosting_limits`]; `NotFound` once the purge has begun.
@@ -138,9 +139,9 @@ impl Drives {
     }
 }
 
-/// Adds a host to the front of the list. If the list is full, drops an entry whose device is listed more than
-/// once, or else the oldest entry. This keeps a device with many copies of the content from displacing the
-/// only other device that has it.
+/// Adds a host to the front of the list. If the list is full, drops an entry whose device is listed
+/// more than once, or else the oldest entry. This keeps a device with many copies of the content
+/// from displacing the only other device that has it.
 fn add_host(hosts: &mut Vec<HostDevice>, new_host: HostDevice) {
     hosts.retain(|host| *host != new_host);
     while hosts.len() >= MAX_HOSTS {

@@ -1,5 +1,5 @@
-//! Opens and maintains the drives of projects. A project has only one `Drive` instance, because two instances
-//! would have separate lock tables.
+//! Opens and maintains the drives of projects. A project has only one `Drive` instance, because two
+//! instances would have separate lock tables.
 
 mod hosted;
 mod quota;
@@ -70,7 +70,8 @@ impl Drives {
         if number == ProjectNumber::HOME {
             return Some(self.home.clone());
         }
-        // Do not wait for the lock, because the thread that holds it may be opening a drive, which is slow.
+        // Do not wait for the lock, because the thread that holds it may be opening a drive, which
+        // is slow.
         self.open_drives.try_lock()?.get(&number).cloned()
     }
 
@@ -86,9 +87,9 @@ impl Drives {
         if let Some(drive) = drives.get(&number) {
             return Ok(drive.clone());
         }
-        // Read the record while holding the lock. A purge first marks the record and then takes this lock, so
-        // this cannot miss a purge that has already closed the drive. Otherwise, opening the drive could
-        // create a root folder in a purged project.
+        // Read the record while holding the lock. A purge first marks the record and then takes
+        // this lock, so this cannot miss a purge that has already closed the drive. Otherwise,
+        // opening the drive could create a root folder in a purged project.
         let Versioned {
             record: project, ..
         } = self.records.project(number)?;
@@ -115,8 +116,8 @@ impl Drives {
         if project.purge_at.is_none() {
             self.hosts.attach_drive(number, &drive)?;
         } else if HostedContent::any_exists(drive.catalog())? {
-            // Enable the read checks now, because members may start reading as soon as the project is
-            // restored.
+            // Enable the read checks now, because members may start reading as soon as the project
+            // is restored.
             self.store.enable_read_checks(number);
         }
         self.track_documents(number, &drive);
@@ -124,7 +125,8 @@ impl Drives {
         Ok(drive)
     }
 
-    /// Calls `observer` for the commits of every project, like [`larder_drive::Commits::observe_losses`].
+    /// Calls `observer` for the commits of every project, like
+    /// [`larder_drive::Commits::observe_losses`].
     pub fn observe_losses(&self, observer: ProjectLossObserver) {
         let _ = self.loss_observer.set(observer);
         self.attach_loss_observer(ProjectNumber::HOME, &self.home);
@@ -197,7 +199,8 @@ impl Drives {
         Ok(())
     }
 
-    /// Aborts all reads that are waiting for a device. Call this before shutting down the frontends.
+    /// Aborts all reads that are waiting for a device. Call this before shutting down the
+    /// frontends.
     pub fn stop_fetching(&self) {
         self.home.stop_fetching();
         self.open_drives
@@ -215,16 +218,17 @@ impl Drives {
             .set_history_ns(self.effective_history_ns(project));
     }
 
-    /// Purges expired history in all projects except `home`, and removes the settings that those projects
-    /// keep for deleted devices. Returns the number of nodes and versions dropped. Call this before each
-    /// garbage collection; the collection itself purges `home`.
+    /// Purges expired history in all projects except `home`, and removes the settings that those
+    /// projects keep for deleted devices. Returns the number of nodes and versions dropped. Call
+    /// this before each garbage collection; the collection itself purges `home`.
     ///
     /// # Errors
-    /// `Corrupt` for damaged data; store errors. A failure in one project does not stop maintenance of the
-    /// others.
+    /// `Corrupt` for damaged data; store errors. A failure in one project does not stop maintenance
+    /// of the others.
     pub fn maintain_projects(&self) -> Result<usize> {
         let mut count = 0;
-        // If the retention period of `home` was shortened earlier, the shorter period may apply by now.
+        // If the retention period of `home` was shortened earlier, the shorter period may apply by
+        // now.
         let mut outcome = self.reload_settings(ProjectNumber::HOME);
         self.records.for_each(
             |Versioned {
@@ -242,8 +246,9 @@ impl Drives {
         outcome.map(|()| count)
     }
 
-    /// Permanently removes deleted files and folders in all projects, except items that an application may
-    /// still be reading. Returns the number removed, not counting the contents of deleted folders.
+    /// Permanently removes deleted files and folders in all projects, except items that an
+    /// application may still be reading. Returns the number removed, not counting the contents of
+    /// deleted folders.
     ///
     /// # Errors
     /// `Corrupt` for damaged data; store errors.
@@ -258,7 +263,8 @@ impl Drives {
         Ok(count)
     }
 
-    /// Calls `visit` with the drive of each project, including deleted projects that can still be restored.
+    /// Calls `visit` with the drive of each project, including deleted projects that can still be
+    /// restored.
     pub fn for_each_drive(&self, mut visit: impl FnMut(&Arc<Drive>) -> Result<()>) -> Result<()> {
         self.records.for_each(
             |Versioned {
@@ -273,7 +279,8 @@ impl Drives {
         )
     }
 
-    /// Returns the drives that [`Drives::for_each_drive`] visits, by the [`id_offset`] of their project.
+    /// Returns the drives that [`Drives::for_each_drive`] visits, by the [`id_offset`] of their
+    /// project.
     pub fn by_id_offset(&self) -> Result<HashMap<u64, Arc<Drive>>> {
         let mut drives = HashMap::new();
         self.records.for_each(
@@ -310,14 +317,15 @@ impl Drives {
 
     fn maintain(&self, project: &ProjectRecord) -> Result<usize> {
         let drive = self.open(project.number)?;
-        // If the retention period was shortened earlier, the shorter period may have taken effect by now.
+        // If the retention period was shortened earlier, the shorter period may have taken effect
+        // by now.
         self.reload_settings(project.number)?;
         self.remove_deleted_devices(&drive)?;
         Ok(drive.retention().purge_history()?.count)
     }
 
-    /// Makes the share links and favorites of an older release survive saving. Writes nothing for newer ones.
-    /// A failure is only logged, because it must not keep the drive from opening.
+    /// Makes the share links and favorites of an older release survive saving. Writes nothing for
+    /// newer ones. A failure is only logged, because it must not keep the drive from opening.
     pub(crate) fn track_documents(&self, project: ProjectNumber, drive: &Drive) {
         if let Err(error) = self.try_track_documents(project, drive) {
             tracing::warn!(%error, "failed to update older share links and favorites");
@@ -345,8 +353,8 @@ impl Drives {
         Ok(())
     }
 
-    /// Removes the rules and ID ranges of deleted devices. In `home`, this already happens when the device is
-    /// deleted.
+    /// Removes the rules and ID ranges of deleted devices. In `home`, this already happens when the
+    /// device is deleted.
     fn remove_deleted_devices(&self, drive: &Drive) -> Result<()> {
         let range_key_prefix = settings::device_range("");
         let mut ops = Vec::new();
@@ -397,8 +405,8 @@ impl Drives {
     }
 }
 
-/// Returns a number that identifies a project without revealing how many projects exist. Added to the
-/// project's node IDs, it makes them unique across projects.
+/// Returns a number that identifies a project without revealing how many projects exist. Added to
+/// the project's node IDs, it makes them unique across projects.
 pub fn id_offset(number: ProjectNumber, id: &str) -> u64 {
     if number == ProjectNumber::HOME {
         return 0;

@@ -1,8 +1,8 @@
 //! Storage quotas.
 //!
-//! Each drive enforces its project's own quota. The payer's quota is shared by all projects that the user
-//! pays for, so drives query this module for the remaining bytes. Deleted files do not count, so deleting
-//! files frees quota immediately.
+//! Each drive enforces its project's own quota. The payer's quota is shared by all projects that
+//! the user pays for, so drives query this module for the remaining bytes. Deleted files do not
+//! count, so deleting files frees quota immediately.
 //!
 //! See `docs/decisions/0177-quotas-count-current-files.md`.
 
@@ -91,8 +91,8 @@ impl Drives {
             .with_hint("admins use `larder user change NAME --quota SIZE`"))
     }
 
-    /// Returns the total size of the projects that `user` pays for, as reported by the frontends, saturating
-    /// at 2^64 - 1. Deleted projects do not count.
+    /// Returns the total size of the projects that `user` pays for, as reported by the frontends,
+    /// saturating at 2^64 - 1. Deleted projects do not count.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -109,13 +109,14 @@ impl Drives {
         self.size(number, |drive| Ok(drive.quota().usage()?.used_bytes))
     }
 
-    /// Returns the total size of a project's files in bytes, excluding deleted files. This can take minutes.
+    /// Returns the total size of a project's files in bytes, excluding deleted files. This can take
+    /// minutes.
     fn used_bytes(&self, number: ProjectNumber) -> u64 {
         self.size(number, |drive| drive.catalog().used_bytes())
     }
 
-    /// Returns the size of a project. An unreadable project counts as empty, so that it does not block the
-    /// payer's other projects.
+    /// Returns the size of a project. An unreadable project counts as empty, so that it does not
+    /// block the payer's other projects.
     fn size(&self, number: ProjectNumber, read: impl Fn(&Drive) -> Result<u64>) -> u64 {
         let size = self.open(number).and_then(|drive| read(&drive));
         size.unwrap_or_else(|error| {
@@ -124,8 +125,8 @@ impl Drives {
         })
     }
 
-    /// Returns true if `project` fits in the quota of `user`, on top of the projects they already pay for.
-    /// This can take minutes.
+    /// Returns true if `project` fits in the quota of `user`, on top of the projects they already
+    /// pay for. This can take minutes.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -144,8 +145,9 @@ impl Drives {
         Ok(used_bytes <= quota_bytes)
     }
 
-    /// Returns an estimate of the payer's remaining quota. The estimate may still count deleted files in the
-    /// payer's other projects, and may miss files written to those projects within the last second.
+    /// Returns an estimate of the payer's remaining quota. The estimate may still count deleted
+    /// files in the payer's other projects, and may miss files written to those projects within the
+    /// last second.
     fn estimate_remaining(&self, number: ProjectNumber) -> Result<u64> {
         let share = self.quota_share(number)?;
         if share.quota_bytes == NO_QUOTA {

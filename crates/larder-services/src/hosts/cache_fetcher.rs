@@ -1,9 +1,10 @@
-//! Fetches chunks from the caches of a project's devices. This covers chunks that the server has lost, and
-//! chunks of published files whose host devices are unreachable. Each cache's Bloom filter indicates which
-//! devices to query.
+//! Fetches chunks from the caches of a project's devices. This covers chunks that the server has
+//! lost, and chunks of published files whose host devices are unreachable. Each cache's Bloom
+//! filter indicates which devices to query.
 //!
-//! Bloom filters are not trusted. Only bytes that match their hash are passed on, and only the project's own
-//! devices are queried, so a project never gains a chunk that none of its members has.
+//! Bloom filters are not trusted. Only bytes that match their hash are passed on, and only the
+//! project's own devices are queried, so a project never gains a chunk that none of its members
+//! has.
 
 use super::{CacheLink, HostDevices};
 use bytes::Bytes;
@@ -60,8 +61,8 @@ impl CacheFetcher {
         result.ok().and(found)
     }
 
-    /// Calls `on_chunk` for each chunk that a device sends, in any order. Returns true if all chunks were
-    /// received.
+    /// Calls `on_chunk` for each chunk that a device sends, in any order. Returns true if all
+    /// chunks were received.
     ///
     /// # Errors
     /// Errors from `on_chunk`; `Unavailable` soon after `is_cancelled` returns true.
@@ -113,8 +114,8 @@ impl CacheFetcher {
                     PartOutcome::Corrupt
                 }
                 Err(_) if should_stop || self.now() >= deadline => PartOutcome::Abandoned,
-                // The device disconnected or paused. Do not back off, so that it can be used as soon as it
-                // returns.
+                // The device disconnected or paused. Do not back off, so that it can be used as
+                // soon as it returns.
                 Err(_) if !cache.link.is_stalled() => PartOutcome::Complete,
                 Err(_) => PartOutcome::Failed,
             };
@@ -127,7 +128,8 @@ impl CacheFetcher {
         }
     }
 
-    /// Returns the usable connections, newest first. All connections of a device count as one source.
+    /// Returns the usable connections, newest first. All connections of a device count as one
+    /// source.
     fn caches(&self) -> Vec<(SourceId, Arc<CacheLink>)> {
         let all = self
             .hosts

@@ -6,12 +6,12 @@ use std::time::Duration;
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a device may be silent while calls are pending. A 1 MiB chunk takes 17 s at 500 kbit/s.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The silence timeout for a call that is queued behind an earlier pending call. It is shorter because a
-/// project can only make a few calls at a time: queued calls to a silent device fail quickly, which leaves
-/// just one call waiting for it. An average chunk takes 4 s at 500 kbit/s.
+/// The silence timeout for a call that is queued behind an earlier pending call. It is shorter
+/// because a project can only make a few calls at a time: queued calls to a silent device fail
+/// quickly, which leaves just one call waiting for it. An average chunk takes 4 s at 500 kbit/s.
 const QUEUED_SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The overall timeout of a call, enough for seven 1 MiB chunks at 500 kbit/s. The drive requests the
-/// remaining chunks again if they are still needed.
+/// The overall timeout of a call, enough for seven 1 MiB chunks at 500 kbit/s. The drive requests
+/// the remaining chunks again if they are still needed.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Tracks how long a call has waited, and decides when it has timed out.
@@ -34,9 +34,9 @@ impl CallDeadline {
 
     /// Adds one [`POLL_INTERVAL`] to the waiting time, and returns true if the call has timed out.
     ///
-    /// The device handles calls sequentially, so replies to other calls also reset the silence timeout. That
-    /// timeout is shorter if `is_first` is false, which means that an earlier call is still pending. The
-    /// overall timeout guards against a device that deliberately trickles data.
+    /// The device handles calls sequentially, so replies to other calls also reset the silence
+    /// timeout. That timeout is shorter if `is_first` is false, which means that an earlier call is
+    /// still pending. The overall timeout guards against a device that deliberately trickles data.
     pub(super) fn tick(&mut self, received: u64, is_first: bool) -> bool {
         self.total += POLL_INTERVAL;
         self.silence = if received == self.received {

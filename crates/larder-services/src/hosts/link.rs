@@ -1,7 +1,7 @@
 //! The connection to a host device. Forwards chunk requests and routes their replies.
 //!
-//! For backpressure, each reply occupies a slot until it has been processed. While all slots are in use,
-//! nothing more is read from the connection, so memory stays bounded.
+//! For backpressure, each reply occupies a slot until it has been processed. While all slots are in
+//! use, nothing more is read from the connection, so memory stays bounded.
 
 use super::deadline::{CallDeadline, POLL_INTERVAL};
 use bytes::Bytes;
@@ -92,8 +92,8 @@ impl Link {
         self.is_stalled.load(Ordering::Relaxed)
     }
 
-    /// Sets or clears the device's pause. Pausing aborts all pending calls. Returns true if the device was
-    /// paused or resumed.
+    /// Sets or clears the device's pause. Pausing aborts all pending calls. Returns true if the
+    /// device was paused or resumed.
     pub(super) fn set_pause(&self, pause: Option<SendingPause>) -> bool {
         let mut state = self.state.lock();
         if pause.is_some() {
@@ -161,13 +161,14 @@ impl Link {
         Ok(())
     }
 
-    /// Requests chunks of the file `node` from the device. Calls `on_chunk` for each chunk in order, passing
-    /// `None` if the device no longer has it. The chunks are not verified.
+    /// Requests chunks of the file `node` from the device. Calls `on_chunk` for each chunk in
+    /// order, passing `None` if the device no longer has it. The chunks are not verified.
     ///
     /// # Errors
-    /// `Unavailable` if the device is paused, disconnects, is silent for 30 s or takes more than two minutes,
-    /// and soon after `is_cancelled` returns true. If an earlier call is still pending, the silence timeout
-    /// is 5 s, and the call fails immediately if the device is already stalled. Errors from `on_chunk`.
+    /// `Unavailable` if the device is paused, disconnects, is silent for 30 s or takes more than
+    /// two minutes, and soon after `is_cancelled` returns true. If an earlier call is still
+    /// pending, the silence timeout is 5 s, and the call fails immediately if the device is already
+    /// stalled. Errors from `on_chunk`.
     pub(super) fn fetch(
         &self,
         node: NodeId,
@@ -178,8 +179,8 @@ impl Link {
         let call = self.start_call(node, ids)?;
         let outcome = self.wait_for_all(&call, ids.len(), is_cancelled, on_chunk);
         if outcome.is_err() && self.state.lock().pending.remove(&call.number).is_some() {
-            // A call without chunk IDs tells the device to cancel the call with that number. Sending only
-            // fails if the connection is closed.
+            // A call without chunk IDs tells the device to cancel the call with that number.
+            // Sending only fails if the connection is closed.
             drop(self.calls.send(ChunkCall {
                 number: call.number,
                 node,
@@ -239,7 +240,8 @@ impl Link {
         let mut index = 0;
         let mut deadline = CallDeadline::new(self.received.load(Ordering::Relaxed));
         while index < count {
-            // Check before each chunk too, because the device keeps sending unless the call is canceled.
+            // Check before each chunk too, because the device keeps sending unless the call is
+            // canceled.
             if is_cancelled() {
                 return Err(Error::unavailable("the request was canceled"));
             }
@@ -249,7 +251,8 @@ impl Link {
                     is_compressed,
                     _slot,
                 }) => {
-                    // Invalid data is passed on, so that it fails verification like any damaged chunk.
+                    // Invalid data is passed on, so that it fails verification like any damaged
+                    // chunk.
                     if is_compressed && let Ok(plain) = decompress(&body, MAX_CHUNK_BYTES) {
                         body = plain.into();
                     }

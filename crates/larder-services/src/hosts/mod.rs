@@ -1,6 +1,5 @@
-//! Tracks host devices, which store file content on behalf of a project.
-//! The server accepts a manifest from a device without its chunks, and fetches the chunks when a user reads
-//! the file.
+//! Tracks host devices, which store file content on behalf of a project. The server accepts a
+//! manifest from a device without its chunks, and fetches the chunks when a user reads the file.
 //! - `link` is the connection to a device, and `deadline` implements its timeouts.
 //! - `source` picks the device to fetch a chunk from.
 //! - `source_index` indexes the devices that open transfers use.
@@ -33,8 +32,8 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-/// The maximum number of connections per device and project. A device may publish several folders in one
-/// project.
+/// The maximum number of connections per device and project. A device may publish several folders
+/// in one project.
 const MAX_LINKS_PER_DEVICE: usize = 16;
 /// The maximum number of devices whose last disconnect time is remembered.
 const MAX_LAST_SEEN_ENTRIES: usize = 10_000;
@@ -65,7 +64,8 @@ pub struct HostConnection {
     project: ProjectNumber,
     device: String,
     link: Arc<Link>,
-    /// Set if this connection shares the device's cache, and `None` if it serves device-hosted content.
+    /// Set if this connection shares the device's cache, and `None` if it serves device-hosted
+    /// content.
     cache: Option<Arc<CacheLink>>,
 }
 
@@ -96,8 +96,8 @@ impl HostConnection {
         self.link.receive(reply, permit)
     }
 
-    /// Updates the device's state. Returns true if the device was paused or resumed, or if this is the first
-    /// Bloom filter of its cache.
+    /// Updates the device's state. Returns true if the device was paused or resumed, or if this is
+    /// the first Bloom filter of its cache.
     pub fn set_state(&self, state: WireHostState) -> bool {
         let pause = state.pause();
         let has_filter = || self.cache.as_ref().is_some_and(|cache| cache.has_filter());
@@ -145,7 +145,8 @@ pub struct HostDevices {
     /// The devices from which open transfers get their files.
     sources: SourceIndex,
     caches: Caches,
-    /// The folders that the server shows in place, which take the role of their projects' host devices.
+    /// The folders that the server shows in place, which take the role of their projects' host
+    /// devices.
     shown_folders: Mutex<HashMap<ProjectNumber, Arc<dyn ChunkSource>>>,
 }
 
@@ -163,8 +164,8 @@ impl HostDevices {
         })
     }
 
-    /// Registers a connection over which the calling device serves chunks for a project. Returns the
-    /// connection and its queue of chunk requests.
+    /// Registers a connection over which the calling device serves chunks for a project. Returns
+    /// the connection and its queue of chunk requests.
     ///
     /// # Errors
     /// `Denied` if the caller is not a device, or already has 16 connections to the project.
@@ -194,7 +195,8 @@ impl HostDevices {
         ))
     }
 
-    /// Like [`HostDevices::connect`], but for a device that shares its cache or wants to discover its peers.
+    /// Like [`HostDevices::connect`], but for a device that shares its cache or wants to discover
+    /// its peers.
     ///
     /// # Errors
     /// Same as [`HostDevices::connect`].
@@ -246,8 +248,8 @@ impl HostDevices {
             .any(|link| !link.is_paused())
     }
 
-    /// Lets a project's drive fetch lost chunks from devices, and also device-hosted content if the project
-    /// has any.
+    /// Lets a project's drive fetch lost chunks from devices, and also device-hosted content if the
+    /// project has any.
     ///
     /// # Errors
     /// `Corrupt` for damaged data; errors from the catalog or from spawning threads.
@@ -276,8 +278,8 @@ impl HostDevices {
         if drive.hosted().is_enabled() {
             return Ok(());
         }
-        // This must come first. From now on, manifests may list chunks that the project does not possess, so
-        // the store has to check possession on reads.
+        // This must come first. From now on, manifests may list chunks that the project does not
+        // possess, so the store has to check possession on reads.
         self.store.enable_read_checks(project);
         let cache = self.store.hosted_cache();
         let catalog = self.store.catalog(project, self.clock.now())?;
@@ -285,8 +287,8 @@ impl HostDevices {
         drive.hosted().enable_fetching(Arc::new(source), &cache)
     }
 
-    /// Returns the devices that host a file's content. The list is empty if the content is stored on the
-    /// server.
+    /// Returns the devices that host a file's content. The list is empty if the content is stored
+    /// on the server.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.

@@ -1,10 +1,10 @@
-//! Tracks the devices that share their caches, and introduces them to each other by sending each device a
-//! list of its peers.
+//! Tracks the devices that share their caches, and introduces them to each other by sending each
+//! device a list of its peers.
 //!
-//! The server persists nothing about peers. A device reports the peers it knows, and receives a list of those
-//! that still have access, plus the connected devices on its network. The list must never include a device
-//! without access. A peer can find out which files a device has opened, so the list includes devices of other
-//! users only if the project allows that.
+//! The server persists nothing about peers. A device reports the peers it knows, and receives a
+//! list of those that still have access, plus the connected devices on its network. The list must
+//! never include a device without access. A peer can find out which files a device has opened, so
+//! the list includes devices of other users only if the project allows that.
 //!
 //! See `docs/decisions/0324-server-introduces-peers.md`.
 
@@ -23,12 +23,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// The maximum number of devices that are introduced to each other. Larger networks are split into several
-/// groups.
+/// The maximum number of devices that are introduced to each other. Larger networks are split into
+/// several groups.
 const MAX_GROUP_SIZE: usize = 32;
-/// Once a device has this many entries in a peer list, no more entries for it are taken from the peers that
-/// the recipient reported as known. Each of a device's certificates is a separate entry, so one device could
-/// otherwise crowd out all others.
+/// Once a device has this many entries in a peer list, no more entries for it are taken from the
+/// peers that the recipient reported as known. Each of a device's certificates is a separate entry,
+/// so one device could otherwise crowd out all others.
 const MAX_REMEMBERED_PER_DEVICE: usize = 4;
 
 /// Returns the token of the device with this ID, if the device may read the project.
@@ -186,7 +186,8 @@ impl Caches {
         links
     }
 
-    /// Returns true if devices of different members may be peers. An unreadable record counts as false.
+    /// Returns true if devices of different members may be peers. An unreadable record counts as
+    /// false.
     fn allows_member_peers(&self, project: ProjectNumber) -> bool {
         self.records
             .project(project)
@@ -204,8 +205,8 @@ impl Caches {
         })
     }
 
-    /// Returns a device's peers: the connected devices on its network, plus the peers it already knows.
-    /// Returns `None` until the device has reported its known peers.
+    /// Returns a device's peers: the connected devices on its network, plus the peers it already
+    /// knows. Returns `None` until the device has reported its known peers.
     ///
     /// # Errors
     /// `Denied` if the device itself has no access; errors from `find_reader`.
@@ -276,8 +277,8 @@ impl Caches {
     }
 }
 
-/// Returns true if `other` makes `peer` redundant: it is the same process, or a more detailed entry for the
-/// same device.
+/// Returns true if `other` makes `peer` redundant: it is the same process, or a more detailed entry
+/// for the same device.
 fn is_superseded_by(peer: &WirePeer, other: &WirePeer) -> bool {
     let [peer_fingerprint, other_fingerprint] =
         [peer, other].map(|peer| peer.listener.as_ref().map(|listener| &listener.fingerprint));
@@ -286,8 +287,8 @@ fn is_superseded_by(peer: &WirePeer, other: &WirePeer) -> bool {
 }
 
 /// Returns the peer token with which `reader` authenticates to `provider`. The token depends on the
-/// provider's ID, which the server vouches for, so one provider cannot replay it against another. It is
-/// stable across server restarts.
+/// provider's ID, which the server vouches for, so one provider cannot replay it against another.
+/// It is stable across server restarts.
 fn peer_token(reader: &Token, provider: &Token) -> String {
     let key = blake3::derive_key("larder 2026 passes among peers", &reader.key);
     blake3::keyed_hash(&key, provider.id.as_bytes())

@@ -1,6 +1,6 @@
-//! Fetches device-hosted chunks. A project's drive calls this for chunks that the server does not have, and
-//! verifies the result. If a device fails, the next host device is tried, and finally the caches of other
-//! devices.
+//! Fetches device-hosted chunks. A project's drive calls this for chunks that the server does not
+//! have, and verifies the result. If a device fails, the next host device is tried, and finally the
+//! caches of other devices.
 
 use super::cache_fetcher::CacheFetcher;
 use super::link::{Link, unresponsive_error};
@@ -56,8 +56,8 @@ impl HostChunkSource {
         }
     }
 
-    /// Returns the record of a file's device-hosted content, which lists its hosts. The record may belong to
-    /// an earlier version of the file, which a reader may still have open.
+    /// Returns the record of a file's device-hosted content, which lists its hosts. The record may
+    /// belong to an earlier version of the file, which a reader may still have open.
     fn hosted(&self, file: NodeId) -> Result<Option<HostedContent>> {
         HostedContent::read_for_file(&*self.catalog, file)
     }
@@ -89,10 +89,10 @@ impl HostChunkSource {
             .collect()
     }
 
-    /// Sorts the connections to the hosts of `file` by preference. Sources of open transfers come first, so
-    /// that a transfer reports the device that actually sends. Devices rejected by a transfer come later, and
-    /// stalled devices come last. No device is dropped, because one reader's false report must not make the
-    /// file unavailable to others.
+    /// Sorts the connections to the hosts of `file` by preference. Sources of open transfers come
+    /// first, so that a transfer reports the device that actually sends. Devices rejected by a
+    /// transfer come later, and stalled devices come last. No device is dropped, because one
+    /// reader's false report must not make the file unavailable to others.
     fn rank(&self, connections: &mut [HostLink<'_>], file: NodeId) {
         let Some(devices) = self.devices.upgrade().filter(|_| connections.len() > 1) else {
             return;
@@ -156,8 +156,8 @@ impl HostChunkSource {
         let initial_count = connections.len();
         let mut next = 0;
         while next < ids.len() {
-            // If the first device sends the wrong bytes, they are kept here and passed on in case no other
-            // device has the chunk.
+            // If the first device sends the wrong bytes, they are kept here and passed on in case
+            // no other device has the chunk.
             let mut bad_reply = None;
             let mut is_missing = false;
             let HostLink { link, host } = &connections[0];
@@ -165,7 +165,8 @@ impl HostChunkSource {
                 is_missing = initial_count > 1 && !matches_id(body.as_ref(), &ids[next]);
                 if is_missing {
                     bad_reply = body;
-                    // Abort the call, because its unread replies would occupy slots that other calls need.
+                    // Abort the call, because its unread replies would occupy slots that other
+                    // calls need.
                     return Err(Error::unavailable("the device does not have the chunk"));
                 }
                 // The drive verifies each chunk in any case.
@@ -189,8 +190,9 @@ impl HostChunkSource {
             let found =
                 fetch_from_fallback(&mut connections, &ids[next], &is_cancelled).or(bad_reply);
             if found.is_none() && connections.len() < initial_count {
-                // A device that did not respond may have the chunk, so fail instead of reporting the chunk as
-                // missing. Readers would take a missing chunk to mean that the file has changed.
+                // A device that did not respond may have the chunk, so fail instead of reporting
+                // the chunk as missing. Readers would take a missing chunk to mean that the file
+                // has changed.
                 return Err(unresponsive_error());
             }
             on_chunk(next, found)?;
@@ -287,9 +289,9 @@ fn matches_id(body: Option<&Bytes>, id: &ChunkId) -> bool {
     body.is_some_and(|body| ChunkId::from_body(body) == *id)
 }
 
-/// Fetches a chunk that the first device lacks from another device, which then moves to the front. Returns
-/// `None` if no device sends it. Unresponsive devices are removed from the list, because waiting for them
-/// would cost half a minute per chunk.
+/// Fetches a chunk that the first device lacks from another device, which then moves to the front.
+/// Returns `None` if no device sends it. Unresponsive devices are removed from the list, because
+/// waiting for them would cost half a minute per chunk.
 fn fetch_from_fallback(
     connections: &mut Vec<HostLink<'_>>,
     id: &ChunkId,
@@ -332,11 +334,12 @@ fn fetch_one(
     Ok(found)
 }
 
-/// Returns the time until the first host device resumes sending. Returns `None` unless every device has a
-/// pause with a known end, because any other device may come back at any moment.
+/// Returns the time until the first host device resumes sending. Returns `None` unless every device
+/// has a pause with a known end, because any other device may come back at any moment.
 fn time_until_resume(hosts: &[HostInfo], now: Timestamp) -> Option<Duration> {
     let existing_hosts = hosts.iter().filter(|host| !host.name.is_empty());
-    // `None` sorts before any time, so a single host without a known resume time makes the result `None`.
+    // `None` sorts before any time, so a single host without a known resume time makes the result
+    // `None`.
     let until = existing_hosts.map(|host| host.pause?.until).min()??;
     let wait = u64::try_from(until.0.saturating_sub(now.0))
         .ok()

@@ -1,5 +1,6 @@
-//! An in-memory index of the source devices of open transfers. Every chunk request for a published file needs
-//! the sources of that file's transfers, and the project may have thousands of unrelated transfers.
+//! An in-memory index of the source devices of open transfers. Every chunk request for a published
+//! file needs the sources of that file's transfers, and the project may have thousands of unrelated
+//! transfers.
 
 use super::HostDevices;
 use crate::records::Transfer;
@@ -9,8 +10,8 @@ use parking_lot::Mutex;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-/// The maximum number of indexed transfers, which covers at least five projects and takes a few MB. Beyond
-/// this, adding a project evicts all others, whose transfers are then reloaded on demand.
+/// The maximum number of indexed transfers, which covers at least five projects and takes a few MB.
+/// Beyond this, adding a project evicts all others, whose transfers are then reloaded on demand.
 const MAX_INDEXED_TRANSFERS: usize = 10_000;
 
 /// The IDs of the devices that a file's open transfers use or have rejected.
@@ -23,8 +24,8 @@ pub(super) struct SourceDevices {
 }
 
 impl SourceDevices {
-    /// Returns the devices of a single transfer, or `None` if the transfer is finished, paused or has no
-    /// devices.
+    /// Returns the devices of a single transfer, or `None` if the transfer is finished, paused or
+    /// has no devices.
     fn from_transfer(transfer: &Transfer) -> Option<Self> {
         let file = &transfer.file;
         let is_open = matches!(
@@ -49,8 +50,8 @@ impl SourceDevices {
     }
 }
 
-/// The sources of open transfers, by project. Each project has its own lock, held while its transfers are
-/// loaded, so that disk I/O for one project does not block others.
+/// The sources of open transfers, by project. Each project has its own lock, held while its
+/// transfers are loaded, so that disk I/O for one project does not block others.
 #[derive(Default)]
 pub(super) struct SourceIndex(Mutex<HashMap<ProjectNumber, Arc<Mutex<ProjectSources>>>>);
 
@@ -61,8 +62,8 @@ impl SourceIndex {
         if let Some(sources) = projects.get(&project) {
             return sources.clone();
         }
-        // Skip projects whose lock is held, for example while they are loading. They are counted when the
-        // next project is added.
+        // Skip projects whose lock is held, for example while they are loading. They are counted
+        // when the next project is added.
         let sizes = projects
             .values()
             .filter_map(|sources| Some(1 + sources.try_lock()?.transfers.len()));
@@ -74,11 +75,12 @@ impl SourceIndex {
 }
 
 impl HostDevices {
-    /// Returns the devices that a file's open transfers use as sources, and those they have rejected. Errors
-    /// are only logged, because a bad transfer record must not make the file unreadable.
+    /// Returns the devices that a file's open transfers use as sources, and those they have
+    /// rejected. Errors are only logged, because a bad transfer record must not make the file
+    /// unreadable.
     ///
-    /// The first call loads all open transfers of the project. Later calls only reload transfers that have
-    /// changed.
+    /// The first call loads all open transfers of the project. Later calls only reload transfers
+    /// that have changed.
     pub(super) fn source_devices(&self, project: ProjectNumber, file: NodeId) -> SourceDevices {
         let sources = self.sources.for_project(project);
         let mut sources = sources.lock();

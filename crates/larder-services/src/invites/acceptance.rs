@@ -1,7 +1,7 @@
 //! Accepts invitations, both for existing users and for new users who sign up.
 //!
-//! A single commit adds the member and decrements the remaining uses. It fails if any record it depends on
-//! has changed, so concurrent requests cannot use an invitation more often than allowed.
+//! A single commit adds the member and decrements the remaining uses. It fails if any record it
+//! depends on has changed, so concurrent requests cannot use an invitation more often than allowed.
 
 use super::Invites;
 use crate::accounts::{home_event, new_account, parse_display_name};
@@ -34,8 +34,8 @@ pub struct SignUp {
 }
 
 impl SignUp {
-    /// Creates a sign-up request. The name may contain letters, digits and `. _ - @`, up to 64 bytes, and the
-    /// password must be 8 to 1024 bytes. `client` is recorded in the audit log.
+    /// Creates a sign-up request. The name may contain letters, digits and `. _ - @`, up to 64
+    /// bytes, and the password must be 8 to 1024 bytes. `client` is recorded in the audit log.
     pub fn new(name: String, password: String, client: Option<Arc<RequestClient>>) -> Self {
         Self {
             name,
@@ -64,8 +64,8 @@ impl SignUp {
 }
 
 impl Invites {
-    /// Checks that an invitation with this secret exists. A used-up invitation passes, because a retried
-    /// request must still get its original response.
+    /// Checks that an invitation with this secret exists. A used-up invitation passes, because a
+    /// retried request must still get its original response.
     ///
     /// # Errors
     /// `NotFound` for an unknown or expired invitation; catalog errors.
@@ -76,8 +76,8 @@ impl Invites {
     /// Returns the invitation with this secret, and the name of its project.
     ///
     /// # Errors
-    /// `NotFound` if the invitation cannot be used, with the same message whatever the reason; catalog
-    /// errors.
+    /// `NotFound` if the invitation cannot be used, with the same message whatever the reason;
+    /// catalog errors.
     pub fn invitation(&self, secret: &str) -> Result<(InviteRecord, String)> {
         let invite = self.invite_by_secret(secret)?.record;
         let project = self.active_project(&invite)?;
@@ -85,12 +85,12 @@ impl Invites {
         Ok((invite, project.record.name))
     }
 
-    /// Prepares a commit that adds the caller's user to the project. If the user already has the invitation's
-    /// role or a higher one, they keep that role and no use is consumed.
+    /// Prepares a commit that adds the caller's user to the project. If the user already has the
+    /// invitation's role or a higher one, they keep that role and no use is consumed.
     ///
     /// # Errors
-    /// `NotFound` if the user cannot join with the invitation; `Denied` for the operator, or if the project
-    /// has 10,000 members or the user has 1,000 projects; catalog errors.
+    /// `NotFound` if the user cannot join with the invitation; `Denied` for the operator, or if the
+    /// project has 10,000 members or the user has 1,000 projects; catalog errors.
     pub fn accept(&self, caller: &Caller, secret: &str) -> Result<Prepared<AcceptedInvite>> {
         if caller.credentials == Credentials::Operator {
             let error = Error::denied("only users can accept invitations");
@@ -99,8 +99,8 @@ impl Invites {
             ));
         }
         let invite = self.invite_by_secret(secret)?;
-        // Read the account first. If the user joins a project concurrently, the account's version changes,
-        // and this commit fails with a conflict.
+        // Read the account first. If the user joins a project concurrently, the account's version
+        // changes, and this commit fails with a conflict.
         let account = self.records.user(&caller.user)?;
         let Versioned {
             version,
@@ -136,12 +136,13 @@ impl Invites {
         })
     }
 
-    /// Prepares a new account and its membership in a single commit. Unless an admin created the invitation,
-    /// the account gets a quota of 0, so the user can only store files in projects that others pay for.
+    /// Prepares a new account and its membership in a single commit. Unless an admin created the
+    /// invitation, the account gets a quota of 0, so the user can only store files in projects that
+    /// others pay for.
     ///
     /// # Errors
-    /// `NotFound` if the invitation cannot be used; `Exists` if the name is taken; `Invalid` for a bad name
-    /// or password; `Denied` if the project has 10,000 members; catalog errors.
+    /// `NotFound` if the invitation cannot be used; `Exists` if the name is taken; `Invalid` for a
+    /// bad name or password; `Denied` if the project has 10,000 members; catalog errors.
     pub fn sign_up(&self, secret: &str, request: &SignUp) -> Result<Prepared<AcceptedInvite>> {
         let invite = self.invite_by_secret(secret)?;
         let Versioned {
@@ -202,11 +203,12 @@ impl Invites {
             .ok_or_else(unknown_invite)
     }
 
-    /// Checks that the invitation has uses left and that its creator may still invite. Returns the creator's
-    /// account, or `None` if the operator created the invitation.
+    /// Checks that the invitation has uses left and that its creator may still invite. Returns the
+    /// creator's account, or `None` if the operator created the invitation.
     ///
     /// # Errors
-    /// `NotFound` if the invitation is used up, or its creator may no longer invite; catalog errors.
+    /// `NotFound` if the invitation is used up, or its creator may no longer invite; catalog
+    /// errors.
     fn check_creator(&self, invite: &InviteRecord) -> Result<Option<Versioned<Account>>> {
         if invite.uses_left == 0 {
             return Err(unknown_invite());
@@ -231,9 +233,9 @@ impl Invites {
         Err(unknown_invite())
     }
 
-    /// Decrements an invitation's remaining uses. The same commit must write the project record, so that it
-    /// conflicts with a concurrent change to the creator's role. Returns the quota for an account that signs
-    /// up with this use.
+    /// Decrements an invitation's remaining uses. The same commit must write the project record, so
+    /// that it conflicts with a concurrent change to the creator's role. Returns the quota for an
+    /// account that signs up with this use.
     ///
     /// # Errors
     /// `NotFound`, as for [`Invites::check_creator`]; catalog errors.

@@ -1,9 +1,9 @@
 //! Creates, lists and revokes project invitations, which also work for people without an account.
 //! `acceptance` handles joining.
 //!
-//! An invitation is only valid while its creator may still invite, so that a former owner cannot use one to
-//! rejoin. Every commit that adds an invitation also writes the project record, so that concurrent commits
-//! conflict and cannot exceed the limit on invitations per project.
+//! An invitation is only valid while its creator may still invite, so that a former owner cannot
+//! use one to rejoin. Every commit that adds an invitation also writes the project record, so that
+//! concurrent commits conflict and cannot exceed the limit on invitations per project.
 
 mod acceptance;
 
@@ -68,12 +68,14 @@ impl Invites {
         })
     }
 
-    /// Prepares an invitation to a project. Returns the invitation and its secret, which is not stored.
+    /// Prepares an invitation to a project. Returns the invitation and its secret, which is not
+    /// stored.
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project; `Denied` if the user has not
-    /// authenticated recently, or the project has 100 invitations; `Invalid` if the expiry or number of uses
-    /// is out of range; `QuotaExceeded` if the project has no storage; catalog errors.
+    /// authenticated recently, or the project has 100 invitations; `Invalid` if the expiry or
+    /// number of uses is out of range; `QuotaExceeded` if the project has no storage; catalog
+    /// errors.
     pub fn create(
         &self,
         caller: &Caller,
@@ -83,7 +85,8 @@ impl Invites {
         let found = self.access.resolve(caller, project)?;
         authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         self.access.check_can_invite(caller, found.number)?;
-        // Otherwise someone with stolen credentials could invite themselves and keep the new account.
+        // Otherwise someone with stolen credentials could invite themselves and keep the new
+        // account.
         self.callers.require_recent_login(caller)?;
         let expires =
             self.validate_expiry(time::parse_optional("expires", request.expires.as_deref())?)?;
@@ -98,8 +101,8 @@ impl Invites {
             // A user who is being removed must not leave an invitation behind.
             changes.require_unchanged(&self.records.user(&caller.user)?);
         }
-        // Read the project before counting its invitations, so that an invitation created concurrently causes
-        // a conflict.
+        // Read the project before counting its invitations, so that an invitation created
+        // concurrently causes a conflict.
         let Versioned {
             version,
             record: project,
@@ -149,7 +152,8 @@ impl Invites {
         Ok(expiry)
     }
 
-    /// Makes room for another invitation: at the limit, `changes` removes one that is used up or has expired.
+    /// Makes room for another invitation: at the limit, `changes` removes one that is used up or
+    /// has expired.
     fn make_room(&self, changes: &mut RecordChanges, project: &ProjectRecord) -> Result<()> {
         let range = project_range(project.number);
         let invites: Vec<Versioned<InviteRecord>> =
@@ -249,8 +253,8 @@ impl Invites {
             }
             let mut changes = RecordChanges::default();
             if let Some(creator) = creator {
-                // Fail if the account has changed: once it is gone, a new user may have taken its name, and
-                // that user's invitations must not be removed.
+                // Fail if the account has changed: once it is gone, a new user may have taken its
+                // name, and that user's invitations must not be removed.
                 changes.require_unchanged(creator);
             }
             found.iter().for_each(|invite| changes.remove(invite));

@@ -1,6 +1,7 @@
 //! Parses passkey public keys, which are CBOR-encoded COSE keys.
 //!
-//! Sources: RFC 9052 § 7; RFC 9053 § 7; RFC 8230 § 4; W3C Web Authentication Level 3, § 5.8.5 and § 6.5.5.
+//! Sources: RFC 9052 § 7; RFC 9053 § 7; RFC 8230 § 4; W3C Web Authentication Level 3, § 5.8.5 and
+//! § 6.5.5.
 
 use cbor4ii::core::Value;
 use cbor4ii::core::dec::{Decode, Read, Reference};
@@ -92,8 +93,8 @@ enum VerifyingKey {
 }
 
 impl CoseKey {
-    /// Decodes the key at the start of `bytes`, and returns it with the bytes that follow it. Returns `None`
-    /// for an unsupported algorithm, and for a key that does not fit its algorithm.
+    /// Decodes the key at the start of `bytes`, and returns it with the bytes that follow it.
+    /// Returns `None` for an unsupported algorithm, and for a key that does not fit its algorithm.
     pub(super) fn decode_prefix(bytes: &[u8]) -> Option<(Self, &[u8])> {
         let (map, rest) = CborMap::decode_prefix(bytes)?;
         let algorithm = map.integer(ALGORITHM)?;

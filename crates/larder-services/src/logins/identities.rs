@@ -1,8 +1,8 @@
 //! OpenID logins: links provider identities to users, and finds the user for an identity.
 //!
-//! An identity replaces both the password and the second factor, because the provider authenticates the
-//! person. Linking an identity requires the password or, if the operator allows it, just a matching email
-//! address.
+//! An identity replaces both the password and the second factor, because the provider authenticates
+//! the person. Linking an identity requires the password or, if the operator allows it, just a
+//! matching email address.
 //!
 //! See `docs/decisions/0270-openid-connect-login.md`.
 
@@ -19,8 +19,8 @@ use crate::retry;
 use larder_core::{Error, Result};
 use std::sync::Arc;
 
-/// The maximum number of identities per user. A record can have at most four index keys, and the email
-/// address takes one.
+/// The maximum number of identities per user. A record can have at most four index keys, and the
+/// email address takes one.
 const MAX_IDENTITIES: usize = 3;
 /// The maximum stored length of a person's display name at the provider, in characters.
 const MAX_LABEL_CHARS: usize = 100;
@@ -62,11 +62,11 @@ impl VerifiedIdentity {
 }
 
 impl Logins {
-    /// Creates a session for the user that an identity is linked to. Returns the session and its cookie
-    /// secret, which is not stored, or `None` if the identity is not linked.
+    /// Creates a session for the user that an identity is linked to. Returns the session and its
+    /// cookie secret, which is not stored, or `None` if the identity is not linked.
     ///
-    /// With `link_by_email`, an unlinked identity is first linked to the user who has the same verified
-    /// email address.
+    /// With `link_by_email`, an unlinked identity is first linked to the user who has the same
+    /// verified email address.
     ///
     /// # Errors
     /// `Denied` if the user cannot log in; catalog errors.
@@ -100,13 +100,13 @@ impl Logins {
             .map(Some)
     }
 
-    /// Links an identity to the caller's user. The request must include the password. Does nothing if the
-    /// identity is already linked to that user.
+    /// Links an identity to the caller's user. The request must include the password. Does nothing
+    /// if the identity is already linked to that user.
     ///
     /// # Errors
-    /// `Denied` for other credentials, if the account has changed since the caller was authenticated, or if
-    /// the user already has three identities; `Exists` if the identity is linked to another user; catalog
-    /// errors.
+    /// `Denied` for other credentials, if the account has changed since the caller was
+    /// authenticated, or if the user already has three identities; `Exists` if the identity is
+    /// linked to another user; catalog errors.
     pub fn link_identity(&self, caller: &Caller, identity: &VerifiedIdentity) -> Result<()> {
         caller.require_password_in_request()?;
         retry(|| {
@@ -123,8 +123,8 @@ impl Logins {
     /// Unlinks an identity, which revokes the sessions that were created with it.
     ///
     /// # Errors
-    /// `Denied` if the caller did not send the password; `NotFound` if the user has no link with this ID;
-    /// catalog errors.
+    /// `Denied` if the caller did not send the password; `NotFound` if the user has no link with
+    /// this ID; catalog errors.
     pub fn unlink_identity(&self, caller: &Caller, id: &str) -> Result<()> {
         caller.require_password_in_request()?;
         retry(|| {
@@ -144,12 +144,13 @@ impl Logins {
         })
     }
 
-    /// Creates a user for an unlinked identity. The user has no password and a quota of 0, so they can only
-    /// store files in projects that others pay for. This keeps strangers from filling the disk.
+    /// Creates a user for an unlinked identity. The user has no password and a quota of 0, so they
+    /// can only store files in projects that others pay for. This keeps strangers from filling the
+    /// disk.
     ///
     /// # Errors
-    /// `Exists` if the name is taken or the identity is already linked; `Invalid` for a bad name; catalog
-    /// errors.
+    /// `Exists` if the name is taken or the identity is already linked; `Invalid` for a bad name;
+    /// catalog errors.
     pub fn sign_up_with_identity(&self, identity: &VerifiedIdentity, name: &str) -> Result<()> {
         retry(|| {
             self.accounts.check_signup_name(name)?;
@@ -175,9 +176,10 @@ impl Logins {
         self.records.find_in(Some(Account::BY_IDENTITY), &key)
     }
 
-    /// Links an identity to the user with the same email address, if any. That user must have no other
-    /// identity at the same provider, because the address may have been reassigned to another person. Nothing
-    /// is linked automatically to an account from which an identity has been unlinked.
+    /// Links an identity to the user with the same email address, if any. That user must have no
+    /// other identity at the same provider, because the address may have been reassigned to another
+    /// person. Nothing is linked automatically to an account from which an identity has been
+    /// unlinked.
     fn link_by_email(&self, identity: &VerifiedIdentity) -> Result<()> {
         let Some(email) = &identity.email else {
             return Ok(());

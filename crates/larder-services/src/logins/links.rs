@@ -1,10 +1,11 @@
-//! Login links. A recently authenticated user creates a link, which logs in another browser, for example on a
-//! phone. A link works once, within ten minutes, and only while its creator is still logged in.
+//! Login links. A recently authenticated user creates a link, which logs in another browser, for
+//! example on a phone. A link works once, within ten minutes, and only while its creator is still
+//! logged in.
 //!
-//! Each user has at most one link, and only the hash of its secret is kept, in memory. A session created from
-//! a link never counts as recently authenticated. Otherwise one link could create the next, and a photo of a
-//! screen would be enough to take over the account. For the same reason, it has neither the rights of an
-//! admin nor those of a project's owner.
+//! Each user has at most one link, and only the hash of its secret is kept, in memory. A session
+//! created from a link never counts as recently authenticated. Otherwise one link could create the
+//! next, and a photo of a screen would be enough to take over the account. For the same reason, it
+//! has neither the rights of an admin nor those of a project's owner.
 
 use super::Logins;
 use super::sessions::SessionOrigin;
@@ -40,8 +41,8 @@ struct IssuedLink {
 }
 
 impl Logins {
-    /// Creates a login link for the caller's user, replacing any previous one. Returns the link and its
-    /// secret.
+    /// Creates a login link for the caller's user, replacing any previous one. Returns the link and
+    /// its secret.
     ///
     /// # Errors
     /// `Denied` unless the user has authenticated recently; catalog errors.
@@ -89,8 +90,8 @@ impl Logins {
             .ok_or_else(link_expired_error)
     }
 
-    /// Consumes the login link of `user` and creates a session for `client`. Returns the session and its
-    /// cookie secret.
+    /// Consumes the login link of `user` and creates a session for `client`. Returns the session
+    /// and its cookie secret.
     ///
     /// # Errors
     /// `NotFound` for a wrong secret or a link that is no longer valid; catalog errors.
@@ -117,8 +118,8 @@ impl Logins {
         if !self.callers.revalidate(&creator)? {
             return Err(link_expired_error());
         }
-        // Tie the session to the passkey or identity that the link's creator logged in with, so that removing
-        // either one also revokes this session.
+        // Tie the session to the passkey or identity that the link's creator logged in with, so
+        // that removing either one also revokes this session.
         let origin = SessionOrigin {
             identity_id: creator
                 .session()

@@ -1,10 +1,11 @@
 //! Logins and browser sessions.
 //!
 //! - `sessions` manages browser sessions.
-//! - `second_factor` verifies authenticator app codes, which are required in addition to the password.
+//! - `second_factor` verifies authenticator app codes, which are required in addition to the
+//!   password.
 //! - `identities` (OpenID) and `passkeys` each replace both the password and the second factor.
-//! - `signatures` issues and checks passkey challenges, `webauthn` verifies browser responses, and `cose`
-//!   parses the public keys in them.
+//! - `signatures` issues and checks passkey challenges, `webauthn` verifies browser responses, and
+//!   `cose` parses the public keys in them.
 //! - `links` creates one-time links that log in another browser.
 //! - `preferences` stores the settings that a user's browsers share.
 

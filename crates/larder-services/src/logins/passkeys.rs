@@ -1,8 +1,9 @@
-//! Adds, lists and removes passkeys, and handles passkey logins. `signatures` verifies their signatures.
+//! Adds, lists and removes passkeys, and handles passkey logins. `signatures` verifies their
+//! signatures.
 //!
-//! The authenticator verifies the user by fingerprint, face or PIN, so a passkey replaces both the password
-//! and the second-factor code. A passkey can also serve as just the second factor, wherever a code is sent
-//! with the password.
+//! The authenticator verifies the user by fingerprint, face or PIN, so a passkey replaces both the
+//! password and the second-factor code. A passkey can also serve as just the second factor,
+//! wherever a code is sent with the password.
 
 use super::Logins;
 use super::sessions::SessionOrigin;
@@ -23,9 +24,9 @@ use std::sync::Arc;
 const MAX_PASSKEYS: usize = 20;
 
 impl Logins {
-    /// Returns the WebAuthn user handle of the caller's user, in base64url. The handle does not reveal the
-    /// user name, because authenticators disclose it without a PIN. See W3C Web Authentication Level 3,
-    /// § 14.6.1.
+    /// Returns the WebAuthn user handle of the caller's user, in base64url. The handle does not
+    /// reveal the user name, because authenticators disclose it without a PIN. See W3C Web
+    /// Authentication Level 3, § 14.6.1.
     ///
     /// # Errors
     /// Errors from [`crate::Services::cipher`].
@@ -40,8 +41,9 @@ impl Logins {
     /// Prepares a commit that adds a passkey for the caller's user.
     ///
     /// # Errors
-    /// `Denied` unless the user has authenticated recently, or if the user already has 20 passkeys; `Invalid`
-    /// for a bad name or passkey; `Exists` if the passkey is already registered; catalog errors.
+    /// `Denied` unless the user has authenticated recently, or if the user already has 20 passkeys;
+    /// `Invalid` for a bad name or passkey; `Exists` if the passkey is already registered; catalog
+    /// errors.
     pub fn add_passkey(
         &self,
         caller: &Caller,
@@ -111,8 +113,8 @@ impl Logins {
     /// Removes one of the user's passkeys, which revokes the sessions that were created with it.
     ///
     /// # Errors
-    /// `Denied` unless the user has authenticated recently, or for the last passkey while password logins
-    /// require one; `NotFound` if the user has no passkey with this ID; catalog errors.
+    /// `Denied` unless the user has authenticated recently, or for the last passkey while password
+    /// logins require one; `NotFound` if the user has no passkey with this ID; catalog errors.
     pub fn remove_passkey(&self, caller: &Caller, id: &str) -> Result<()> {
         self.callers.require_recent_login(caller)?;
         retry(|| {
@@ -139,7 +141,8 @@ impl Logins {
     /// Sets whether the user's password logins also require a passkey.
     ///
     /// # Errors
-    /// `Denied` if the caller did not send the password, or the user has no passkey; catalog errors.
+    /// `Denied` if the caller did not send the password, or the user has no passkey; catalog
+    /// errors.
     pub fn set_passkey_required(&self, caller: &Caller, is_required: bool) -> Result<()> {
         caller.require_password_in_request()?;
         retry(|| {
@@ -172,8 +175,8 @@ impl Logins {
         })
     }
 
-    /// Creates a session for `client`, as the user whose passkey produced `signature`. Returns the session
-    /// and its cookie secret. A rejected attempt writes nothing.
+    /// Creates a session for `client`, as the user whose passkey produced `signature`. Returns the
+    /// session and its cookie secret. A rejected attempt writes nothing.
     ///
     /// # Errors
     /// `Denied` for an invalid or replayed signature, or if the user cannot log in; catalog errors.

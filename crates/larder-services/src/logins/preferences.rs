@@ -1,5 +1,5 @@
-//! User preferences, such as the language. The web UI stores them on the server so that they are the same in
-//! all browsers. The server does not interpret them.
+//! User preferences, such as the language. The web UI stores them on the server so that they are
+//! the same in all browsers. The server does not interpret them.
 
 use super::Logins;
 use crate::callers::Caller;
@@ -49,8 +49,8 @@ impl Logins {
     /// preferences.
     ///
     /// # Errors
-    /// `TooLarge` if the result exceeds [`MAX_PREFERENCES_BYTES`]; `NotFound` for an unknown user; catalog
-    /// errors.
+    /// `TooLarge` if the result exceeds [`MAX_PREFERENCES_BYTES`]; `NotFound` for an unknown user;
+    /// catalog errors.
     pub fn update_preferences(
         &self,
         caller: &Caller,

@@ -1,8 +1,8 @@
-//! Two-factor authentication with authenticator app codes (TOTP, RFC 6238), plus recovery codes for when the
-//! app is unavailable.
+//! Two-factor authentication with authenticator app codes (TOTP, RFC 6238), plus recovery codes for
+//! when the app is unavailable.
 //!
-//! The app and the server share a secret, so the server has to store it unhashed. Each code is accepted only
-//! once.
+//! The app and the server share a secret, so the server has to store it unhashed. Each code is
+//! accepted only once.
 
 use super::Logins;
 use crate::callers::{AccountFingerprint, Caller, Credentials};
@@ -26,12 +26,14 @@ const RECOVERY_GROUPS: usize = 4;
 pub struct TotpSecret {
     /// The secret in Base32, for manual entry.
     pub secret: String,
-    /// The URI that an app opens or scans as a QR code. Source: Google Authenticator, Key Uri Format.
+    /// The URI that an app opens or scans as a QR code. Source: Google Authenticator, Key Uri
+    /// Format.
     pub uri: String,
 }
 
 impl Logins {
-    /// Returns true if the caller, who sent the correct password, must also send a second-factor code.
+    /// Returns true if the caller, who sent the correct password, must also send a second-factor
+    /// code.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -40,9 +42,9 @@ impl Logins {
         Ok(account.is_some_and(|stored| stored.record.has_second_factor()))
     }
 
-    /// Verifies the code of a caller who has sent the correct password, and returns the fully authenticated
-    /// caller. Returns `None` for a wrong or already used code. A passkey signature is also accepted as a
-    /// code.
+    /// Verifies the code of a caller who has sent the correct password, and returns the fully
+    /// authenticated caller. Returns `None` for a wrong or already used code. A passkey signature
+    /// is also accepted as a code.
     ///
     /// # Errors
     /// `NotFound` for an unknown user; `Corrupt` for a damaged record; catalog errors.
@@ -80,11 +82,12 @@ impl Logins {
         })
     }
 
-    /// Generates a secret for the user's authenticator app. It only becomes active once a code has been
-    /// confirmed with [`Logins::confirm_second_factor`].
+    /// Generates a secret for the user's authenticator app. It only becomes active once a code has
+    /// been confirmed with [`Logins::confirm_second_factor`].
     ///
     /// # Errors
-    /// `Denied` if the caller did not send the password, or already has a second factor; catalog errors.
+    /// `Denied` if the caller did not send the password, or already has a second factor; catalog
+    /// errors.
     pub fn begin_second_factor(&self, caller: &Caller) -> Result<TotpSecret> {
         caller.require_password_in_request()?;
         let mut bytes = [0; SECRET_BYTES];
@@ -119,11 +122,12 @@ impl Logins {
         Ok(TotpSecret { secret, uri })
     }
 
-    /// Prepares a commit that enables the second factor, if `code` proves that the app has the secret.
-    /// Returns the recovery codes, of which only hashes are stored.
+    /// Prepares a commit that enables the second factor, if `code` proves that the app has the
+    /// secret. Returns the recovery codes, of which only hashes are stored.
     ///
     /// # Errors
-    /// `Invalid` for a wrong code, or if no secret has been generated; `Denied` for a token; catalog errors.
+    /// `Invalid` for a wrong code, or if no secret has been generated; `Denied` for a token;
+    /// catalog errors.
     pub fn confirm_second_factor(
         &self,
         caller: &Caller,
@@ -201,8 +205,8 @@ impl Logins {
         })
     }
 
-    /// Returns true if `code` is valid now, and was not accepted before. The commit of `changes` marks it as
-    /// used.
+    /// Returns true if `code` is valid now, and was not accepted before. The commit of `changes`
+    /// marks it as used.
     fn consume_totp_code(
         &self,
         changes: &mut RecordChanges,
@@ -214,8 +218,8 @@ impl Logins {
         let Some(step) = totp.and_then(|totp| totp.check(code, now_secs)) else {
             return Ok(false);
         };
-        // To prevent replay, the guard record stores the time step of the last accepted code. If that step is
-        // in the future, it was stored while the clock was wrong, and is ignored.
+        // To prevent replay, the guard record stores the time step of the last accepted code. If
+        // that step is in the future, it was stored while the clock was wrong, and is ignored.
         let last_step = self.records.guard(&last_code_guard(&account.name))?;
         if (step..=now_secs / STEP_SECS + 1).contains(&last_step.record.count) {
             return Ok(false);

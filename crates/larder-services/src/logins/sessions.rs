@@ -1,11 +1,11 @@
 //! Creates, lists and revokes browser sessions, and authenticates session cookies.
 //!
-//! Like a token, a cookie secret has 256 random bits, and only its hash is stored. A session is revoked when
-//! the user's password changes, or when the linked identity or passkey that created it is removed. It expires
-//! 30 days after its last use.
+//! Like a token, a cookie secret has 256 random bits, and only its hash is stored. A session is
+//! revoked when the user's password changes, or when the linked identity or passkey that created it
+//! is removed. It expires 30 days after its last use.
 //!
-//! A *brief* session is meant for an application that stores the cookie on disk. It expires after 10 minutes,
-//! because removing that application's device would not revoke it.
+//! A *brief* session is meant for an application that stores the cookie on disk. It expires after
+//! 10 minutes, because removing that application's device would not revoke it.
 //!
 //! See `docs/decisions/0201-browser-sessions.md`.
 
@@ -20,8 +20,8 @@ use larder_core::{Error, Result, Timestamp};
 use larder_store::Durability;
 use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange};
 
-/// The maximum number of sessions per user. Creating another one revokes the oldest. Concurrent logins may
-/// exceed the limit slightly.
+/// The maximum number of sessions per user. Creating another one revokes the oldest. Concurrent
+/// logins may exceed the limit slightly.
 const MAX_SESSIONS: usize = 50;
 
 /// A session and its last use, which is `None` if the session has never been used.
@@ -47,19 +47,20 @@ pub(super) struct SessionOrigin {
 }
 
 impl Logins {
-    /// Creates a session for a caller who has sent the password. Returns the session and its cookie secret,
-    /// which is not stored. The secret is always freshly generated, which prevents session fixation.
+    /// Creates a session for a caller who has sent the password. Returns the session and its cookie
+    /// secret, which is not stored. The secret is always freshly generated, which prevents session
+    /// fixation.
     ///
     /// # Errors
-    /// `Denied` for other credentials, or if the account has changed since the caller was authenticated;
-    /// catalog errors.
+    /// `Denied` for other credentials, or if the account has changed since the caller was
+    /// authenticated; catalog errors.
     pub fn begin_session(&self, caller: &Caller) -> Result<(BrowserSession, String)> {
         caller.require_password_in_request()?;
         self.create_session(caller, &SessionOrigin::default())
     }
 
-    /// Like [`Logins::begin_session`], but the session expires after [`RECENT_LOGIN_WINDOW`], even if it is
-    /// in use.
+    /// Like [`Logins::begin_session`], but the session expires after [`RECENT_LOGIN_WINDOW`], even
+    /// if it is in use.
     ///
     /// # Errors
     /// Same as [`Logins::begin_session`].
@@ -126,8 +127,8 @@ impl Logins {
         })
     }
 
-    /// Authenticates a session cookie. Returns `None` if the session has expired or been revoked, or its user
-    /// cannot log in. Only reads records on an access cache miss.
+    /// Authenticates a session cookie. Returns `None` if the session has expired or been revoked,
+    /// or its user cannot log in. Only reads records on an access cache miss.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.

@@ -1,8 +1,9 @@
-//! Issues passkey challenges and verifies the responses, as specified in W3C Web Authentication Level 3, § 7.
+//! Issues passkey challenges and verifies the responses, as specified in W3C Web Authentication
+//! Level 3, § 7.
 //!
-//! Unauthenticated clients can request challenges, so challenges are not stored. Instead, each challenge
-//! contains its own issue time in encrypted form. To prevent replay, each passkey records the issue time of
-//! the last challenge it signed.
+//! Unauthenticated clients can request challenges, so challenges are not stored. Instead, each
+//! challenge contains its own issue time in encrypted form. To prevent replay, each passkey records
+//! the issue time of the last challenge it signed.
 //!
 //! See `docs/decisions/0511-passkeys-are-verified-with-ring.md`.
 
@@ -44,11 +45,12 @@ impl Logins {
             .encrypt(CHALLENGE_CONTEXT, &plain))
     }
 
-    /// Verifies a new passkey of `user`, and returns its record. The passkey is bound to the origin of the
-    /// page that created it.
+    /// Verifies a new passkey of `user`, and returns its record. The passkey is bound to the origin
+    /// of the page that created it.
     ///
     /// # Errors
-    /// `Invalid` if it does not respond to a valid challenge, or the authenticator did not verify the user.
+    /// `Invalid` if it does not respond to a valid challenge, or the authenticator did not verify
+    /// the user.
     pub(super) fn verify_new_passkey(
         &self,
         user: &str,
@@ -77,11 +79,11 @@ impl Logins {
         })
     }
 
-    /// Returns the passkey that produced `signature`, if the signature responds to a valid challenge and is
-    /// not a replay. Committing `changes` marks the challenge as used.
+    /// Returns the passkey that produced `signature`, if the signature responds to a valid
+    /// challenge and is not a replay. Committing `changes` marks the challenge as used.
     ///
-    /// A signature consists of `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url,
-    /// separated by dots.
+    /// A signature consists of `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in
+    /// base64url, separated by dots.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -109,8 +111,8 @@ impl Logins {
         else {
             return Ok(None);
         };
-        // To prevent replay, reject a challenge that is not newer than the last one signed. If the recorded
-        // time is in the future, it was stored while the clock was wrong, and is ignored.
+        // To prevent replay, reject a challenge that is not newer than the last one signed. If the
+        // recorded time is in the future, it was stored while the clock was wrong, and is ignored.
         let latest = Timestamp(self.clock.now().0.saturating_add(CHALLENGE_LIFETIME_NS));
         if passkey
             .last_challenge_at
@@ -130,7 +132,8 @@ impl Logins {
         Ok(Some(passkey))
     }
 
-    /// Returns when a challenge was issued, or `None` if it has expired or was not issued by this server.
+    /// Returns when a challenge was issued, or `None` if it has expired or was not issued by this
+    /// server.
     fn challenge_time(&self, text: &str) -> Result<Option<Timestamp>> {
         let plain = self.secrets_key.cipher()?.decrypt(CHALLENGE_CONTEXT, text);
         let issued = plain

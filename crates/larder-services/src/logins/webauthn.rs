@@ -1,5 +1,5 @@
-//! Verifies what a browser returns when it creates or uses a passkey. `signatures` issues and checks the
-//! challenges.
+//! Verifies what a browser returns when it creates or uses a passkey. `signatures` issues and
+//! checks the challenges.
 //!
 //! Section numbers refer to W3C Web Authentication Level 3. See
 //! `docs/decisions/0511-passkeys-are-verified-with-ring.md`.
@@ -77,16 +77,16 @@ impl ClientData {
         })
     }
 
-    /// Verifies a new passkey for this origin (§ 7.1). `credential` is `rawId`, and `attestation` is
-    /// `attestationObject`, both in base64url.
+    /// Verifies a new passkey for this origin (§ 7.1). `credential` is `rawId`, and `attestation`
+    /// is `attestationObject`, both in base64url.
     pub(super) fn verify_registration(
         &self,
         credential: &str,
         attestation: &str,
     ) -> Result<Registration, Rejection> {
         self.check_ceremony("webauthn.create")?;
-        // Larder requests no attestation and trusts no particular manufacturer, so the attestation statement
-        // could prove nothing. Every format is treated like "none" (§ 8.7).
+        // Larder requests no attestation and trusts no particular manufacturer, so the attestation
+        // statement could prove nothing. Every format is treated like "none" (§ 8.7).
         let (attestation, _) = CborMap::decode_prefix(&decode(attestation)?).ok_or(MALFORMED)?;
         let data = attestation
             .bytes(&Value::Text("authData".to_owned()))
@@ -125,8 +125,8 @@ impl ClientData {
         })
     }
 
-    /// Verifies a signature made with `passkey` (§ 7.2), and returns the new signature counter. `data` is
-    /// `authenticatorData`. Both `data` and `signature` are in base64url.
+    /// Verifies a signature made with `passkey` (§ 7.2), and returns the new signature counter.
+    /// `data` is `authenticatorData`. Both `data` and `signature` are in base64url.
     pub(super) fn verify_assertion(
         &self,
         passkey: &Passkey,
@@ -143,15 +143,16 @@ impl ClientData {
         if !key.verify(&[&data[..], &self.hash[..]].concat(), &decode(signature)?) {
             return Err("the signature is wrong");
         }
-        // Authenticators without a counter always send 0. Otherwise, a counter that does not grow is a sign
-        // of a cloned authenticator (§ 6.1.1).
+        // Authenticators without a counter always send 0. Otherwise, a counter that does not grow
+        // is a sign of a cloned authenticator (§ 6.1.1).
         if (counter != 0 || passkey.counter != 0) && counter <= passkey.counter {
             return Err("the signature counter did not grow");
         }
         Ok(counter)
     }
 
-    /// Checks `type`, `crossOrigin` and `topOrigin`. Larder's pages never run in a frame of another site.
+    /// Checks `type`, `crossOrigin` and `topOrigin`. Larder's pages never run in a frame of another
+    /// site.
     fn check_ceremony(&self, expected: &str) -> Result<(), Rejection> {
         if self.ceremony != expected {
             return Err("it is for another operation");

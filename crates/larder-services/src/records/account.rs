@@ -1,5 +1,5 @@
-//! The user account record. Every commit that adds the user to a project also writes this record, so that no
-//! two of the user's projects get the same name.
+//! The user account record. Every commit that adds the user to a project also writes this record,
+//! so that no two of the user's projects get the same name.
 
 use super::{Stored, UnknownFields};
 use larder_core::{ProjectNumber, Timestamp};
@@ -70,15 +70,15 @@ pub struct Account {
     /// The IDs of the passkeys with which the user can log in.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub passkeys: Vec<String>,
-    /// True if a password login also requires a passkey. A user who has an authenticator app may send a code
-    /// instead.
+    /// True if a password login also requires a passkey. A user who has an authenticator app may
+    /// send a code instead.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub needs_passkey: bool,
     /// The identities with which the user can log in. Each belongs to one account at most.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub identities: Vec<LinkedIdentity>,
-    /// True if an identity was unlinked. This disables linking by email address until the user links an
-    /// identity explicitly.
+    /// True if an identity was unlinked. This disables linking by email address until the user
+    /// links an identity explicitly.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "was_unlinked")]
     pub(crate) has_unlinked_identity: bool,
@@ -98,8 +98,8 @@ impl Account {
         email.to_ascii_lowercase().into_bytes()
     }
 
-    /// Returns an account's key in the linked identity index. The key is a hash, because the issuer and
-    /// subject together may exceed the maximum key length.
+    /// Returns an account's key in the linked identity index. The key is a hash, because the issuer
+    /// and subject together may exceed the maximum key length.
     pub(crate) fn identity_key(issuer: &str, subject: &str) -> Vec<u8> {
         blake3::hash(&[issuer.as_bytes(), &[0], subject.as_bytes()].concat())
             .as_bytes()

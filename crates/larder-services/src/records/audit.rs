@@ -1,9 +1,9 @@
 //! Audit log records, ordered newest first.
 //!
-//! `RecordChanges::audit` adds an event to the commit that makes the change. A record is only ever replaced
-//! when a later event of the same kind is aggregated into it; see `audit_budget`. The key of such an
-//! aggregated record contains the end of its hour rather than the time of the event. Expired records are
-//! removed by the periodic sweep.
+//! `RecordChanges::audit` adds an event to the commit that makes the change. A record is only ever
+//! replaced when a later event of the same kind is aggregated into it; see `audit_budget`. The key
+//! of such an aggregated record contains the end of its hour rather than the time of the event.
+//! Expired records are removed by the periodic sweep.
 
 use super::{Stored, UnknownFields, sortable_time};
 use larder_core::{ProjectNumber, Timestamp};
@@ -13,8 +13,8 @@ use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// The maximum recorded length of a client name, in bytes. An audit log page has up to 1,000 events and must
-/// fit in 2 MiB.
+/// The maximum recorded length of a client name, in bytes. An audit log page has up to 1,000 events
+/// and must fit in 2 MiB.
 const MAX_CLIENT_NAME_BYTES: usize = 100;
 /// The length of the timestamp at the start of a key, in bytes.
 const TIME_BYTES: usize = 8;
@@ -33,7 +33,8 @@ pub struct RequestClient {
 }
 
 impl RequestClient {
-    /// Describes the client at `address` with the self-reported `name`, for the request with ID `request_id`.
+    /// Describes the client at `address` with the self-reported `name`, for the request with ID
+    /// `request_id`.
     pub fn new(address: IpAddr, name: &[u8], request_id: &str) -> Self {
         // Keep only characters that JSON does not need to escape.
         let is_plain = |byte: &&u8| (b' '..=b'~').contains(*byte) && !b"\"\\".contains(*byte);
@@ -74,7 +75,8 @@ pub struct AuditEvent {
     pub purge_at: Option<Timestamp>,
     /// The result of a scheduled run.
     pub outcome: Option<RunOutcome>,
-    /// True if the actor is subject to the hourly limit on audit records, which applies to non-admins.
+    /// True if the actor is subject to the hourly limit on audit records, which applies to
+    /// non-admins.
     pub is_rate_limited: bool,
 }
 
@@ -125,7 +127,8 @@ pub struct AuditEntry {
     /// Fields that this release does not know.
     #[serde(flatten)]
     pub unknown_fields: UnknownFields,
-    /// The inverted timestamp (the end of the hour, for an aggregated record), followed by a random number.
+    /// The inverted timestamp (the end of the hour, for an aggregated record), followed by a random
+    /// number.
     #[serde(skip)]
     key: Vec<u8>,
     /// The expiry of the record. It is set only while the record is written.
@@ -186,7 +189,8 @@ impl AuditEntry {
         [&inverted_time(time), &self.key[TIME_BYTES..]].concat()
     }
 
-    /// Turns this into an aggregated record under `key` that also represents `earlier_events` earlier events.
+    /// Turns this into an aggregated record under `key` that also represents `earlier_events`
+    /// earlier events.
     pub(super) fn into_aggregate(self, key: Vec<u8>, earlier_events: u64) -> Self {
         Self {
             key,
@@ -212,8 +216,8 @@ impl AuditEntry {
         project.0.to_be_bytes().to_vec()
     }
 
-    /// Returns the key prefix of an actor's events in the index. The prefix ends in NUL, which names cannot
-    /// contain, so it does not match a longer name.
+    /// Returns the key prefix of an actor's events in the index. The prefix ends in NUL, which
+    /// names cannot contain, so it does not match a longer name.
     pub(crate) fn actor_prefix(actor: &str) -> Vec<u8> {
         [actor.as_bytes(), &[0]].concat()
     }

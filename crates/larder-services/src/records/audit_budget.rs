@@ -1,20 +1,21 @@
-//! Limits how many audit log records a user can cause per hour. Records are kept for a year, so anyone who
-//! can log in could otherwise fill the disk.
+//! Limits how many audit log records a user can cause per hour. Records are kept for a year, so
+//! anyone who can log in could otherwise fill the disk.
 //!
-//! Beyond the limit, events of the same kind are aggregated into one record, which holds the newest event and
-//! a count of the others. Its key stays the same for the whole hour, so each commit replaces the previous
-//! record even if commits are applied out of order.
+//! Beyond the limit, events of the same kind are aggregated into one record, which holds the newest
+//! event and a count of the others. Its key stays the same for the whole hour, so each commit
+//! replaces the previous record even if commits are applied out of order.
 
 use super::AuditEntry;
 use larder_core::{HOUR_NS, ProjectNumber, Timestamp};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 
-/// The maximum number of individually recorded events per user and hour. This comes to less than 5 MB a day.
+/// The maximum number of individually recorded events per user and hour. This comes to less than
+/// 5 MB a day.
 const MAX_EVENTS_PER_HOUR: u32 = 200;
 
-/// Event counts for the current hour. Admins are exempt, because their events matter most and they can fill
-/// the disk anyway.
+/// Event counts for the current hour. Admins are exempt, because their events matter most and they
+/// can fill the disk anyway.
 #[derive(Default)]
 pub(super) struct AuditBudget(Mutex<HourlyCounts>);
 
@@ -35,8 +36,8 @@ struct Aggregate {
 }
 
 impl AuditBudget {
-    /// Counts an event, and returns the record to store. Beyond the limit, this is the aggregated record for
-    /// its kind.
+    /// Counts an event, and returns the record to store. Beyond the limit, this is the aggregated
+    /// record for its kind.
     pub(super) fn admit(&self, entry: AuditEntry) -> AuditEntry {
         let mut counts = self.0.lock();
         let hour_number = entry.at.0.div_euclid(HOUR_NS);

@@ -6,8 +6,8 @@ use larder_store::Op;
 use parking_lot::Mutex;
 use std::collections::{HashSet, VecDeque};
 
-/// The maximum number of tracked changes, about 1 MB. If a project falls further behind, all of its transfers
-/// count as changed, since reloading them costs little more.
+/// The maximum number of tracked changes, about 1 MB. If a project falls further behind, all of its
+/// transfers count as changed, since reloading them costs little more.
 const MAX_TRACKED_CHANGES: usize = 10_000;
 
 /// The recent transfer changes. Each project consumes them at its own pace.
@@ -44,9 +44,10 @@ impl ChangedTransfers {
 }
 
 impl Records {
-    /// Returns the current change counter, and the keys of the project's transfers that were created, updated
-    /// or removed since the counter was `since`. The keys are `None` if any transfer may have changed, as on
-    /// the first call. A change is visible here before its commit returns to the caller.
+    /// Returns the current change counter, and the keys of the project's transfers that were
+    /// created, updated or removed since the counter was `since`. The keys are `None` if any
+    /// transfer may have changed, as on the first call. A change is visible here before its commit
+    /// returns to the caller.
     pub(crate) fn changed_transfers(
         &self,
         project: ProjectNumber,

@@ -1,5 +1,5 @@
-//! Collects record changes for one atomic commit. Any table that affects access rights must be listed in
-//! `affects_access`, or caches will keep stale permissions.
+//! Collects record changes for one atomic commit. Any table that affects access rights must be
+//! listed in `affects_access`, or caches will keep stale permissions.
 
 use super::{AuditEntry, AuditEvent, BY_EXPIRY, GuardRecord, Stored, Versioned, sortable_time};
 use larder_store::catalog::{NewRecord, RawTable, RecordTable, RecordVersion};
@@ -57,7 +57,8 @@ impl RecordChanges {
         })));
     }
 
-    /// Removes a record. The commit fails with a `Conflict` if the record has changed since it was read.
+    /// Removes a record. The commit fails with a `Conflict` if the record has changed since it was
+    /// read.
     pub fn remove<T: Stored>(&mut self, current: &Versioned<T>) {
         self.require_unchanged(current);
         self.remove_unchecked(T::TABLE, current.record.key());
@@ -68,7 +69,8 @@ impl RecordChanges {
         self.events.push(event);
     }
 
-    /// Sets the count of a guard record (a shared counter). If the count is 0, the record is removed.
+    /// Sets the count of a guard record (a shared counter). If the count is 0, the record is
+    /// removed.
     pub(crate) fn set_count(&mut self, current: &Versioned<GuardRecord>, count: u64) {
         if count > 0 {
             self.put(
@@ -83,7 +85,8 @@ impl RecordChanges {
         }
     }
 
-    /// Adds a precondition: the commit fails with a `Conflict` if a record has changed since it was read.
+    /// Adds a precondition: the commit fails with a `Conflict` if a record has changed since it was
+    /// read.
     pub(crate) fn require_unchanged<T: Stored>(&mut self, current: &Versioned<T>) {
         let version = Some(current.version);
         self.require_unchanged.push(Expect::RecordVersion {
@@ -93,8 +96,8 @@ impl RecordChanges {
         });
     }
 
-    /// Removes a record without a precondition. The caller must guard against concurrent changes with a
-    /// precondition on another record in the same commit.
+    /// Removes a record without a precondition. The caller must guard against concurrent changes
+    /// with a precondition on another record in the same commit.
     pub(crate) fn remove_unchecked(&mut self, table: RecordTable, key: Vec<u8>) {
         self.ops.push(Op::Remove { table, key });
     }
@@ -108,8 +111,8 @@ impl RecordChanges {
         });
     }
 
-    /// Returns the preconditions and operations of the commit. `make_entry` turns each audit event into its
-    /// record.
+    /// Returns the preconditions and operations of the commit. `make_entry` turns each audit event
+    /// into its record.
     pub(super) fn into_parts(
         mut self,
         make_entry: impl Fn(AuditEvent) -> AuditEntry,
@@ -121,8 +124,9 @@ impl RecordChanges {
         (self.require_unchanged, self.ops)
     }
 
-    /// Restricts change notifications to one project, because a commit writes to a single change feed. If a
-    /// new user joins a project, that project is notified instead of the user's new private project.
+    /// Restricts change notifications to one project, because a commit writes to a single change
+    /// feed. If a new user joins a project, that project is notified instead of the user's new
+    /// private project.
     fn notify_one_project(&mut self) {
         let notified_project = |op: &Op| match op {
             Op::Put(record) => record.feed_project,

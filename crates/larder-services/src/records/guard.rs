@@ -4,8 +4,8 @@ use super::Stored;
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
-/// A shared counter, usually the size of a bounded set. Every change to the set checks the guard's version
-/// and rewrites it, so concurrent changes conflict.
+/// A shared counter, usually the size of a bounded set. Every change to the set checks the guard's
+/// version and rewrites it, so concurrent changes conflict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GuardRecord {
     /// The name of the counter.

@@ -20,7 +20,8 @@ pub struct InviteRecord {
     /// The user who created the invitation, or [`OPERATOR`](crate::OPERATOR).
     #[serde(rename = "by")]
     pub creator: String,
-    /// True if an admin created the invitation. Otherwise, accounts that sign up with it get a quota of 0.
+    /// True if an admin created the invitation. Otherwise, accounts that sign up with it get a
+    /// quota of 0.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_from_admin: bool,
     /// When the invitation was created.
@@ -41,8 +42,8 @@ impl InviteRecord {
     /// The index of invitations by creator.
     pub(crate) const BY_CREATOR: u8 = 1;
 
-    /// Returns the key of the invitation with this secret, or `None` if the secret is malformed. Secrets have
-    /// the same format as tokens.
+    /// Returns the key of the invitation with this secret, or `None` if the secret is malformed.
+    /// Secrets have the same format as tokens.
     pub(crate) fn key_for_secret(secret: &str) -> Option<Vec<u8>> {
         Token::key_for_secret(secret)
     }

@@ -8,8 +8,8 @@ use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange, RecordScan, Recor
 
 /// Maximum length of a user name, in bytes.
 pub(crate) const MAX_USER_NAME_BYTES: usize = 64;
-/// Maximum number of accounts that are searched for a name in another case. Any further users have to type
-/// their name exactly.
+/// Maximum number of accounts that are searched for a name in another case. Any further users have
+/// to type their name exactly.
 const MAX_SEARCHED_ACCOUNTS: usize = 10_000;
 
 impl Records {
@@ -32,8 +32,8 @@ impl Records {
         self.find(name.as_bytes())
     }
 
-    /// Like `account`, for a name that a person has typed in any case. An exact match takes precedence,
-    /// because older drives may have names that differ only in case.
+    /// Like `account`, for a name that a person has typed in any case. An exact match takes
+    /// precedence, because older drives may have names that differ only in case.
     pub(crate) fn account_ignoring_case(&self, typed: &str) -> Result<Option<Versioned<Account>>> {
         // Search even if there is an exact match, so that timing does not reveal which names exist.
         let lowercase = typed.to_lowercase();
@@ -59,15 +59,16 @@ impl Records {
         }
     }
 
-    /// Returns the stored spelling of a user name that was typed in any case, or `typed` for an unknown user.
+    /// Returns the stored spelling of a user name that was typed in any case, or `typed` for an
+    /// unknown user.
     pub(crate) fn user_name(&self, typed: &str) -> Result<String> {
         Ok(self
             .account_ignoring_case(typed)?
             .map_or_else(|| typed.to_owned(), |stored| stored.record.name))
     }
 
-    /// Returns the account of a user who is being removed. Returns `None` once the removal has finished, even
-    /// if a new user has taken the name.
+    /// Returns the account of a user who is being removed. Returns `None` once the removal has
+    /// finished, even if a new user has taken the name.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -98,8 +99,8 @@ impl Records {
         self.find(&MemberRecord::key_for(project, user))
     }
 
-    /// Returns the memberships of `user`, bypassing the cache. A commit that depends on them must check the
-    /// version of the user's account, which changes with every new membership.
+    /// Returns the memberships of `user`, bypassing the cache. A commit that depends on them must
+    /// check the version of the user's account, which changes with every new membership.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -134,20 +135,21 @@ impl Records {
         Ok(self.find(key)?.map(|stored| stored.record))
     }
 
-    /// Returns a transfer, even if it has expired and is waiting for the next sweep to remove or fail it.
+    /// Returns a transfer, even if it has expired and is waiting for the next sweep to remove or
+    /// fail it.
     pub(crate) fn stored_transfer(&self, key: &[u8]) -> Result<Option<Versioned<Transfer>>> {
         self.find_in(None, key)
     }
 
-    /// Returns a project's open, unpaused transfers: up to [`MAX_RECORDS_PER_PAGE`] that are in progress, and
-    /// up to the same number that are pending.
+    /// Returns a project's open, unpaused transfers: up to [`MAX_RECORDS_PER_PAGE`] that are in
+    /// progress, and up to the same number that are pending.
     pub(crate) fn open_transfers(&self, project: ProjectNumber) -> Result<Vec<Transfer>> {
         let mut open = Vec::new();
         for state in [TransferState::InProgress, TransferState::Pending] {
             let range = RecordRange::StartsWith(Transfer::project_prefix(project, Some(state)));
             let index = Some(Transfer::BY_STATE);
-            // Include expired transfers, because a progress report that arrives before the next sweep still
-            // renews them.
+            // Include expired transfers, because a progress report that arrives before the next
+            // sweep still renews them.
             let (found, _) = self.page::<Transfer>(index, range, None, MAX_RECORDS_PER_PAGE)?;
             open.extend(found.into_iter().map(|stored| stored.record));
         }
@@ -160,8 +162,8 @@ pub(crate) fn unknown_user(name: &str) -> Error {
     Error::not_found(format!("there is no user {name}")).with_code(ErrorCode::UserNotFound)
 }
 
-/// Returns the error for an unknown project. A project that the caller may not see gets the same error, so
-/// that callers cannot probe for its existence.
+/// Returns the error for an unknown project. A project that the caller may not see gets the same
+/// error, so that callers cannot probe for its existence.
 pub(crate) fn unknown_project() -> Error {
     Error::not_found("the project does not exist")
         .with_hint("run `larder project list` to see your projects")

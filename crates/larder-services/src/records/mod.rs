@@ -1,8 +1,9 @@
 //! A typed layer over the catalog's versioned records.
 //!
-//! Values are JSON. Each record keeps the fields that this release does not know in an `UnknownFields` map,
-//! so they survive a rewrite. Limits are enforced by optimistic locking: all commits that are subject to the
-//! same limit check and rewrite one guard record (a shared counter), so concurrent commits conflict.
+//! Values are JSON. Each record keeps the fields that this release does not know in an
+//! `UnknownFields` map, so they survive a rewrite. Limits are enforced by optimistic locking: all
+//! commits that are subject to the same limit check and rewrite one guard record (a shared
+//! counter), so concurrent commits conflict.
 //!
 //! Callers decide who may change a record, and what else must change with it.
 //!
@@ -67,8 +68,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 
-/// The maximum number of records that one commit removes. Each removal uses one of the [`MAX_RECORD_EXPECTS`]
-/// preconditions, and the remainder are available for other records that the commit depends on.
+/// The maximum number of records that one commit removes. Each removal uses one of the
+/// [`MAX_RECORD_EXPECTS`] preconditions, and the remainder are available for other records that the
+/// commit depends on.
 pub(crate) const REMOVAL_BATCH_SIZE: usize = 50;
 /// The index by expiry time, which exists in every table.
 pub(crate) const BY_EXPIRY: u8 = u8::MAX;
@@ -149,7 +151,8 @@ pub struct Records {
     /// Notifies subscribers after each commit that may have changed access rights.
     access_notifications: watch::Sender<()>,
     changed_transfers_log: Arc<ChangedTransfers>,
-    /// The uses that are newer than the stored [`LastUse`] records, by the key of the token or session.
+    /// The uses that are newer than the stored [`LastUse`] records, by the key of the token or
+    /// session.
     pub(crate) unstored_uses: Arc<Mutex<HashMap<Vec<u8>, UnstoredUse>>>,
 }
 
@@ -205,7 +208,8 @@ impl Records {
         }
     }
 
-    /// Returns a view of the records in a project's catalog. Access rights must not depend on those records.
+    /// Returns a view of the records in a project's catalog. Access rights must not depend on those
+    /// records.
     pub(crate) fn with_catalog(&self, catalog: Arc<dyn Catalog>) -> Self {
         Self {
             catalog,
@@ -230,8 +234,8 @@ impl Records {
         expires.is_some_and(|expires_at| expires_at <= self.home.retention().accepted_now())
     }
 
-    /// Returns the first record with this key in `index`, or the record with this primary key if `index` is
-    /// `None`. Includes expired records.
+    /// Returns the first record with this key in `index`, or the record with this primary key if
+    /// `index` is `None`. Includes expired records.
     pub(crate) fn find_in<T: Stored>(
         &self,
         index: Option<u8>,
@@ -241,9 +245,9 @@ impl Records {
         Ok(found.into_iter().next())
     }
 
-    /// Returns up to `limit` records after a cursor, ordered by key or by an index, along with the next
-    /// cursor. Only an empty page has no cursor, which marks the end. Expired records are included until they
-    /// are removed.
+    /// Returns up to `limit` records after a cursor, ordered by key or by an index, along with the
+    /// next cursor. Only an empty page has no cursor, which marks the end. Expired records are
+    /// included until they are removed.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -268,8 +272,8 @@ impl Records {
         Ok((records, next))
     }
 
-    /// Like [`Records::page`], but omits versions and expired records. A page may therefore be empty even if
-    /// more pages follow.
+    /// Like [`Records::page`], but omits versions and expired records. A page may therefore be
+    /// empty even if more pages follow.
     pub(crate) fn list<T: Stored>(
         &self,
         index: Option<u8>,
@@ -287,8 +291,8 @@ impl Records {
         })
     }
 
-    /// Iterates over the records of a range, which are read `batch_size` at a time. Fails with the same
-    /// errors as [`Records::page`].
+    /// Iterates over the records of a range, which are read `batch_size` at a time. Fails with the
+    /// same errors as [`Records::page`].
     pub(crate) fn scan<T: Stored>(
         &self,
         index: Option<u8>,
@@ -355,8 +359,9 @@ impl Records {
     /// Commits `changes` atomically and durably.
     ///
     /// # Errors
-    /// `Conflict` if a record has changed since it was read, in which case the caller should read it again,
-    /// as with [`retry`](crate::retry). `Exists` if a uniqueness constraint is violated; catalog errors.
+    /// `Conflict` if a record has changed since it was read, in which case the caller should read
+    /// it again, as with [`retry`](crate::retry). `Exists` if a uniqueness constraint is violated;
+    /// catalog errors.
     pub fn commit(&self, changes: RecordChanges) -> Result<()> {
         self.commit_with(changes, Durability::Power)
     }
@@ -376,8 +381,8 @@ impl Records {
         });
         self.changed_transfers_log.record(transfers);
         if affects_access {
-            // Invalidate the caches even after an error, because a commit that failed to become durable may
-            // still be visible.
+            // Invalidate the caches even after an error, because a commit that failed to become
+            // durable may still be visible.
             self.access_version.fetch_add(1, Ordering::Release);
             self.access_notifications.send_replace(());
         }
@@ -385,15 +390,15 @@ impl Records {
             .as_ref()
             .is_ok_and(|committed| !committed.changes.is_empty())
         {
-            // Followers of a project's change feed wait for notifications from that project's drive or from
-            // `home`.
+            // Followers of a project's change feed wait for notifications from that project's drive
+            // or from `home`.
             self.home.subscribers().notify_records();
         }
         outcome.map(drop)
     }
 
-    /// Returns the preconditions and operations of `changes` without committing them, so that the caller can
-    /// combine them with other operations, such as changes to files.
+    /// Returns the preconditions and operations of `changes` without committing them, so that the
+    /// caller can combine them with other operations, such as changes to files.
     pub(crate) fn commit_parts(&self, changes: RecordChanges) -> (Vec<Expect>, Vec<Op>) {
         changes.into_parts(|event| self.audit_entry(event, self.home.now()))
     }
@@ -432,8 +437,8 @@ impl Records {
             .0)
     }
 
-    /// Removes a batch of expired records from `table`, which must be a table that no other records depend
-    /// on. Returns false if more may remain.
+    /// Removes a batch of expired records from `table`, which must be a table that no other records
+    /// depend on. Returns false if more may remain.
     ///
     /// # Errors
     /// `Conflict` if a record was replaced concurrently; catalog errors.
@@ -476,9 +481,9 @@ impl Records {
         RecordRange::Below(sortable_time(self.home.retention().accepted_now()).to_vec())
     }
 
-    /// Returns a version for cache invalidation. It increases with every change to accounts, tokens,
-    /// sessions, projects, members or share links, before the change is acknowledged. A value read after this
-    /// call remains current for as long as the version is unchanged.
+    /// Returns a version for cache invalidation. It increases with every change to accounts,
+    /// tokens, sessions, projects, members or share links, before the change is acknowledged. A
+    /// value read after this call remains current for as long as the version is unchanged.
     ///
     /// Only this process's changes are counted, since no other process has the data directory open.
     pub fn access_version(&self) -> u64 {

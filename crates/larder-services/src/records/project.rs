@@ -1,13 +1,13 @@
-//! Project and member records, which `projects` and `members` maintain. Each project's files live in a
-//! separate catalog.
+//! Project and member records, which `projects` and `members` maintain. Each project's files live
+//! in a separate catalog.
 
 use super::{Stored, UnknownFields, sortable_time};
 use larder_core::{NodeId, ProjectNumber, Role, Timestamp};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
-/// A project. This record also guards the membership: every member change checks and rewrites it, so that the
-/// project always keeps an owner.
+/// A project. This record also guards the membership: every member change checks and rewrites it,
+/// so that the project always keeps an owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProjectRecord {
     /// The project number, which is the record's key.
@@ -16,8 +16,8 @@ pub struct ProjectRecord {
     pub id: String,
     /// The project name.
     pub name: String,
-    /// The owner whose quota the project's files count against. `None` for `home` and projects split from
-    /// it. Also `None` if the payer was removed and no other owner has taken over yet.
+    /// The owner whose quota the project's files count against. `None` for `home` and projects
+    /// split from it. Also `None` if the payer was removed and no other owner has taken over yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub payer: Option<String>,
     /// The project's quota in bytes.
@@ -45,10 +45,12 @@ pub struct ProjectRecord {
     /// The user for whom this was created as a private project.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) created_for: Option<String>,
-    /// The folder that is being turned into this project. The project is hidden until that is finished.
+    /// The folder that is being turned into this project. The project is hidden until that is
+    /// finished.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) split_from: Option<SplitSource>,
-    /// The path of the folder on the server that this project shows in place. Such a project is read-only.
+    /// The path of the folder on the server that this project shows in place. Such a project is
+    /// read-only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shown_folder: Option<String>,
     /// Fields that this release does not know.
@@ -127,12 +129,14 @@ impl ProjectRecord {
         }
     }
 
-    /// Returns true for a user's private project, unless it has been shared or given to someone else.
+    /// Returns true for a user's private project, unless it has been shared or given to someone
+    /// else.
     pub fn is_private(&self) -> bool {
         self.created_for.is_some() && self.created_for == self.payer && self.members == 1
     }
 
-    /// Returns true if no caller may see the project, because it is being purged or is not complete yet.
+    /// Returns true if no caller may see the project, because it is being purged or is not complete
+    /// yet.
     pub fn is_hidden(&self) -> bool {
         self.is_purged || self.split_from.is_some()
     }
@@ -142,8 +146,8 @@ impl ProjectRecord {
         number.0.to_be_bytes().to_vec()
     }
 
-    /// Updates the member and owner counts after a user's role changes. A role of `None` means that the user
-    /// is not a member.
+    /// Updates the member and owner counts after a user's role changes. A role of `None` means that
+    /// the user is not a member.
     pub(crate) fn update_counts(&mut self, before: Option<Role>, after: Option<Role>) {
         let is_owner = |role: Option<Role>| u64::from(role == Some(Role::Owner));
         self.owners = (self.owners + is_owner(after)).saturating_sub(is_owner(before));

@@ -1,5 +1,5 @@
-//! The schedule record, including its current and last run. The `schedules` module starts and finishes runs,
-//! and computes when the next one is due.
+//! The schedule record, including its current and last run. The `schedules` module starts and
+//! finishes runs, and computes when the next one is due.
 
 use super::{Stored, UnknownFields, sortable_time};
 use jiff::tz::TimeZone;
@@ -9,11 +9,11 @@ use larder_rest_proto::{Resolution, RunOutcome, ServerTask};
 use larder_store::catalog::RecordTable;
 use serde::{Deserialize, Serialize};
 
-/// The maximum recorded length of a run's error, in bytes of JSON. An audit log page has up to 1,000 runs and
-/// must fit in 2 MiB.
+/// The maximum recorded length of a run's error, in bytes of JSON. An audit log page has up to
+/// 1,000 runs and must fit in 2 MiB.
 const MAX_ERROR_BYTES: usize = 512;
-/// The maximum recorded size of a run's statistics, in bytes of JSON. An audit report that covers every kind
-/// of event takes 900.
+/// The maximum recorded size of a run's statistics, in bytes of JSON. An audit report that covers
+/// every kind of event takes 900.
 const MAX_COUNTS_BYTES: usize = 1024;
 
 /// The task of a schedule.
@@ -51,7 +51,8 @@ pub struct Schedule {
     pub user: String,
     /// The task to run.
     pub task: ScheduledTask,
-    /// When the schedule runs, or `None` if the device watches its folder and syncs on every change.
+    /// When the schedule runs, or `None` if the device watches its folder and syncs on every
+    /// change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timing: Option<Timing>,
     /// The name of the time zone, such as `Europe/Berlin`.
@@ -61,8 +62,8 @@ pub struct Schedule {
     pub created_at: Timestamp,
     /// False if the schedule is disabled.
     pub is_enabled: bool,
-    /// The time of the next run. For a watched folder, this is when the device should start watching, or
-    /// `None` while it is watching.
+    /// The time of the next run. For a watched folder, this is when the device should start
+    /// watching, or `None` while it is watching.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next_run: Option<Timestamp>,
     /// All runs due up to this time have been started.
@@ -84,8 +85,8 @@ pub struct Schedule {
 /// A run that has started and not yet finished.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ScheduledRun {
-    /// The ID of the lease, which the runner (the device or server that executes the run) sends with each
-    /// report. `None` while the run waits for another attempt.
+    /// The ID of the lease, which the runner (the device or server that executes the run) sends
+    /// with each report. `None` while the run waits for another attempt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "lease")]
     pub lease_id: Option<String>,
@@ -109,7 +110,8 @@ pub struct LastRun {
     pub outcome: RunOutcome,
 }
 
-/// Returns the outcome, truncated to the size limits of a record, because devices may send larger outcomes.
+/// Returns the outcome, truncated to the size limits of a record, because devices may send larger
+/// outcomes.
 pub(crate) fn truncate_outcome(outcome: &RunOutcome) -> RunOutcome {
     let mut bytes = 0;
     let counts = outcome.counts.iter().take_while(|count| {
@@ -162,15 +164,15 @@ impl Schedule {
     /// The index of schedules by runner and due time.
     pub(crate) const BY_RUNNER: u8 = 1;
 
-    /// Returns the key prefix in [`Schedule::BY_RUNNER`] for a device, or for the server. Ids of devices
-    /// contain no NUL.
+    /// Returns the key prefix in [`Schedule::BY_RUNNER`] for a device, or for the server. Ids of
+    /// devices contain no NUL.
     pub(crate) fn runner_prefix(device: Option<&str>) -> Vec<u8> {
         [device.unwrap_or_default().as_bytes(), &[0]].concat()
     }
 
-    /// Returns when the schedule next needs attention: the time of the next run or attempt, or the end of the
-    /// current lease, after which the runner is considered lost. Returns `None` for a disabled schedule, and
-    /// for one without further runs.
+    /// Returns when the schedule next needs attention: the time of the next run or attempt, or the
+    /// end of the current lease, after which the runner is considered lost. Returns `None` for a
+    /// disabled schedule, and for one without further runs.
     pub(crate) fn due_at(&self) -> Option<Timestamp> {
         let current_run = self
             .current_run
@@ -179,14 +181,14 @@ impl Schedule {
         current_run.or(self.next_run).filter(|_| self.is_enabled)
     }
 
-    /// Returns the schedule's time zone. Falls back to UTC if this machine no longer knows the zone, so that
-    /// the schedule still runs.
+    /// Returns the schedule's time zone. Falls back to UTC if this machine no longer knows the
+    /// zone, so that the schedule still runs.
     pub(crate) fn zone(&self) -> TimeZone {
         TimeZone::get(&self.time_zone).unwrap_or(TimeZone::UTC)
     }
 
-    /// Returns the times of the next `count` runs. The list is empty if the schedule is disabled, or if the
-    /// device watches its folder instead.
+    /// Returns the times of the next `count` runs. The list is empty if the schedule is disabled,
+    /// or if the device watches its folder instead.
     pub fn next_runs(&self, count: usize) -> Vec<Timestamp> {
         let Some(timing) = self.timing.as_ref().filter(|_| self.is_enabled) else {
             return Vec::new();

@@ -18,11 +18,12 @@ pub struct BrowserSession {
     pub id: String,
     /// The user who is logged in.
     pub user: String,
-    /// The [fingerprint](BrowserSession::password_fingerprint) of the user's password. Changing the password
-    /// revokes the session.
+    /// The [fingerprint](BrowserSession::password_fingerprint) of the user's password. Changing the
+    /// password revokes the session.
     #[serde(rename = "password")]
     pub(crate) password_fingerprint: String,
-    /// The ID of the linked identity that the user logged in with, if any. Unlinking it revokes the session.
+    /// The ID of the linked identity that the user logged in with, if any. Unlinking it revokes the
+    /// session.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "identity")]
     pub(crate) identity_id: Option<String>,
@@ -30,7 +31,8 @@ pub struct BrowserSession {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "passkey")]
     pub(crate) passkey_id: Option<String>,
-    /// True if the session was created from a login link, which does not count as recent authentication.
+    /// True if the session was created from a login link, which does not count as recent
+    /// authentication.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_from_link: bool,
     /// When the user logged in.
@@ -52,8 +54,8 @@ impl BrowserSession {
     /// The index of sessions by user.
     pub(crate) const BY_USER: u8 = 0;
 
-    /// Returns the CSRF token, which this server's pages send with every request that changes something.
-    /// Other sites cannot know it.
+    /// Returns the CSRF token, which this server's pages send with every request that changes
+    /// something. Other sites cannot know it.
     pub fn csrf_token(&self) -> String {
         URL_SAFE_NO_PAD.encode(blake3::derive_key(
             "larder 2026 CSRF tokens of sessions",
@@ -66,8 +68,9 @@ impl BrowserSession {
         blake3::hash(account.password_hash.as_bytes()).to_string()
     }
 
-    /// Returns true if the session is valid for the current state of `account`: the user can log in, the
-    /// password is unchanged, and the linked identity or passkey that created the session still exists.
+    /// Returns true if the session is valid for the current state of `account`: the user can log
+    /// in, the password is unchanged, and the linked identity or passkey that created the session
+    /// still exists.
     pub(crate) fn is_valid_for(&self, account: &Account) -> bool {
         let is_linked = |id: &String| account.identities.iter().any(|linked| linked.id == *id);
         self.user == account.name

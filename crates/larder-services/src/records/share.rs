@@ -1,5 +1,5 @@
-//! The share link record. `shares` decides what a link gives access to. The number of files uploaded through
-//! a link is stored in the project's catalog.
+//! The share link record. `shares` decides what a link gives access to. The number of files
+//! uploaded through a link is stored in the project's catalog.
 
 use super::{MemberRecord, Stored, Token, UnknownFields};
 use larder_core::{NodeId, ProjectNumber, Timestamp};
@@ -23,11 +23,12 @@ pub struct ShareLink {
     pub node: NodeId,
     /// The kind of access.
     pub kind: ShareKind,
-    /// The member who created the link. The link only works while this user may share the project's files.
+    /// The member who created the link. The link only works while this user may share the project's
+    /// files.
     #[serde(rename = "by")]
     pub creator: String,
-    /// The secret, encrypted for this link, so that its creator can copy it again. `None` for links created
-    /// by an older release.
+    /// The secret, encrypted for this link, so that its creator can copy it again. `None` for links
+    /// created by an older release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "sealed")]
     pub(crate) encrypted_secret: Option<String>,
@@ -48,11 +49,12 @@ pub struct ShareLink {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "files")]
     pub max_uploads: Option<u64>,
-    /// The total size of the files that can be uploaded through the link, in bytes. `None` means 10 GiB.
+    /// The total size of the files that can be uploaded through the link, in bytes. `None` means
+    /// 10 GiB.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_upload_bytes: Option<u64>,
-    /// Set for a parcel: a one-time link whose file is deleted when the link expires. Holds the file's
-    /// version, and the file is only deleted if it still has that version.
+    /// Set for a parcel: a one-time link whose file is deleted when the link expires. Holds the
+    /// file's version, and the file is only deleted if it still has that version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "parcel")]
     pub parcel_version: Option<u64>,
@@ -69,8 +71,8 @@ impl ShareLink {
     /// The index of share links by ID.
     pub(crate) const BY_ID: u8 = 1;
 
-    /// Returns the node that the link leads to in its project's catalog. A one-time link keeps its first
-    /// node.
+    /// Returns the node that the link leads to in its project's catalog. A one-time link keeps its
+    /// first node.
     pub fn current_node(&self, catalog: &dyn Catalog) -> larder_core::Result<NodeId> {
         if self.parcel_version.is_some() {
             Ok(self.node)
@@ -79,8 +81,8 @@ impl ShareLink {
         }
     }
 
-    /// Returns the key of the link with this secret, or `None` if the secret is malformed. Secrets have the
-    /// same format as tokens.
+    /// Returns the key of the link with this secret, or `None` if the secret is malformed. Secrets
+    /// have the same format as tokens.
     pub(crate) fn key_for_secret(secret: &str) -> Option<Vec<u8>> {
         Token::key_for_secret(secret)
     }
@@ -119,8 +121,8 @@ impl Stored for ShareLink {
     }
 }
 
-/// How often a share link was opened. It is a separate record, so that a visit does not invalidate the access
-/// cache.
+/// How often a share link was opened. It is a separate record, so that a visit does not invalidate
+/// the access cache.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkVisits {
     /// The key of the link.

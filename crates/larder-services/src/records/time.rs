@@ -4,17 +4,17 @@ use super::Records;
 use larder_core::{Result, Timestamp};
 
 impl Records {
-    /// Waits until all earlier commits are durable. Call this before a response that relies on another
-    /// request's commit, because that commit may still be waiting for the disk after its client has
-    /// disconnected.
+    /// Waits until all earlier commits are durable. Call this before a response that relies on
+    /// another request's commit, because that commit may still be waiting for the disk after its
+    /// client has disconnected.
     pub(crate) fn wait_durable(&self) -> Result<()> {
         self.home.chunks().sync()
     }
 
-    /// Returns the time against which tokens, sessions, invitations and links expire: the later of the wall
-    /// clock and the known time. After a server has been off for weeks, its wall clock is too far ahead of
-    /// the known time to be trusted. Anything that has expired according to the wall clock is then rejected,
-    /// but not yet removed.
+    /// Returns the time against which tokens, sessions, invitations and links expire: the later of
+    /// the wall clock and the known time. After a server has been off for weeks, its wall clock is
+    /// too far ahead of the known time to be trusted. Anything that has expired according to the
+    /// wall clock is then rejected, but not yet removed.
     pub(crate) fn latest_now(&self) -> Timestamp {
         self.clock.now().max(self.home.retention().known_now())
     }

@@ -91,8 +91,8 @@ fn decode_secret(secret: &str) -> Option<Vec<u8>> {
         .filter(|bytes| bytes.len() == SECRET_BYTES)
 }
 
-/// Returns the record key for a secret. Lookups by this key need not take constant time, because an attacker
-/// cannot choose the hash of a guess.
+/// Returns the record key for a secret. Lookups by this key need not take constant time, because an
+/// attacker cannot choose the hash of a guess.
 fn key(secret: &[u8]) -> Vec<u8> {
     blake3::hash(secret).as_bytes().to_vec()
 }
@@ -121,7 +121,8 @@ impl Stored for Token {
     }
 }
 
-/// The last use of a token. It is a separate record, so that a use does not invalidate the access cache.
+/// The last use of a token. It is a separate record, so that a use does not invalidate the access
+/// cache.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastUse {
     /// The key of the token.

@@ -1,5 +1,5 @@
-//! Transfer records and their event logs. `larder_policy::FileTransfer` implements the state machine, and
-//! `transfers` commits each record together with its log.
+//! Transfer records and their event logs. `larder_policy::FileTransfer` implements the state
+//! machine, and `transfers` commits each record together with its log.
 
 use super::audit::inverted_time;
 use super::{Stored, UnknownFields, Upload, sortable_time};
@@ -40,7 +40,8 @@ pub struct Transfer {
     /// The priority from 1 to 10, where 10 is the most urgent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub priority: Option<u8>,
-    /// The deadline after which the transfer fails even if it is making progress, if the requester set one.
+    /// The deadline after which the transfer fails even if it is making progress, if the requester
+    /// set one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "ends")]
     pub deadline: Option<Timestamp>,
@@ -86,14 +87,14 @@ impl Transfer {
         self.requested_hash.as_ref().or(self.hash.as_ref()).cloned()
     }
 
-    /// Returns the key of the transfer with this ID, or `None` if the ID is malformed. The format is the same
-    /// as for uploads.
+    /// Returns the key of the transfer with this ID, or `None` if the ID is malformed. The format
+    /// is the same as for uploads.
     pub(crate) fn key_for_id(id: &str) -> Option<Vec<u8>> {
         Upload::key_for_id(id)
     }
 
-    /// Returns the key prefix of a project's transfers in the index by project, or, with a state, in the
-    /// index by state.
+    /// Returns the key prefix of a project's transfers in the index by project, or, with a state,
+    /// in the index by state.
     pub(crate) fn project_prefix(project: ProjectNumber, state: Option<TransferState>) -> Vec<u8> {
         project
             .0
@@ -112,8 +113,8 @@ impl Transfer {
             .map(|number| ProjectNumber(u32::from_be_bytes(*number)))
     }
 
-    /// Returns the key prefix of a user's transfers in the by-user index. The format is the same as for
-    /// uploads.
+    /// Returns the key prefix of a user's transfers in the by-user index. The format is the same as
+    /// for uploads.
     pub(crate) fn user_prefix(user: &str) -> Vec<u8> {
         Upload::user_prefix(user)
     }

@@ -1,9 +1,9 @@
 //! Records for resumable uploads.
 //!
-//! An [`Upload`] is stored in the server's catalog, like all other records. Its [`Receipt`], which tracks how
-//! much has been received, and an [`UploadPart`] for each part are stored in the project's catalog. This lets
-//! one commit both publish the file and update the receipt, and tells garbage collection which project the
-//! chunks belong to.
+//! An [`Upload`] is stored in the server's catalog, like all other records. Its [`Receipt`], which
+//! tracks how much has been received, and an [`UploadPart`] for each part are stored in the
+//! project's catalog. This lets one commit both publish the file and update the receipt, and tells
+//! garbage collection which project the chunks belong to.
 
 use super::{Stored, UnknownFields, sortable_time};
 use larder_core::{ManifestRoot, NodeId, ProjectNumber, Timestamp, hex};
@@ -21,16 +21,16 @@ const RECEIPT_PREFIX: &[u8] = b"upload/";
 pub struct UploadedFile {
     /// The file.
     pub node: NodeId,
-    /// The version of the file with the uploaded content, for optimistic locking. If the file was changed
-    /// right after the upload, this is lower than the file's current version, so that the client cannot
-    /// overwrite the change.
+    /// The version of the file with the uploaded content, for optimistic locking. If the file was
+    /// changed right after the upload, this is lower than the file's current version, so that the
+    /// client cannot overwrite the change.
     pub version: u64,
     /// [`ManifestRoot::etag`] of the uploaded content.
     pub etag: String,
     /// True if the file did not exist before.
     pub is_new: bool,
-    /// True for a partial upload that was concatenated into this file. Only the concatenated upload is
-    /// reported in the change feed.
+    /// True for a partial upload that was concatenated into this file. Only the concatenated upload
+    /// is reported in the change feed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "is_joined")]
     pub is_concatenated: bool,
@@ -42,8 +42,8 @@ pub struct UploadedFile {
 pub enum UploadState {
     /// The upload accepts parts.
     Open,
-    /// The file has been published. A partial upload reaches this state when the file that it is concatenated
-    /// into is published.
+    /// The file has been published. A partial upload reaches this state when the file that it is
+    /// concatenated into is published.
     Published(UploadedFile),
     /// The upload is being removed, and is no longer visible to callers.
     Cancelled,
@@ -66,15 +66,16 @@ pub struct Upload {
     pub device: Option<String>,
     /// The size of the file.
     pub size_bytes: u64,
-    /// The size of every part except the last, for parts that may arrive in any order. 0 means that parts may
-    /// have any size but must arrive sequentially.
+    /// The size of every part except the last, for parts that may arrive in any order. 0 means that
+    /// parts may have any size but must arrive sequentially.
     #[serde(rename = "piece_bytes")]
     pub part_bytes: u64,
-    /// The SHA-256 or BLAKE3 hash of the file, in 64 lower-case hexadecimal digits, if the client knows it.
+    /// The SHA-256 or BLAKE3 hash of the file, in 64 lower-case hexadecimal digits, if the client
+    /// knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hash: Option<String>,
-    /// The file version that the upload replaces, or 0 if the file must not exist. `None` replaces any
-    /// version.
+    /// The file version that the upload replaces, or 0 if the file must not exist. `None` replaces
+    /// any version.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub if_version: Option<u64>,
     /// The modification time of the file, or `None` to use the time at which it is published.
@@ -86,8 +87,8 @@ pub struct Upload {
     /// The random token with which the client resumes the upload.
     #[serde(rename = "secret")]
     pub resume_token: String,
-    /// When the upload was last started, resumed or written to, accurate to a minute. Missing in uploads from
-    /// older releases.
+    /// When the upload was last started, resumed or written to, accurate to a minute. Missing in
+    /// uploads from older releases.
     #[serde(default)]
     #[serde(rename = "used")]
     pub last_used_at: Timestamp,
@@ -96,20 +97,22 @@ pub struct Upload {
     pub expires_at: Timestamp,
     /// The state of the upload.
     pub state: UploadState,
-    /// True if the parts are numbered and may have any size, as sent by Nextcloud clients. `metadata` then
-    /// holds the name under which the user looks up the upload.
+    /// True if the parts are numbered and may have any size, as sent by Nextcloud clients.
+    /// `metadata` then holds the name under which the user looks up the upload.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_numbered: bool,
-    /// True for a partial upload, which will be concatenated with others and is never published on its own.
+    /// True for a partial upload, which will be concatenated with others and is never published on
+    /// its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "is_part")]
     pub is_partial: bool,
-    /// The IDs of the partial uploads that make up the file, in order. Empty if the upload receives its own
-    /// parts.
+    /// The IDs of the partial uploads that make up the file, in order. Empty if the upload receives
+    /// its own parts.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "parts")]
     pub partial_ids: Vec<String>,
-    /// True for a guest's upload through a share link. `path` is then only a name in the shared folder.
+    /// True for a guest's upload through a share link. `path` is then only a name in the shared
+    /// folder.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_from_guest: bool,
     /// Fields that this release does not know.
@@ -138,8 +141,8 @@ impl Upload {
         hex::decode(id).filter(|key| key.len() == KEY_BYTES && hex::encode(key) == id)
     }
 
-    /// Returns the key prefix of a user's uploads in the `BY_LAST_USE` index. The prefix ends in NUL, which
-    /// names cannot contain, so it does not match a longer name.
+    /// Returns the key prefix of a user's uploads in the `BY_LAST_USE` index. The prefix ends in
+    /// NUL, which names cannot contain, so it does not match a longer name.
     pub(crate) fn user_prefix(user: &str) -> Vec<u8> {
         [user.as_bytes(), &[0]].concat()
     }
@@ -155,8 +158,8 @@ impl Upload {
         self.state == UploadState::Open
     }
 
-    /// Returns the quota reserved until the file is published. For a concatenated file, the partial uploads
-    /// hold the reservation.
+    /// Returns the quota reserved until the file is published. For a concatenated file, the partial
+    /// uploads hold the reservation.
     pub(crate) fn reserved_bytes(&self) -> u64 {
         if self.partial_ids.is_empty() {
             self.size_bytes
@@ -171,11 +174,12 @@ impl Upload {
         blake3::hash(&text).as_bytes().to_vec()
     }
 
-    /// Returns a hash that identifies the file and its destination, so that a client that restarts an upload
-    /// finds the earlier one. A concatenated file can be found even after it is published.
+    /// Returns a hash that identifies the file and its destination, so that a client that restarts
+    /// an upload finds the earlier one. A concatenated file can be found even after it is
+    /// published.
     ///
-    /// Returns `None` for sequential uploads, and if neither the file's hash nor its modification time is
-    /// known, because the file may have changed in between.
+    /// Returns `None` for sequential uploads, and if neither the file's hash nor its modification
+    /// time is known, because the file may have changed in between.
     pub(crate) fn resume_key(&self) -> Option<Vec<u8>> {
         if self.is_numbered {
             let name = self.metadata.as_deref().unwrap_or_default();
@@ -200,7 +204,8 @@ impl Upload {
         if !(is_concatenated || is_identifiable && self.is_open()) {
             return None;
         }
-        // Ignore the size, because the partial uploads that determine it are gone once the file is published.
+        // Ignore the size, because the partial uploads that determine it are gone once the file is
+        // published.
         let size_bytes = if is_concatenated { 0 } else { *size_bytes };
         let fields = (
             user,
@@ -284,9 +289,9 @@ impl Stored for Upload {
     }
 }
 
-/// The record in the project's catalog that tracks how much of an upload has been received, and which file
-/// was published. Every commit that changes the parts or publishes the file checks and rewrites this record,
-/// so concurrent commits conflict.
+/// The record in the project's catalog that tracks how much of an upload has been received, and
+/// which file was published. Every commit that changes the parts or publishes the file checks and
+/// rewrites this record, so concurrent commits conflict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Receipt {
     /// See [`Receipt::key_for`].

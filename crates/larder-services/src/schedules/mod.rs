@@ -1,7 +1,8 @@
-//! Creates, lists, updates and removes schedules. `runs` hands each run to the device or server that executes
-//! it.
+//! Creates, lists, updates and removes schedules. `runs` hands each run to the device or server
+//! that executes it.
 //!
-//! The time of the next run is stored, and recomputed if the clock is set back or the time zone rules change.
+//! The time of the next run is stored, and recomputed if the clock is set back or the time zone
+//! rules change.
 
 mod runs;
 
@@ -33,7 +34,8 @@ const CLOCK_SETBACK_TOLERANCE_NS: i64 = HOUR_NS;
 pub struct ScheduleSpec {
     /// The task to run.
     pub task: ScheduledTask,
-    /// When the schedule runs, or `None` if the device watches its folder and syncs on every change.
+    /// When the schedule runs, or `None` if the device watches its folder and syncs on every
+    /// change.
     pub timing: Option<Timing>,
     /// The name of the time zone, such as `Europe/Berlin`.
     pub time_zone: String,
@@ -84,9 +86,9 @@ impl Schedules {
     /// Prepares a new schedule for the caller's user or for the server.
     ///
     /// # Errors
-    /// `Invalid` for an unknown time zone, a bad path, or a server task without a time; `NotFound` if the
-    /// user has no such device; `Denied` for a server task if `caller` is not an admin, or if there are
-    /// already 100 schedules; catalog errors.
+    /// `Invalid` for an unknown time zone, a bad path, or a server task without a time; `NotFound`
+    /// if the user has no such device; `Denied` for a server task if `caller` is not an admin, or
+    /// if there are already 100 schedules; catalog errors.
     pub fn create(&self, caller: &Caller, spec: &ScheduleSpec) -> Result<Prepared<Schedule>> {
         self.require_manager(caller)?;
         let ScheduleSpec {
@@ -108,7 +110,8 @@ impl Schedules {
         let user = match &task {
             ScheduledTask::Sync(folders) => {
                 check_paths(folders)?;
-                // These preconditions prevent creating a schedule for a device or user that is being removed.
+                // These preconditions prevent creating a schedule for a device or user that is
+                // being removed.
                 let device = self.managed_device(caller, &folders.device)?;
                 changes.require_unchanged(&device);
                 changes.require_unchanged(&self.records.user(&device.record.user)?);
@@ -163,12 +166,12 @@ impl Schedules {
             .ok_or_else(|| Error::not_found(format!("you have no device {id}")))
     }
 
-    /// Returns a page of schedules, in no particular order: the server's own if `for_server` is true, and
-    /// otherwise the schedules that the caller manages.
+    /// Returns a page of schedules, in no particular order: the server's own if `for_server` is
+    /// true, and otherwise the schedules that the caller manages.
     ///
     /// # Errors
-    /// `Denied` for the server's schedules if the caller is not an admin; `Corrupt` for a damaged record;
-    /// catalog errors.
+    /// `Denied` for the server's schedules if the caller is not an admin; `Corrupt` for a damaged
+    /// record; catalog errors.
     pub fn list(
         &self,
         caller: &Caller,
@@ -209,7 +212,8 @@ impl Schedules {
         visible.ok_or_else(|| Error::not_found(format!("there is no schedule {id}")))
     }
 
-    /// Enables or disables a schedule. Disabling it also cancels its run. Returns the changed schedule.
+    /// Enables or disables a schedule. Disabling it also cancels its run. Returns the changed
+    /// schedule.
     ///
     /// # Errors
     /// `NotFound` for an unknown schedule, or one that belongs to another user; catalog errors.
@@ -249,8 +253,8 @@ impl Schedules {
         })
     }
 
-    /// Prepares an immediate run of a schedule, even outside its time window. Changes nothing if the schedule
-    /// is already running.
+    /// Prepares an immediate run of a schedule, even outside its time window. Changes nothing if
+    /// the schedule is already running.
     ///
     /// # Errors
     /// Errors from [`Schedules::set_enabled`]; `Denied` if the schedule is disabled.
@@ -350,8 +354,9 @@ impl Schedules {
             .any(|stored| stored.record.is_enabled && stored.record.task == wanted))
     }
 
-    /// Recomputes the next run of every schedule, and removes the schedules of devices that no longer exist.
-    /// Call this after the clock has been set back. [`crate::Services::sweep`] also calls it.
+    /// Recomputes the next run of every schedule, and removes the schedules of devices that no
+    /// longer exist. Call this after the clock has been set back. [`crate::Services::sweep`] also
+    /// calls it.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -393,8 +398,8 @@ fn enable(schedule: Schedule, now: Timestamp) -> Schedule {
         next_run: Some(now),
         ..schedule
     };
-    // A watched folder keeps `now` as its next run. For any other schedule, the next run is computed from its
-    // timing.
+    // A watched folder keeps `now` as its next run. For any other schedule, the next run is
+    // computed from its timing.
     runs::with_next_run(schedule, now)
 }
 

@@ -1,9 +1,9 @@
-//! Assigns due runs to runners, and records their results. A runner is the device or server that executes a
-//! run.
+//! Assigns due runs to runners, and records their results. A runner is the device or server that
+//! executes a run.
 //!
-//! A runner claims a run with a five-minute lease, which its reports renew. This ensures that a run never has
-//! two runners, and is retried if its runner dies. Missed runs are coalesced, so a device that slept for a
-//! week runs the schedule only once.
+//! A runner claims a run with a five-minute lease, which its reports renew. This ensures that a run
+//! never has two runners, and is retried if its runner dies. Missed runs are coalesced, so a device
+//! that slept for a week runs the schedule only once.
 
 use super::{CLOCK_SETBACK_TOLERANCE_NS, Schedules};
 use crate::callers::{Caller, SERVER};
@@ -67,9 +67,9 @@ pub struct RunReport {
 }
 
 impl Schedules {
-    /// Claims the next run that is due: for the calling device, or for the server itself if `caller` is
-    /// `None`. This only reads the first entries of an index, so its cost does not depend on the number of
-    /// schedules.
+    /// Claims the next run that is due: for the calling device, or for the server itself if
+    /// `caller` is `None`. This only reads the first entries of an index, so its cost does not
+    /// depend on the number of schedules.
     ///
     /// # Errors
     /// `Invalid` for a caller that is not a device; `Corrupt` for a damaged record; catalog errors.
@@ -83,8 +83,9 @@ impl Schedules {
         Ok(RunClaim::default())
     }
 
-    /// Tries to claim a run of the schedule that is due first. Returns `None` if that schedule was postponed
-    /// or its run was given up, in which case the caller should try again with the next schedule.
+    /// Tries to claim a run of the schedule that is due first. Returns `None` if that schedule was
+    /// postponed or its run was given up, in which case the caller should try again with the next
+    /// schedule.
     fn try_claim(&self, caller: Option<&Caller>, device: Option<&str>) -> Result<Option<RunClaim>> {
         let range = RecordRange::StartsWith(Schedule::runner_prefix(device));
         let (found, _) =
@@ -105,8 +106,8 @@ impl Schedules {
             current_run,
             ..
         } = &stored.record;
-        // Postpone the run if it is outside the schedule's time window. This does not apply to a run that has
-        // already begun, or that a user has triggered.
+        // Postpone the run if it is outside the schedule's time window. This does not apply to a
+        // run that has already begun, or that a user has triggered.
         if current_run.is_none() {
             let rescheduled = with_next_run(stored.record.clone(), now);
             if rescheduled.next_run.is_none_or(|next| next > now) {
@@ -169,8 +170,8 @@ impl Schedules {
     /// Records the report of a runner about its run.
     ///
     /// # Errors
-    /// `NotFound` if the runner has to stop: the run was canceled, took too long, or has another runner;
-    /// errors from [`Schedules::claim_run`].
+    /// `NotFound` if the runner has to stop: the run was canceled, took too long, or has another
+    /// runner; errors from [`Schedules::claim_run`].
     pub fn report_run(&self, caller: Option<&Caller>, id: &str, report: &RunReport) -> Result<()> {
         let device = runner_device(caller)?;
         let outcome = crate::records::truncate_outcome(&report.outcome);
@@ -237,7 +238,8 @@ impl Schedules {
         self.store_schedule(&schedule, version, changes, Durability::Process)
     }
 
-    /// Finishes an attempt. This also finishes the run, unless the attempt failed and will be retried.
+    /// Finishes an attempt. This also finishes the run, unless the attempt failed and will be
+    /// retried.
     fn finish_attempt(
         &self,
         caller: Option<&Caller>,
@@ -254,8 +256,8 @@ impl Schedules {
         };
         let now = self.clock.now();
         let max_delay_ns = i64::try_from(MAX_RETRY_DELAY.as_nanos()).unwrap_or(i64::MAX);
-        // If the folder has been watched for a long time, treat this failure as unrelated to the previous
-        // one.
+        // If the folder has been watched for a long time, treat this failure as unrelated to the
+        // previous one.
         let resets_failures =
             schedule.timing.is_none() && now > add_ns(run.started_at, max_delay_ns);
         let failures = if resets_failures { 1 } else { run.failures + 1 };
@@ -271,8 +273,8 @@ impl Schedules {
             });
         } else {
             if schedule.timing.is_none() {
-                // If the device stopped watching without an error, it resumes as soon as it restarts.
-                // Otherwise, it waits for the maximum retry delay.
+                // If the device stopped watching without an error, it resumes as soon as it
+                // restarts. Otherwise, it waits for the maximum retry delay.
                 let was_stopped = outcome.error.is_none() && may_retry;
                 schedule.next_run = Some(if was_stopped {
                     now
@@ -323,7 +325,8 @@ pub(super) fn with_next_run(mut schedule: Schedule, now: Timestamp) -> Schedule 
     schedule
 }
 
-/// Returns the time of the first run that has not started. A missed run waits until its window opens again.
+/// Returns the time of the first run that has not started. A missed run waits until its window
+/// opens again.
 fn next_run(schedule: &Schedule, timing: &Timing, now: Timestamp) -> Option<Timestamp> {
     let zone = schedule.zone();
     let next = timing.next_after(schedule.started_up_to, &zone)?;
@@ -331,9 +334,9 @@ fn next_run(schedule: &Schedule, timing: &Timing, now: Timestamp) -> Option<Time
     Some(if opening > now { opening } else { next })
 }
 
-/// Adds an audit event to `changes` which records that `caller` canceled a schedule's current run or pending
-/// retry. Returns the run's result, or `None` if there is nothing to cancel. Watched folders are skipped,
-/// because the device has already reported its work.
+/// Adds an audit event to `changes` which records that `caller` canceled a schedule's current run
+/// or pending retry. Returns the run's result, or `None` if there is nothing to cancel. Watched
+/// folders are skipped, because the device has already reported its work.
 pub(super) fn audit_cancellation(
     caller: &Caller,
     schedule: &Schedule,
@@ -353,8 +356,8 @@ pub(super) fn audit_cancellation(
             },
         }
     } else {
-        // The run is waiting for an attempt. Report the last failed attempt, or nothing if a user has just
-        // triggered the run and no attempt has been made.
+        // The run is waiting for an attempt. Report the last failed attempt, or nothing if a user
+        // has just triggered the run and no attempt has been made.
         schedule.last_run.clone().filter(|_| run.failures > 0)?
     };
     changes.audit(run_event(Some(caller), &schedule.id, &last_run.outcome));

@@ -1,7 +1,8 @@
-//! Limits how much offloaded data the visitors of a link can make the server download from the backup.
+//! Limits how much offloaded data the visitors of a link can make the server download from the
+//! backup.
 //!
-//! Like the counter of received bytes, the budget is kept only in memory, because visitors cannot restart the
-//! server. See `docs/design/users.md`.
+//! Like the counter of received bytes, the budget is kept only in memory, because visitors cannot
+//! restart the server. See `docs/design/users.md`.
 
 use larder_core::{Error, ErrorCode, ErrorKind, Node};
 use larder_drive::{Drive, FetchMeter, FolderSize};

@@ -1,11 +1,11 @@
 //! Publishes files uploaded through a share link, up to the link's limits on files and bytes.
 //!
-//! The link is stored in the server's catalog, but its counters are in the project's catalog, so that one
-//! commit can both add a file and count it.
+//! The link is stored in the server's catalog, but its counters are in the project's catalog, so
+//! that one commit can both add a file and count it.
 //!
-//! Uploads that are never published also take up space, on the disk until garbage collection and in the
-//! backup for its whole retention. A second counter therefore limits all bytes that a link receives. It is
-//! kept only in memory, because visitors cannot restart the server.
+//! Uploads that are never published also take up space, on the disk until garbage collection and in
+//! the backup for its whole retention. A second counter therefore limits all bytes that a link
+//! receives. It is kept only in memory, because visitors cannot restart the server.
 
 use super::ShareLinks;
 use crate::records::{GuardRecord, Precondition, RecordChanges, ShareLink, Stored};
@@ -17,11 +17,11 @@ use larder_store::{Durability, Op};
 pub(super) const DEFAULT_FILE_LIMIT: u64 = 10_000;
 /// The default limit on the total size of the files uploaded through a link, in bytes.
 const DEFAULT_BYTE_LIMIT: u64 = 10 << 30;
-/// How many times its byte limit a link may receive, including unfinished and aborted uploads. This leaves
-/// room to retry the largest possible file twice.
+/// How many times its byte limit a link may receive, including unfinished and aborted uploads. This
+/// leaves room to retry the largest possible file twice.
 const RECEIVE_LIMIT_FACTOR: u64 = 3;
-/// How many uploads and parts a link may record, in addition to those that its limits call for. This leaves
-/// room for broken connections on a link with low limits.
+/// How many uploads and parts a link may record, in addition to those that its limits call for.
+/// This leaves room for broken connections on a link with low limits.
 const SPARE_RECORDS: u64 = 1000;
 /// The smallest average part size with which guests are sure to reach a link's byte limit.
 const MIN_AVERAGE_PART_BYTES: u64 = 1 << 20;
@@ -31,7 +31,8 @@ const MIN_AVERAGE_PART_BYTES: u64 = 1 << 20;
 pub(super) struct Received {
     /// The bytes of file content.
     bytes: u64,
-    /// The number of resumable uploads and of their parts. Each costs a commit, however small it is.
+    /// The number of resumable uploads and of their parts. Each costs a commit, however small it
+    /// is.
     records: u64,
 }
 
@@ -39,8 +40,8 @@ impl ShareLinks {
     /// Checks that a link has room for a resumable upload.
     ///
     /// # Errors
-    /// `Denied` if the link accepts no more files; `TooLarge` if the file exceeds the bytes that the link has
-    /// left; errors from [`ShareLinks::open_for_upload`].
+    /// `Denied` if the link accepts no more files; `TooLarge` if the file exceeds the bytes that
+    /// the link has left; errors from [`ShareLinks::open_for_upload`].
     pub(crate) fn admit_upload(&self, link: &ShareLink, size_bytes: u64) -> Result<()> {
         let target = self.open_for_upload(link)?;
         if target.upload_bytes_left == 0 {
@@ -76,8 +77,8 @@ impl ShareLinks {
         Ok(())
     }
 
-    /// Counts `bytes` of file content that a link is about to store. Returns false, and counts nothing, if
-    /// the link has received too much.
+    /// Counts `bytes` of file content that a link is about to store. Returns false, and counts
+    /// nothing, if the link has received too much.
     pub fn count_received(&self, link: &ShareLink, bytes: u64) -> bool {
         let mut received = self.received.lock();
         let total = &mut received.entry(link.id.clone()).or_default().bytes;
@@ -88,12 +89,13 @@ impl ShareLinks {
         fits
     }
 
-    /// Publishes a file uploaded through a link, as [`FinalizedUpload::publish_with_unique_name`] does, and
-    /// counts it. Returns the file's name, which never starts with a dot.
+    /// Publishes a file uploaded through a link, as [`FinalizedUpload::publish_with_unique_name`]
+    /// does, and counts it. Returns the file's name, which never starts with a dot.
     ///
     /// # Errors
-    /// `Denied` if the link has reached its file limit; `TooLarge` if the file exceeds the bytes that the
-    /// link has left; errors from [`FinalizedUpload::publish_with_unique_name`] and the catalog.
+    /// `Denied` if the link has reached its file limit; `TooLarge` if the file exceeds the bytes
+    /// that the link has left; errors from [`FinalizedUpload::publish_with_unique_name`] and the
+    /// catalog.
     pub fn publish_upload(
         &self,
         link: &ShareLink,
@@ -104,8 +106,8 @@ impl ShareLinks {
         self.publish_upload_with(link, content, actor, target, |_| Vec::new())
     }
 
-    /// Like [`ShareLinks::publish_upload`], but also commits the operations that `extra_ops` returns for the
-    /// new file.
+    /// Like [`ShareLinks::publish_upload`], but also commits the operations that `extra_ops`
+    /// returns for the new file.
     pub(crate) fn publish_upload_with(
         &self,
         link: &ShareLink,
@@ -213,8 +215,8 @@ pub(crate) fn over_upload_limit() -> Error {
     )
 }
 
-/// Replaces a leading dot with an underscore. Dotfiles are hidden, and applications read settings from some
-/// of them, so visitors must not be able to create them.
+/// Replaces a leading dot with an underscore. Dotfiles are hidden, and applications read settings
+/// from some of them, so visitors must not be able to create them.
 fn without_leading_dot(name: Name) -> Name {
     match name.as_bytes() {
         [b'.', rest @ ..] => Name::new([b"_", rest].concat()).unwrap_or(name),

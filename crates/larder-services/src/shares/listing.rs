@@ -8,13 +8,13 @@ use larder_core::{DrivePath, Result, Role, existing};
 use larder_rest_proto::{Share, time};
 use larder_store::catalog::{RecordCursor, RecordRange};
 
-/// A page of share links is cut short once its paths exceed this many bytes in total. A single path can be
-/// 512 KiB.
+/// A page of share links is cut short once its paths exceed this many bytes in total. A single path
+/// can be 512 KiB.
 const MAX_PATH_BYTES_PER_PAGE: usize = 64 << 10;
 
 impl ShareLinks {
-    /// Returns a page of a project's unexpired share links, sorted by creator. A page with long paths may be
-    /// shorter than `limit`.
+    /// Returns a page of a project's unexpired share links, sorted by creator. A page with long
+    /// paths may be shorter than `limit`.
     ///
     /// # Errors
     /// Errors from [`authorize`]; `NotFound` for an unknown project; store errors.
@@ -115,8 +115,8 @@ impl ShareLinks {
                     next: page.next,
                 });
             }
-            // The page was cut short. Read it again with the smaller limit, so that the cursor points just
-            // past the last link returned.
+            // The page was cut short. Read it again with the smaller limit, so that the cursor
+            // points just past the last link returned.
             limit = items.len();
         }
     }

@@ -1,9 +1,9 @@
-//! Share links, which give people without an account access to a file or folder.
-//! This module creates and removes links. `listing` lists them, `update` updates them, `target` resolves
-//! their targets, `incoming` publishes uploaded files, and `parcels` removes expired links.
-//! A link only works while its creator may share the project's files. When a member leaves the project, their
-//! links are removed, so that a later user with the same name cannot inherit them.
-//! See `docs/decisions/0192-share-links-follow-their-creator.md`.
+//! Share links, which give people without an account access to a file or folder. This module
+//! creates and removes links. `listing` lists them, `update` updates them, `target` resolves their
+//! targets, `incoming` publishes uploaded files, and `parcels` removes expired links. A link only
+//! works while its creator may share the project's files. When a member leaves the project, their
+//! links are removed, so that a later user with the same name cannot inherit them. See
+//! `docs/decisions/0192-share-links-follow-their-creator.md`.
 
 mod fetch_budget;
 mod incoming;
@@ -79,12 +79,13 @@ impl ShareLinks {
         })
     }
 
-    /// Prepares a new share link. Returns the link and its secret, which only the creator can retrieve again.
+    /// Prepares a new share link. Returns the link and its secret, which only the creator can
+    /// retrieve again.
     ///
     /// # Errors
-    /// Errors from [`authorize`]; `NotFound` for an unknown project or path; `Invalid` for an expiry in the
-    /// past, a bad password, an upload link to a file, or a limit that allows nothing;
-    /// `Denied` if the project has 1,000 links; store errors.
+    /// Errors from [`authorize`]; `NotFound` for an unknown project or path; `Invalid` for an
+    /// expiry in the past, a bad password, an upload link to a file, or a limit that allows
+    /// nothing; `Denied` if the project has 1,000 links; store errors.
     pub fn create(
         &self,
         caller: &Caller,
@@ -118,15 +119,15 @@ impl ShareLinks {
             parcels::check_parcel_file(&node, *downloads, self.clock.now())?;
         }
         self.check_limits(kind, expires, *downloads, *files, *upload_bytes)?;
-        // Require the account and the membership to be unchanged, so that the commit fails and creates no
-        // link if the member is removed concurrently.
+        // Require the account and the membership to be unchanged, so that the commit fails and
+        // creates no link if the member is removed concurrently.
         let account = self.records.user(&caller.user)?;
         let member = self
             .records
             .member(handle.number, &caller.user)?
             .ok_or_else(unknown_project)?;
-        // Remove expired links first, so that they do not count toward the limit. Errors can be ignored here,
-        // because the periodic sweep reports them.
+        // Remove expired links first, so that they do not count toward the limit. Errors can be
+        // ignored here, because the periodic sweep reports them.
         let _ = self.remove_expired();
         let guard = self.records.guard(&guard_name(handle.number))?;
         if guard.record.count >= MAX_SHARES_PER_PROJECT {
@@ -279,11 +280,12 @@ impl ShareLinks {
         self.remove_range(project, &project_range(project))
     }
 
-    /// Moves links to the project `to`, if `find_copy` returns a copy of their target there. The caller must
-    /// make the change durable.
+    /// Moves links to the project `to`, if `find_copy` returns a copy of their target there. The
+    /// caller must make the change durable.
     ///
     /// # Errors
-    /// `Conflict` if a link was changed concurrently, in which case a retry moves the rest; catalog errors.
+    /// `Conflict` if a link was changed concurrently, in which case a retry moves the rest; catalog
+    /// errors.
     pub(crate) fn move_to_project(
         &self,
         from: ProjectNumber,
@@ -310,7 +312,8 @@ impl ShareLinks {
                 ..link.clone()
             };
             if let Some(shared_version) = link.parcel_version {
-                // No node has version 0, so a file that was changed after it was shared is still not deleted.
+                // No node has version 0, so a file that was changed after it was shared is still
+                // not deleted.
                 let is_unchanged = old_catalog.node(link.node)?.version == shared_version;
                 moved.parcel_version = Some(if is_unchanged { copy.version } else { 0 });
             } else {
@@ -384,7 +387,8 @@ fn guard_name(project: ProjectNumber) -> String {
     format!("shares/{project}")
 }
 
-/// Returns the encryption context for a link's secret. It differs from the context of every listing cursor.
+/// Returns the encryption context for a link's secret. It differs from the context of every listing
+/// cursor.
 fn secret_context(id: &str) -> String {
     format!("secret of link {id}")
 }

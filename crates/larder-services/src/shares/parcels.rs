@@ -1,7 +1,7 @@
 //! Removes expired share links, and implements one-time links (parcels).
 //!
-//! A one-time link points to a file that was uploaded only to be downloaded once, so the file is deleted with
-//! the link. A file that a user has changed or moved in the meantime is never deleted.
+//! A one-time link points to a file that was uploaded only to be downloaded once, so the file is
+//! deleted with the link. A file that a user has changed or moved in the meantime is never deleted.
 
 use super::ShareLinks;
 use crate::access::ProjectAction;
@@ -16,8 +16,8 @@ use std::time::Duration;
 /// The default lifetime of a one-time link, in nanoseconds.
 pub(super) const PARCEL_LIFETIME_NS: i64 = HOUR_NS;
 
-/// Checks that a file can be shared as a one-time link. Files created more than an hour ago are rejected,
-/// because they were not uploaded for this purpose and may be the only copy.
+/// Checks that a file can be shared as a one-time link. Files created more than an hour ago are
+/// rejected, because they were not uploaded for this purpose and may be the only copy.
 pub(super) fn check_parcel_file(file: &Node, downloads: Option<u64>, now: Timestamp) -> Result<()> {
     if file.is_folder() || file.nlink > 1 || downloads.is_some_and(|count| count != 1) {
         return Err(Error::invalid(
@@ -50,11 +50,11 @@ impl ShareLinks {
         })
     }
 
-    /// Removes up to [`MAX_RECORDS_PER_PAGE`] expired links, along with the files of one-time links. An error
-    /// for one link does not stop the removal of the others.
+    /// Removes up to [`MAX_RECORDS_PER_PAGE`] expired links, along with the files of one-time
+    /// links. An error for one link does not stop the removal of the others.
     ///
-    /// Returns the time until the next link expires. This is zero if an expired link remains because its file
-    /// is locked or still being read.
+    /// Returns the time until the next link expires. This is zero if an expired link remains
+    /// because its file is locked or still being read.
     pub fn remove_expired(&self) -> Result<Option<Duration>> {
         let expired: Vec<Versioned<ShareLink>> = self.records.expired(MAX_RECORDS_PER_PAGE)?;
         let mut outcome = Ok(());
@@ -75,8 +75,8 @@ impl ShareLinks {
         }))
     }
 
-    /// Deletes the file of a one-time link on behalf of its creator. The deletion is permanent if the creator
-    /// is an owner of the project.
+    /// Deletes the file of a one-time link on behalf of its creator. The deletion is permanent if
+    /// the creator is an owner of the project.
     fn delete_parcel_file(&self, link: &ShareLink) -> Result<()> {
         let Some(version) = link.parcel_version else {
             return Ok(());

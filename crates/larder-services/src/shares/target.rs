@@ -1,5 +1,6 @@
-//! Resolves a share link's target, checks its password, and counts its downloads. Long requests recheck the
-//! link periodically, because it stops working when its creator may no longer share files.
+//! Resolves a share link's target, checks its password, and counts its downloads. Long requests
+//! recheck the link periodically, because it stops working when its creator may no longer share
+//! files.
 
 use super::{ShareLinks, fetch_budget};
 use crate::access::ProjectAction;
@@ -25,22 +26,25 @@ pub struct ShareTarget {
     pub node: Node,
     /// The target's name, or the project name if the whole project is shared.
     pub name: Name,
-    /// How many more bytes visitors can upload. It is 0 once the link has reached one of its upload limits.
+    /// How many more bytes visitors can upload. It is 0 once the link has reached one of its upload
+    /// limits.
     pub upload_bytes_left: u64,
 }
 
 impl ShareLinks {
-    /// Returns the link with this secret. Reads only a few records, and never waits for a project to open.
+    /// Returns the link with this secret. Reads only a few records, and never waits for a project
+    /// to open.
     ///
     /// # Errors
-    /// `NotFound` if the link is unknown or expired, or its creator may no longer share the project's files;
-    /// catalog errors.
+    /// `NotFound` if the link is unknown or expired, or its creator may no longer share the
+    /// project's files; catalog errors.
     pub fn find_by_secret(&self, secret: &str) -> Result<ShareLink> {
         let key = ShareLink::key_for_secret(secret).ok_or_else(unknown_link)?;
         self.live_share(&key)?.ok_or_else(unknown_link)
     }
 
-    /// Returns the target of a link. The first call for a project opens its drive, which may be slow.
+    /// Returns the target of a link. The first call for a project opens its drive, which may be
+    /// slow.
     ///
     /// # Errors
     /// `NotFound` if the target was deleted or is in a desktop's trash; store errors.
@@ -54,8 +58,8 @@ impl ShareLinks {
         let drive = desktop_trash::hide_in(&drive);
         // Nodes in a trash have no path in this view.
         existing(drive.path_of(id))?.ok_or_else(unknown_link)?;
-        // If not all names of a hard-linked file are known, `is_in_tree` can return true even though the file
-        // has been purged.
+        // If not all names of a hard-linked file are known, `is_in_tree` can return true even
+        // though the file has been purged.
         if is_purged(drive.catalog(), &node)? {
             return Err(unknown_link());
         }
@@ -66,8 +70,8 @@ impl ShareLinks {
         } else if node.name.is_some() {
             node.name.clone()
         } else {
-            // The node stores only the name of its newest hard link, and that link has been removed. Use one
-            // of the remaining names.
+            // The node stores only the name of its newest hard link, and that link has been
+            // removed. Use one of the remaining names.
             drive
                 .catalog()
                 .names(node.id)?
@@ -119,11 +123,11 @@ impl ShareLinks {
         Ok(link.project == project && existing(self.open_for_upload(&link))?.is_some())
     }
 
-    /// Repeats the permission check during a long request. Returns true if the link still exists and its
-    /// creator may still share the project's files.
+    /// Repeats the permission check during a long request. Returns true if the link still exists
+    /// and its creator may still share the project's files.
     ///
-    /// If a record cannot be read, the link is assumed to be valid. One-time links always pass, because they
-    /// expire while their last bytes are in flight and cannot be downloaded again.
+    /// If a record cannot be read, the link is assumed to be valid. One-time links always pass,
+    /// because they expire while their last bytes are in flight and cannot be downloaded again.
     pub fn is_still_valid(&self, link: &ShareLink) -> bool {
         link.parcel_version.is_some()
             || self
@@ -152,8 +156,8 @@ impl ShareLinks {
         .then_some(link))
     }
 
-    /// Returns true if `password` is correct or the link has no password. Verification takes as long as a
-    /// login.
+    /// Returns true if `password` is correct or the link has no password. Verification takes as
+    /// long as a login.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record.
@@ -163,8 +167,8 @@ impl ShareLinks {
             .map_or(Ok(true), |hash| verify_password(password, hash))
     }
 
-    /// Counts a visit from `client`, at most once a minute so that reloads are not counted. Errors are only
-    /// logged.
+    /// Counts a visit from `client`, at most once a minute so that reloads are not counted. Errors
+    /// are only logged.
     pub fn record_visit(&self, link: &ShareLink, client: IpAddr) {
         let visitor = [&link.key[..], client.to_string().as_bytes()].concat();
         if !self.recent_visits.claim(&visitor, self.clock.monotonic()) {

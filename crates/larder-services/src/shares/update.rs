@@ -60,7 +60,8 @@ impl ShareLinks {
             )?;
             let before = current.record;
             if before.parcel_version.is_some() {
-                // A one-time link that was downloaded or revoked is stored as expired until the next sweep.
+                // A one-time link that was downloaded or revoked is stored as expired until the
+                // next sweep.
                 if before
                     .expires
                     .is_some_and(|expires_at| expires_at <= self.records.latest_now())

@@ -1,6 +1,6 @@
-//! Marks expired transfers as failed, and removes old transfers and the transfers of a removed user or
-//! project. Called by `sweeps` and `user_removal`. A transfer that fails here is kept for a week, like any
-//! other finished transfer.
+//! Marks expired transfers as failed, and removes old transfers and the transfers of a removed user
+//! or project. Called by `sweeps` and `user_removal`. A transfer that fails here is kept for a
+//! week, like any other finished transfer.
 
 use super::Transfers;
 use super::request::{guard_name, remove_with_log};
@@ -11,8 +11,8 @@ use larder_store::Durability;
 use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange};
 
 impl Transfers {
-    /// Marks expired transfers as failed, or removes them if they had already finished. Handles up to
-    /// [`MAX_RECORDS_PER_PAGE`] transfers per call.
+    /// Marks expired transfers as failed, or removes them if they had already finished. Handles up
+    /// to [`MAX_RECORDS_PER_PAGE`] transfers per call.
     ///
     /// # Errors
     /// `Conflict` if one of them changed concurrently; catalog errors.

@@ -1,8 +1,9 @@
 //! Tracks file transfers to users and devices: permissions, progress and event logs.
 //!
-//! [`FileTransfer`](larder_policy::FileTransfer) is the state machine. Every state change is a commit that
-//! also appends to the event log. Progress is only persisted every few seconds, and the latest value is kept
-//! in memory. A transfer does not move any data itself; receivers read files and chunks as usual.
+//! [`FileTransfer`](larder_policy::FileTransfer) is the state machine. Every state change is a
+//! commit that also appends to the event log. Progress is only persisted every few seconds, and the
+//! latest value is kept in memory. A transfer does not move any data itself; receivers read files
+//! and chunks as usual.
 
 mod expiry;
 mod progress;
@@ -64,8 +65,8 @@ pub struct TransferFilter<'a> {
 }
 
 impl Transfer {
-    /// Returns whether `caller` is the requester, an owner of the project, or the source. `role` is the
-    /// caller's role in the project.
+    /// Returns whether `caller` is the requester, an owner of the project, or the source. `role` is
+    /// the caller's role in the project.
     pub fn roles_of(&self, caller: &Caller, role: Role) -> TransferRoles {
         let caller_device = caller.token().map(|device| device.id.as_str());
         let source = self.file.source().and_then(TransferSource::device);
@@ -114,9 +115,9 @@ impl Transfers {
             .map(|stored| self.transfer_status(stored.record))
     }
 
-    /// Returns a page of a project's transfers, newest first. Owners see the transfers of all members. A
-    /// listing of pending transfers starts with the transfers that are still stored as in progress, but whose
-    /// source device is gone.
+    /// Returns a page of a project's transfers, newest first. Owners see the transfers of all
+    /// members. A listing of pending transfers starts with the transfers that are still stored as
+    /// in progress, but whose source device is gone.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -133,14 +134,14 @@ impl Transfers {
         } else {
             Transfer::BY_PROJECT
         };
-        // After a crash, transfers whose device is gone count as pending, but are still indexed as in
-        // progress. That state sorts just before pending, so scan from the start of the project's index and
-        // stop after the pending transfers.
+        // After a crash, transfers whose device is gone count as pending, but are still indexed as
+        // in progress. That state sorts just before pending, so scan from the start of the
+        // project's index and stop after the pending transfers.
         let is_pending = state == Some(TransferState::Pending);
         let indexed = state.filter(|_| !is_pending);
         let range = RecordRange::StartsWith(Transfer::project_prefix(project.number, indexed));
-        // Include expired transfers, because an open transfer that expires counts as failed and must stay in
-        // the list.
+        // Include expired transfers, because an open transfer that expires counts as failed and
+        // must stay in the list.
         let (found, mut next) = self
             .records
             .page::<Transfer>(Some(index), range, after, limit)?;
@@ -225,8 +226,8 @@ impl Transfers {
     /// Applies a caller's command or report to a transfer, and returns the new status.
     ///
     /// # Errors
-    /// Errors from [`Transfers::status`]; `Denied` if the caller may not do this; `Conflict` if a command is
-    /// sent to a finished transfer.
+    /// Errors from [`Transfers::status`]; `Denied` if the caller may not do this; `Conflict` if a
+    /// command is sent to a finished transfer.
     pub fn change(
         &self,
         caller: &Caller,
@@ -249,8 +250,8 @@ impl Transfers {
                 };
                 return Err(Error::denied(message));
             }
-            // Check whether the server can act as the source, but only if the report has new progress,
-            // because the check looks up every chunk of the file.
+            // Check whether the server can act as the source, but only if the report has new
+            // progress, because the check looks up every chunk of the file.
             if matches!(*input, TransferInput::Arrived(bytes) if bytes > current.record.file.done_bytes())
                 && let Some(source_change) =
                     self.server_fallback_input(&project.drive, &current.record)?
@@ -262,8 +263,8 @@ impl Transfers {
         })?
     }
 
-    /// Applies a server-side observation to a transfer, such as a source becoming reachable. Unknown
-    /// transfers are ignored.
+    /// Applies a server-side observation to a transfer, such as a source becoming reachable.
+    /// Unknown transfers are ignored.
     ///
     /// # Errors
     /// `Conflict` for a command to a finished transfer; catalog errors.
@@ -309,7 +310,8 @@ impl Transfers {
         }
         self.refresh_hosts(&mut transfer);
         if has_passed(&self.home, transfer.expires_at) {
-            // This cannot fail: an open transfer can always expire, and a finished one ignores the input.
+            // This cannot fail: an open transfer can always expire, and a finished one ignores the
+            // input.
             let _ = transfer.file.handle(TransferInput::Expired);
         }
         let is_moving = transfer.file.state() == TransferState::InProgress;
@@ -322,8 +324,8 @@ impl Transfers {
         }
     }
 
-    /// Applies `input` to a transfer, and notifies subscribers. The result is nested so that callers can
-    /// retry the outer error only. The inner error comes from
+    /// Applies `input` to a transfer, and notifies subscribers. The result is nested so that
+    /// callers can retry the outer error only. The inner error comes from
     /// [`FileTransfer::handle`](larder_policy::FileTransfer::handle) and must not be retried.
     ///
     /// # Errors
@@ -373,8 +375,8 @@ impl Transfers {
         for event in events.iter().filter(|_| !is_progress || is_new_step) {
             self.log_event(&mut changes, &mut transfer, *event);
         }
-        // Do not extend the expiry when a source connects or disconnects, because a flapping device would
-        // keep the transfer open forever.
+        // Do not extend the expiry when a source connects or disconnects, because a flapping device
+        // would keep the transfer open forever.
         if !is_about_source {
             transfer.expires_at = self.expiry_for(&transfer);
         }
@@ -389,8 +391,8 @@ impl Transfers {
         self.records.commit_with(changes, durability)?;
         if !is_progress {
             self.running.update_meter(&transfer, now);
-            // Subscribers are also told about changes that the log omits: a resumed transfer, or a source
-            // that connected or disconnected.
+            // Subscribers are also told about changes that the log omits: a resumed transfer, or a
+            // source that connected or disconnected.
             let fallback_event = events.is_empty().then_some(TransferEvent::Progress);
             // The start event already includes the progress.
             let has_started = events.contains(&TransferEvent::Started);
@@ -405,8 +407,8 @@ impl Transfers {
         Ok(Ok(self.transfer_status(transfer)))
     }
 
-    /// Adds an event to the log of a transfer. If the event starts or finishes the transfer, also records its
-    /// time in the transfer.
+    /// Adds an event to the log of a transfer. If the event starts or finishes the transfer, also
+    /// records its time in the transfer.
     fn log_event(
         &self,
         changes: &mut RecordChanges,

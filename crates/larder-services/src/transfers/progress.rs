@@ -10,8 +10,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use tokio::sync::broadcast;
 
-/// The maximum number of transfers with a meter, which holds their latest progress and speed. At this limit
-/// all meters are dropped, which loses a few seconds of progress.
+/// The maximum number of transfers with a meter, which holds their latest progress and speed. At
+/// this limit all meters are dropped, which loses a few seconds of progress.
 const MAX_METERS: usize = 10_000;
 /// The capacity of a subscriber's queue. A slow subscriber misses the oldest events.
 const QUEUE_CAPACITY: usize = 256;
@@ -19,8 +19,8 @@ const QUEUE_CAPACITY: usize = 256;
 /// A notification about a transfer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TransferNotification {
-    /// The event, or `None` if the transfer was just requested. `Progress` is also used when a transfer is
-    /// resumed or its sources change.
+    /// The event, or `None` if the transfer was just requested. `Progress` is also used when a
+    /// transfer is resumed or its sources change.
     pub event: Option<TransferEvent>,
     /// The status after the event.
     pub status: TransferStatus,
@@ -38,14 +38,16 @@ pub(super) struct DueActions {
     pub(super) should_store: bool,
 }
 
-/// The topic of a subscription: the transfers in a project, or only one user's transfers in that project.
+/// The topic of a subscription: the transfers in a project, or only one user's transfers in that
+/// project.
 type Topic = (ProjectNumber, Option<String>);
 
 /// The meters of active transfers, and their subscribers.
 #[derive(Default)]
 pub(super) struct RunningTransfers {
     meters: Mutex<HashMap<Vec<u8>, TransferMeter>>,
-    /// The subscribers by topic, so that a progress update only wakes those interested in its transfer.
+    /// The subscribers by topic, so that a progress update only wakes those interested in its
+    /// transfer.
     subscribers: Mutex<HashMap<Topic, broadcast::Sender<Arc<TransferNotification>>>>,
 }
 
@@ -60,8 +62,8 @@ impl RunningTransfers {
         })
     }
 
-    /// Records a transfer's progress in its meter, and returns whether it is time to notify subscribers and
-    /// to store the progress.
+    /// Records a transfer's progress in its meter, and returns whether it is time to notify
+    /// subscribers and to store the progress.
     pub(super) fn record_progress(&self, transfer: &Transfer, now: Tick) -> DueActions {
         let done_bytes = transfer.file.done_bytes();
         let mut meters = self.meters.lock();
@@ -102,8 +104,9 @@ impl RunningTransfers {
 }
 
 impl Transfers {
-    /// Subscribes to the events of a project's transfers, optionally only those requested by `user`. The
-    /// caller must check permissions. Progress events are sent at most four times per second per transfer.
+    /// Subscribes to the events of a project's transfers, optionally only those requested by
+    /// `user`. The caller must check permissions. Progress events are sent at most four times per
+    /// second per transfer.
     pub fn subscribe(
         &self,
         project: ProjectNumber,

@@ -1,5 +1,5 @@
-//! Verifies a receiver's report against the requested file. This module changes nothing; the caller passes
-//! the result to `Transfers::change`.
+//! Verifies a receiver's report against the requested file. This module changes nothing; the caller
+//! passes the result to `Transfers::change`.
 
 use super::Transfers;
 use crate::access::ProjectHandle;
@@ -19,19 +19,20 @@ const MAX_VERSIONS_SEARCHED: usize = 1000;
 pub struct TransferReport<'a> {
     /// How many bytes of the file the receiver has.
     pub done_bytes: u64,
-    /// The BLAKE3 or SHA-256 hash of the received content, in lowercase hexadecimal. Only checked once the
-    /// whole file has been received.
+    /// The BLAKE3 or SHA-256 hash of the received content, in lowercase hexadecimal. Only checked
+    /// once the whole file has been received.
     pub hash: Option<&'a str>,
 }
 
 impl Transfers {
-    /// Checks a report against the requested content. Returns a description of the mismatch, or `None` if no
-    /// mismatch was found. The hash of a complete file is compared with the hash of the content on the
-    /// server. If that hash is not known yet, this spends up to a few seconds computing it.
+    /// Checks a report against the requested content. Returns a description of the mismatch, or
+    /// `None` if no mismatch was found. The hash of a complete file is compared with the hash of
+    /// the content on the server. If that hash is not known yet, this spends up to a few seconds
+    /// computing it.
     ///
     /// # Errors
-    /// `Unavailable` if hashing takes longer, in which case the report can be sent again. Errors from
-    /// [`Transfers::status`].
+    /// `Unavailable` if hashing takes longer, in which case the report can be sent again. Errors
+    /// from [`Transfers::status`].
     pub fn find_mismatch(
         &self,
         caller: &Caller,
@@ -77,9 +78,9 @@ impl Transfers {
 
 /// Returns the hash of the content, or `None` if it is unknown and cannot be computed.
 ///
-/// The content is only read if no hash is known, or if the known hash differs from `claimed`, since a device
-/// may have reported a wrong one. Always reading it would mean fetching a published file again at the end of
-/// every transfer.
+/// The content is only read if no hash is known, or if the known hash differs from `claimed`, since
+/// a device may have reported a wrong one. Always reading it would mean fetching a published file
+/// again at the end of every transfer.
 fn server_hash(
     drive: &Drive,
     content: &ManifestRoot,
@@ -95,8 +96,8 @@ fn server_hash(
         .map(|hash| hash.to_string()))
 }
 
-/// Returns the content's BLAKE3 hash if `hash` is its SHA-256 hash. Otherwise returns `hash` unchanged,
-/// including when the content cannot be read within a few seconds.
+/// Returns the content's BLAKE3 hash if `hash` is its SHA-256 hash. Otherwise returns `hash`
+/// unchanged, including when the content cannot be read within a few seconds.
 pub(super) fn to_blake3(drive: &Drive, content: &ManifestRoot, hash: &str) -> Result<String> {
     let mut hasher = FileHasher::default();
     let is_read = drive
@@ -106,8 +107,8 @@ pub(super) fn to_blake3(drive: &Drive, content: &ManifestRoot, hash: &str) -> Re
     Ok(found.map_or_else(|| hash.to_owned(), |found| found.to_string()))
 }
 
-/// Returns the requested content, or `None` if it no longer exists. The file may have changed since the
-/// request.
+/// Returns the requested content, or `None` if it no longer exists. The file may have changed since
+/// the request.
 pub(super) fn requested_content(
     drive: &Drive,
     transfer: &Transfer,

@@ -36,11 +36,12 @@ pub struct NewTransfer {
 }
 
 impl Transfers {
-    /// Builds the transfer record for a file in the given project, to pass to [`Transfers::request`].
+    /// Builds the transfer record for a file in the given project, to pass to
+    /// [`Transfers::request`].
     ///
     /// # Errors
-    /// `IsADirectory` for a folder; `Invalid` for anything else that is not a file; `Conflict` if the file
-    /// has a different hash; catalog errors.
+    /// `IsADirectory` for a folder; `Invalid` for anything else that is not a file; `Conflict` if
+    /// the file has a different hash; catalog errors.
     pub fn new_transfer(
         &self,
         caller: &Caller,
@@ -117,8 +118,8 @@ impl Transfers {
     /// [`Transfers::notify_requested`].
     ///
     /// # Errors
-    /// `NotFound` if the user was removed; `RateLimited` if the user has too many active transfers; catalog
-    /// errors.
+    /// `NotFound` if the user was removed; `RateLimited` if the user has too many active transfers;
+    /// catalog errors.
     pub fn request(&self, requested: &Transfer) -> Result<Prepared<TransferStatus>> {
         let mut transfer = requested.clone();
         let mut changes = RecordChanges::default();
@@ -161,8 +162,8 @@ impl Transfers {
             };
             changes.put(&transfer, Precondition::Version(version));
         } else {
-            // Check the account, so that the commit fails and leaves no transfer behind if the user is
-            // removed concurrently.
+            // Check the account, so that the commit fails and leaves no transfer behind if the user
+            // is removed concurrently.
             changes.require_unchanged(&self.records.user(&transfer.user)?);
             let count_guard = self.records.guard(&guard_name(&transfer.user))?;
             if count_guard.record.count < MAX_TRANSFERS_PER_USER {
@@ -217,9 +218,9 @@ impl Transfers {
         Ok(None)
     }
 
-    /// Adds the removal of one of the user's old transfers to `changes`. Prefers a finished transfer, then
-    /// one that has a source but was never reported as started, since applications may read a file without
-    /// sending reports.
+    /// Adds the removal of one of the user's old transfers to `changes`. Prefers a finished
+    /// transfer, then one that has a source but was never reported as started, since applications
+    /// may read a file without sending reports.
     fn replace_old_transfer(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
         let range = RecordRange::StartsWith(Transfer::user_prefix(user));
         let (oldest, _) =

@@ -1,8 +1,8 @@
 //! Determines the source of a transfer: the server, or a device that hosts the file.
 //!
-//! Devices come and go, so their connections are looked up in memory each time. While no host device is
-//! reachable, the server acts as the source if it can assemble the file from its own chunks and the caches of
-//! other devices.
+//! Devices come and go, so their connections are looked up in memory each time. While no host
+//! device is reachable, the server acts as the source if it can assemble the file from its own
+//! chunks and the caches of other devices.
 
 use super::Transfers;
 use super::report::requested_content;
@@ -12,8 +12,8 @@ use larder_drive::Drive;
 use larder_policy::transfer::{TransferInput, TransferSource};
 use std::collections::hash_map::{Entry, HashMap};
 
-/// Returns the IDs of the devices that host a file's content, best first. The list is empty if the server has
-/// all of it.
+/// Returns the IDs of the devices that host a file's content, best first. The list is empty if the
+/// server has all of it.
 ///
 /// # Errors
 /// `Corrupt` for a damaged record; catalog errors.
@@ -44,8 +44,8 @@ impl Transfers {
     /// Tells a transfer which of its host devices are currently reachable.
     pub(super) fn refresh_hosts(&self, transfer: &mut Transfer) {
         for device in &transfer.host_devices {
-            // The result can be ignored: `Online` and `Offline` produce no events to log, and a finished
-            // transfer ignores both.
+            // The result can be ignored: `Online` and `Offline` produce no events to log, and a
+            // finished transfer ignores both.
             let _ = transfer
                 .file
                 .handle(self.presence_input(transfer.project, device));
@@ -75,8 +75,8 @@ impl Transfers {
         !hosts.is_empty() && !file.state().is_finished() && !is_any_online
     }
 
-    /// Returns the input that makes the server a source, if it can send the content although no host device
-    /// is reachable.
+    /// Returns the input that makes the server a source, if it can send the content although no
+    /// host device is reachable.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record or manifest; catalog errors.
@@ -92,9 +92,9 @@ impl Transfers {
         Ok(is_new.then_some(TransferInput::Online(TransferSource::Server)))
     }
 
-    /// For each open transfer whose host devices are unreachable, updates whether the server can act as the
-    /// source instead. Call this after any device connects or disconnects. The number of transfers is limited
-    /// as in [`Transfers::on_host_changed`].
+    /// For each open transfer whose host devices are unreachable, updates whether the server can
+    /// act as the source instead. Call this after any device connects or disconnects. The number of
+    /// transfers is limited as in [`Transfers::on_host_changed`].
     ///
     /// # Errors
     /// `Corrupt` for a damaged record or manifest; catalog errors.
@@ -102,8 +102,8 @@ impl Transfers {
         if !drive.hosted().is_enabled() {
             return Ok(());
         }
-        // Cache the result, because many transfers may want the same content and each check looks up all of
-        // its chunks.
+        // Cache the result, because many transfers may want the same content and each check looks
+        // up all of its chunks.
         let mut availability = HashMap::new();
         for transfer in self
             .records
@@ -125,9 +125,9 @@ impl Transfers {
         Ok(())
     }
 
-    /// Updates the open transfers whose file is hosted by a device that has connected, disconnected, paused
-    /// or resumed. Transfers beyond the first [`larder_store::catalog::MAX_RECORDS_PER_PAGE`] are updated
-    /// when they are next read.
+    /// Updates the open transfers whose file is hosted by a device that has connected,
+    /// disconnected, paused or resumed. Transfers beyond the first
+    /// [`larder_store::catalog::MAX_RECORDS_PER_PAGE`] are updated when they are next read.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.

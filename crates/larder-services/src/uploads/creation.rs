@@ -1,8 +1,8 @@
-//! Starts uploads, enforcing per-user and per-project limits. Each upload counts against its user's limit and
-//! reserves its size in the project. `removal` and `publication` release both.
-//! Some clients lose their connection and never return, so the per-user limit only counts active uploads.
-//! Inactive uploads are kept for resumption until a higher limit is reached, at which point the oldest are
-//! evicted. `reservation` does the same for the project's quota.
+//! Starts uploads, enforcing per-user and per-project limits. Each upload counts against its user's
+//! limit and reserves its size in the project. `removal` and `publication` release both. Some
+//! clients lose their connection and never return, so the per-user limit only counts active
+//! uploads. Inactive uploads are kept for resumption until a higher limit is reached, at which
+//! point the oldest are evicted. `reservation` does the same for the project's quota.
 
 use super::{
     MAX_PARTS, UploadStatus, Uploads, count_guard_name, not_a_partial_upload,
@@ -29,13 +29,15 @@ const MAX_DEVICE_NAME_BYTES: usize = 255;
 const MAX_METADATA_BYTES: usize = 4096;
 /// The number of hexadecimal digits in a SHA-256 or BLAKE3 hash.
 const HASH_DIGITS: usize = 64;
-/// The maximum number of partial uploads in a concatenated file. The commit that publishes the file has one
-/// precondition per partial upload, and up to 14 more; see [`larder_store::catalog::MAX_RECORD_EXPECTS`].
+/// The maximum number of partial uploads in a concatenated file. The commit that publishes the file
+/// has one precondition per partial upload, and up to 14 more; see
+/// [`larder_store::catalog::MAX_RECORD_EXPECTS`].
 const MAX_PARTIAL_UPLOADS: usize = 50;
-/// How long an upload stays active after its last use: 5 minutes. A client that recovers from a network error
-/// resumes within this time.
+/// How long an upload stays active after its last use: 5 minutes. A client that recovers from a
+/// network error resumes within this time.
 const ACTIVE_WINDOW_NS: i64 = 5 * MINUTE_NS;
-/// The maximum number of active uploads per share link. A browser runs up to five, so this serves 40 guests.
+/// The maximum number of active uploads per share link. A browser runs up to five, so this serves
+/// 40 guests.
 const MAX_ACTIVE_PER_LINK: u64 = 200;
 /// The ratio of a user's open upload limit to their active upload limit.
 const OPEN_TO_ACTIVE_RATIO: u64 = 10;
@@ -45,7 +47,8 @@ const RESUME_TOKEN_BYTES: usize = 16;
 /// How a file is split into parts for upload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartLayout {
-    /// Parts of this size, in any order. The last part may be shorter. `None` uses the server's default size.
+    /// Parts of this size, in any order. The last part may be shorter. `None` uses the server's
+    /// default size.
     Fixed(Option<u64>),
     /// Parts of any size, sent sequentially.
     Sequential,
@@ -58,17 +61,18 @@ pub enum PartLayout {
 pub struct UploadSpec {
     /// The project: its ID, or the name under which the caller sees it.
     pub project: String,
-    /// The file's path in the project, with `/` as the separator. May be empty for a partial upload.
+    /// The file's path in the project, with `/` as the separator. May be empty for a partial
+    /// upload.
     pub path: String,
     /// The size of the file.
     pub size_bytes: u64,
     /// How the file is split into parts.
     pub layout: PartLayout,
-    /// The SHA-256 or BLAKE3 hash of the file, in 64 hexadecimal digits. It is checked before the file is
-    /// published.
+    /// The SHA-256 or BLAKE3 hash of the file, in 64 hexadecimal digits. It is checked before the
+    /// file is published.
     pub hash: Option<String>,
-    /// The version that the upload replaces, or 0 if the file must not exist; `None` replaces any. This is
-    /// checked when the file is published.
+    /// The version that the upload replaces, or 0 if the file must not exist; `None` replaces any.
+    /// This is checked when the file is published.
     pub if_version: Option<u64>,
     /// The modification time of the file, or `None` to use the time at which it is published.
     pub mtime: Option<Timestamp>,
@@ -81,17 +85,17 @@ pub struct UploadSpec {
 }
 
 impl Uploads {
-    /// Prepares a new upload. If the user has an open upload of the same file from the same device, as
-    /// identified by its hash or modification time, returns that upload instead, with a renewed expiry and
-    /// the new `if_version`.
+    /// Prepares a new upload. If the user has an open upload of the same file from the same device,
+    /// as identified by its hash or modification time, returns that upload instead, with a renewed
+    /// expiry and the new `if_version`.
     ///
     /// # Errors
     /// - Errors from `authorize` and the store.
     /// - `NotADirectory`, `IsADirectory`, `TooLarge`, or `Invalid` for bad input.
     /// - `RateLimited` if the user has too many active uploads.
     /// - `QuotaExceeded` if the file does not fit alongside the project's active uploads.
-    /// - `Conflict` if other uploads were evicted to make room, so that a [`retry`](crate::retry) will
-    ///   succeed.
+    /// - `Conflict` if other uploads were evicted to make room, so that a [`retry`](crate::retry)
+    ///   will succeed.
     pub fn start(&self, caller: &Caller, spec: UploadSpec) -> Result<Prepared<Upload>> {
         match caller.link() {
             Some(link) => self.prepare_guest_upload(caller, link, &spec),
@@ -99,8 +103,8 @@ impl Uploads {
         }
     }
 
-    /// Prepares a sequential upload into the folder of a share link. Guests choose only the file's name and
-    /// size. The folder is not read, so the result reveals nothing about its contents.
+    /// Prepares a sequential upload into the folder of a share link. Guests choose only the file's
+    /// name and size. The folder is not read, so the result reveals nothing about its contents.
     fn prepare_guest_upload(
         &self,
         caller: &Caller,
@@ -142,13 +146,14 @@ impl Uploads {
         })
     }
 
-    /// Prepares a file that concatenates earlier partial uploads to the same project. [`Uploads::finish`]
-    /// publishes the file and completes the partial uploads. The spec's `size_bytes`, `layout` and
-    /// `is_partial` fields are ignored. Repeating the call returns the same upload.
+    /// Prepares a file that concatenates earlier partial uploads to the same project.
+    /// [`Uploads::finish`] publishes the file and completes the partial uploads. The spec's
+    /// `size_bytes`, `layout` and `is_partial` fields are ignored. Repeating the call returns the
+    /// same upload.
     ///
     /// # Errors
-    /// `Invalid` unless there are 1 to 50 IDs, all of complete partial uploads in this project; errors from
-    /// [`Uploads::start`].
+    /// `Invalid` unless there are 1 to 50 IDs, all of complete partial uploads in this project;
+    /// errors from [`Uploads::start`].
     pub fn concatenate(
         &self,
         caller: &Caller,
@@ -205,8 +210,8 @@ impl Uploads {
             let partial_bytes = self.partial_upload_size(caller, id, project.number)?;
             upload.size_bytes = upload.size_bytes.saturating_add(partial_bytes);
         }
-        // Require the account and the membership to be unchanged, so that the commit fails if the user is
-        // removed concurrently.
+        // Require the account and the membership to be unchanged, so that the commit fails if the
+        // user is removed concurrently.
         let account = self.records.user(&caller.user)?;
         let member = self
             .records
@@ -318,9 +323,9 @@ impl Uploads {
             .find_in(Some(Upload::BY_RESUME_KEY), &resume_key)
     }
 
-    /// Makes room for another upload of `caller`, and returns the counter record of their open uploads. If
-    /// there are too many, evicts the least recently used. Active uploads, their partial uploads, and
-    /// `partial_ids` are never evicted.
+    /// Makes room for another upload of `caller`, and returns the counter record of their open
+    /// uploads. If there are too many, evicts the least recently used. Active uploads, their
+    /// partial uploads, and `partial_ids` are never evicted.
     ///
     /// # Errors
     /// `RateLimited` if too many uploads are active; store errors.
@@ -335,11 +340,12 @@ impl Uploads {
         } else {
             self.settings.max_active_per_user
         };
-        // A file's partial uploads may already use up the limit of active uploads, so allow extra room for
-        // the upload that concatenates them.
+        // A file's partial uploads may already use up the limit of active uploads, so allow extra
+        // room for the upload that concatenates them.
         let max_active = limit * if partial_ids.is_empty() { 1 } else { 2 };
         loop {
-            // Read the counter before the uploads, so that a concurrently created upload causes a conflict.
+            // Read the counter before the uploads, so that a concurrently created upload causes a
+            // conflict.
             let open_counter = self.records.guard(&count_guard_name(user))?;
             if open_counter.record.count < max_active {
                 return Ok(open_counter);
@@ -366,8 +372,8 @@ impl Uploads {
         }
     }
 
-    /// Returns true if an upload was used in the last few minutes, is still receiving a part, or is being
-    /// published, which takes minutes for a large file.
+    /// Returns true if an upload was used in the last few minutes, is still receiving a part, or is
+    /// being published, which takes minutes for a large file.
     pub(super) fn is_active(&self, upload: &Upload) -> bool {
         self.was_used_within(upload, ACTIVE_WINDOW_NS)
             || self.writers.is_receiving(&upload.key)
@@ -395,8 +401,8 @@ impl Uploads {
     }
 }
 
-/// Returns the error for too many active uploads. The message names one of them, so that the user can cancel
-/// it if it was abandoned.
+/// Returns the error for too many active uploads. The message names one of them, so that the user
+/// can cancel it if it was abandoned.
 fn too_many_uploads(user: &str, count: usize, example: &Upload) -> Error {
     let message = format!(
         "{user} has {count} active uploads, such as {}",
@@ -409,7 +415,8 @@ fn too_many_uploads(user: &str, count: usize, example: &Upload) -> Error {
 /// Returns the size of the file that an upload to `path` replaces, or 0 for a new file.
 ///
 /// # Errors
-/// `NotADirectory` if the parent is not a folder; `IsADirectory` if `path` is a folder; catalog errors.
+/// `NotADirectory` if the parent is not a folder; `IsADirectory` if `path` is a folder; catalog
+/// errors.
 fn replaced_bytes(drive: &Drive, path: &str) -> Result<u64> {
     // A missing folder is created along with the file.
     let Some((folder, name)) = existing(resolve_location(drive, path))? else {

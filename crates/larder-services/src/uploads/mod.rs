@@ -1,13 +1,14 @@
-//! Resumable uploads. Parts arrive sequentially or in any order, and are stored as chunks immediately. Once
-//! all parts are present, a single commit publishes the file.
+//! Resumable uploads. Parts arrive sequentially or in any order, and are stored as chunks
+//! immediately. Once all parts are present, a single commit publishes the file.
 //!
-//! An upload's record is in the server's catalog, while its parts and its *receipt*, the record that tracks
-//! how much has been received, are in the project's catalog. No commit spans both catalogs, so consistency
-//! depends on ordering. A change first ensures that the receipt exists, then reads the upload. A removal
-//! first cancels the upload, then removes the receipt. As a result, any commit with a precondition on the
-//! receipt fails once the upload has been removed.
+//! An upload's record is in the server's catalog, while its parts and its *receipt*, the record
+//! that tracks how much has been received, are in the project's catalog. No commit spans both
+//! catalogs, so consistency depends on ordering. A change first ensures that the receipt exists,
+//! then reads the upload. A removal first cancels the upload, then removes the receipt. As a
+//! result, any commit with a precondition on the receipt fails once the upload has been removed.
 //!
-//! The guests of a share link upload as one user, named after the link. `shares` applies the link's limits.
+//! The guests of a share link upload as one user, named after the link. `shares` applies the link's
+//! limits.
 //!
 //! See `docs/decisions/0186-publish-uploads-in-one-commit.md`.
 
@@ -54,8 +55,8 @@ const PART_BATCH_SIZE: usize = 200;
 pub struct UploadSettings {
     /// The part size if the client does not choose one. Very large files get larger parts.
     pub part_bytes: u64,
-    /// The maximum number of active uploads per user. An upload is active for 5 minutes after it was last
-    /// started, resumed or written to.
+    /// The maximum number of active uploads per user. An upload is active for 5 minutes after it
+    /// was last started, resumed or written to.
     pub max_active_per_user: u64,
     /// How many days an upload is kept after its last use.
     pub retention_days: u32,
@@ -76,8 +77,8 @@ impl Default for UploadSettings {
 pub struct UploadStatus {
     /// The upload.
     pub upload: Upload,
-    /// The number of bytes received. A concatenated file always counts as fully received, because its partial
-    /// uploads are complete.
+    /// The number of bytes received. A concatenated file always counts as fully received, because
+    /// its partial uploads are complete.
     pub received_bytes: u64,
 }
 
@@ -203,12 +204,12 @@ impl Uploads {
     /// Returns an upload of the caller's user.
     ///
     /// # Errors
-    /// `NotFound` for an unknown upload, for another user's upload, and if the user left the project;
-    /// `Denied` if the caller may no longer write there; store errors.
+    /// `NotFound` for an unknown upload, for another user's upload, and if the user left the
+    /// project; `Denied` if the caller may no longer write there; store errors.
     pub fn status(&self, caller: &Caller, id: &str) -> Result<UploadStatus> {
         let session = self.session(caller, id)?;
-        // The server may have exited after publishing the file, but before updating the upload record. If so,
-        // update the record now.
+        // The server may have exited after publishing the file, but before updating the upload
+        // record. If so, update the record now.
         if session.unrecorded_publication().is_some() {
             self.record_publication(session)
         } else {
@@ -216,8 +217,8 @@ impl Uploads {
         }
     }
 
-    /// Returns a page of the user's open uploads that the caller could resume, in no particular order.
-    /// Expired uploads that have not been swept yet are omitted.
+    /// Returns a page of the user's open uploads that the caller could resume, in no particular
+    /// order. Expired uploads that have not been swept yet are omitted.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; store errors.
@@ -283,8 +284,9 @@ impl Uploads {
         Ok(missing_ranges)
     }
 
-    /// Renews an upload's expiry, even if it has expired but not been removed yet. If `if_version` is `Some`,
-    /// it replaces the file version that the upload expects. Does nothing once the file is published.
+    /// Renews an upload's expiry, even if it has expired but not been removed yet. If `if_version`
+    /// is `Some`, it replaces the file version that the upload expects. Does nothing once the file
+    /// is published.
     ///
     /// # Errors
     /// `NotFound` and `Denied`, as for [`Uploads::status`]; store errors.
@@ -334,8 +336,8 @@ impl Uploads {
             .known_now()
             .0
             .saturating_sub(upload.last_used_at.0);
-        // The last use may be in the future if the clock was ahead at the time. That does not count as a
-        // recent use.
+        // The last use may be in the future if the clock was ahead at the time. That does not count
+        // as a recent use.
         (0..window_ns).contains(&unused_ns)
     }
 
@@ -376,8 +378,8 @@ impl Uploads {
         })
     }
 
-    /// Like `session`, but for changing an open upload. Such a change needs a precondition on the receipt, so
-    /// this creates the receipt if it is missing.
+    /// Like `session`, but for changing an open upload. Such a change needs a precondition on the
+    /// receipt, so this creates the receipt if it is missing.
     fn session_for_update(&self, caller: &Caller, id: &str) -> Result<UploadSession> {
         let session = self.session(caller, id)?;
         if session.receipt.version != RecordVersion(0) || !session.upload.is_open() {
@@ -396,8 +398,8 @@ impl Uploads {
             // Another request may have created it.
             _ => {}
         }
-        // A concurrent removal may have looked for the receipt before it was stored. In that case, remove the
-        // receipt here so that it is not left behind.
+        // A concurrent removal may have looked for the receipt before it was stored. In that case,
+        // remove the receipt here so that it is not left behind.
         let current: Option<Versioned<Upload>> = self.records.find(&upload.key)?;
         if current.is_none_or(|stored| stored.record.state == UploadState::Cancelled) {
             removal::remove_parts(&records, &upload.key)?;
@@ -454,8 +456,8 @@ fn count_guard_name(user: &str) -> String {
     format!("uploads/{user}")
 }
 
-/// Returns the name of the guard record that holds the total size of the open uploads in the project of
-/// `upload`. Guests have a separate total, so that they cannot block members' uploads.
+/// Returns the name of the guard record that holds the total size of the open uploads in the
+/// project of `upload`. Guests have a separate total, so that they cannot block members' uploads.
 fn reservation_guard_name(upload: &Upload) -> String {
     let prefix = if upload.is_from_guest { "guest-" } else { "" };
     format!("{prefix}upload-bytes/{}", upload.project)

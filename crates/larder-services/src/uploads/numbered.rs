@@ -1,7 +1,7 @@
 //! Chunked uploads from Nextcloud clients: numbered parts of any size, in any order.
 //!
-//! Often only the final request gives the file's size and path, so the caller publishes the concatenated
-//! content itself and then finishes the upload.
+//! Often only the final request gives the file's size and path, so the caller publishes the
+//! concatenated content itself and then finishes the upload.
 
 use super::{PartWriter, UploadSession, UploadStatus, Uploads, for_each_part, resolve_location};
 use crate::access::ProjectAction;
@@ -32,8 +32,9 @@ pub struct NumberedPart {
 impl Uploads {
     /// Starts a numbered upload, which the user can look up by `name`.
     ///
-    /// `project` is the file's project. If it is not known yet, pass `None`, and the parts are stored in any
-    /// project with room for `size_bytes`. `size_bytes` is 0 if the size is not known yet.
+    /// `project` is the file's project. If it is not known yet, pass `None`, and the parts are
+    /// stored in any project with room for `size_bytes`. `size_bytes` is 0 if the size is not known
+    /// yet.
     ///
     /// # Errors
     /// `Denied` if the user cannot write to any project; errors from [`Uploads::start`].
@@ -109,8 +110,8 @@ impl Uploads {
         Ok(parts)
     }
 
-    /// Starts receiving part `number`, like [`Uploads::begin_part`], if it fits in the quota. `size_bytes`
-    /// is 0 if the part's size is not known yet.
+    /// Starts receiving part `number`, like [`Uploads::begin_part`], if it fits in the quota.
+    /// `size_bytes` is 0 if the part's size is not known yet.
     ///
     /// # Errors
     /// `QuotaExceeded`; errors from [`Uploads::begin_part`].
@@ -166,8 +167,8 @@ impl Uploads {
         })
     }
 
-    /// Concatenates the parts into content for a file in `drive`, which may belong to another project. Only a
-    /// small amount of their data is read.
+    /// Concatenates the parts into content for a file in `drive`, which may belong to another
+    /// project. Only a small amount of their data is read.
     ///
     /// # Errors
     /// `Invalid` if their total size is not `size_bytes`; `Conflict` if parts are added or removed
@@ -192,8 +193,9 @@ impl Uploads {
                 .append_from(&session.drive, &part.manifest_root)
                 .map(|()| true)
         })?;
-        // Garbage collection may have deleted chunks before `content` took a lease on them. That cannot have
-        // happened if the part records still reference the chunks, so check that the receipt is unchanged.
+        // Garbage collection may have deleted chunks before `content` took a lease on them. That
+        // cannot have happened if the part records still reference the chunks, so check that the
+        // receipt is unchanged.
         let current: Option<Versioned<Receipt>> = records.find(&receipt.record.key)?;
         if current.map_or(RecordVersion(0), |current| current.version) != receipt.version {
             return Err(Error::conflict(format!(
@@ -210,20 +212,20 @@ impl Uploads {
         content.finalize()
     }
 
-    /// Finishes an upload whose concatenated content the caller has published, and notifies the file's
-    /// project. `names` is the project name followed by the components of the path.
+    /// Finishes an upload whose concatenated content the caller has published, and notifies the
+    /// file's project. `names` is the project name followed by the components of the path.
     ///
     /// # Errors
-    /// `NotFound` for an unknown upload, or if the file has moved, in which case the upload is finished
-    /// without a notification. Errors from [`crate::Access::open_project`] and the store.
+    /// `NotFound` for an unknown upload, or if the file has moved, in which case the upload is
+    /// finished without a notification. Errors from [`crate::Access::open_project`] and the store.
     pub fn finish_numbered(&self, caller: &Caller, id: &str, names: &[String]) -> Result<()> {
         let upload = self.own_upload(caller, id)?.record;
         let reported = self.report_numbered(caller, &upload, names);
         self.remove_upload(&upload.key, |_| true).and(reported)
     }
 
-    /// Records a finished upload for the file's project, which may differ from the project that held the
-    /// parts. Like other finished uploads, the record expires after a day.
+    /// Records a finished upload for the file's project, which may differ from the project that
+    /// held the parts. Like other finished uploads, the record expires after a day.
     fn report_numbered(&self, caller: &Caller, upload: &Upload, names: &[String]) -> Result<()> {
         let (project, path) = names
             .split_first()

@@ -1,6 +1,6 @@
-//! Publishes uploads, at their own path or at another destination. Parts are concatenated by reference. A
-//! single commit both stores the file and marks the upload's receipt (its progress record) as published, so
-//! neither a crash nor a retry can publish a file twice.
+//! Publishes uploads, at their own path or at another destination. Parts are concatenated by
+//! reference. A single commit both stores the file and marks the upload's receipt (its progress
+//! record) as published, so neither a crash nor a retry can publish a file twice.
 
 use super::file_hasher::FileHasher;
 use super::removal::remove_parts;
@@ -31,8 +31,8 @@ const MAX_ATTEMPTS: usize = 8;
 const FILE_MODE: u16 = 0o644;
 /// Permissions of a new folder.
 const FOLDER_MODE: u16 = 0o755;
-/// The file version that is stored in the receipt as a placeholder. The real version is known only after the
-/// commit, and is never lower.
+/// The file version that is stored in the receipt as a placeholder. The real version is known only
+/// after the commit, and is never lower.
 const PROVISIONAL_VERSION: u64 = 1;
 
 /// The destination of an upload.
@@ -56,27 +56,28 @@ struct PublishTarget<'a> {
 }
 
 impl Uploads {
-    /// Publishes an upload's file if all bytes have been received. For an incomplete or partial upload, just
-    /// returns the status. This call is idempotent.
+    /// Publishes an upload's file if all bytes have been received. For an incomplete or partial
+    /// upload, just returns the status. This call is idempotent.
     ///
-    /// If the upload has a hash, this reads the whole file. If the client disconnects in the meantime, the
-    /// upload does not replace a file that was written after publishing started.
+    /// If the upload has a hash, this reads the whole file. If the client disconnects in the
+    /// meantime, the upload does not replace a file that was written after publishing started.
     ///
     /// # Errors
-    /// `Conflict` if the file does not have the expected version, or was written after publishing started and
-    /// the client has disconnected; `Locked`; `Invalid` for a hash mismatch; `NotADirectory`; `IsADirectory`;
-    /// `QuotaExceeded`; errors from [`Uploads::status`]. After an error, the upload is kept and can be
-    /// published later.
+    /// `Conflict` if the file does not have the expected version, or was written after publishing
+    /// started and the client has disconnected; `Locked`; `Invalid` for a hash mismatch;
+    /// `NotADirectory`; `IsADirectory`; `QuotaExceeded`; errors from [`Uploads::status`]. After an
+    /// error, the upload is kept and can be published later.
     pub fn finish(&self, caller: &Caller, id: &str) -> Result<UploadStatus> {
         self.finish_at(caller, id, None)
     }
 
-    /// Publishes a complete partial upload as a file of its own, which finishes the upload. Returns the file.
+    /// Publishes a complete partial upload as a file of its own, which finishes the upload. Returns
+    /// the file.
     ///
     /// # Errors
-    /// `Invalid` if the upload is not a partial upload, belongs to another project, is incomplete or was
-    /// already published; `Conflict` if a precondition of the target fails; otherwise the same as
-    /// [`Uploads::finish`]. After an error, the upload is kept and can be published later.
+    /// `Invalid` if the upload is not a partial upload, belongs to another project, is incomplete
+    /// or was already published; `Conflict` if a precondition of the target fails; otherwise the
+    /// same as [`Uploads::finish`]. After an error, the upload is kept and can be published later.
     pub fn publish_partial(
         &self,
         caller: &Caller,
@@ -90,7 +91,8 @@ impl Uploads {
             .ok_or_else(|| not_a_partial_upload(id))
     }
 
-    /// Publishes an upload at its own path or, if `destination` is given, publishes a partial upload there.
+    /// Publishes an upload at its own path or, if `destination` is given, publishes a partial
+    /// upload there.
     fn finish_at(
         &self,
         caller: &Caller,
@@ -98,7 +100,8 @@ impl Uploads {
         destination: Option<&UploadDestination>,
     ) -> Result<UploadStatus> {
         self.own_upload(caller, id)?;
-        // Reading a large file may outlast the client's timeout, so make a retry wait for this request.
+        // Reading a large file may outlast the client's timeout, so make a retry wait for this
+        // request.
         let _lock = self.publish_locks.lock(id)?;
         let mut attempts = 0;
         let mut existing_file = None;
@@ -145,8 +148,8 @@ impl Uploads {
         }
     }
 
-    /// Returns the file of a finished upload, given the key from an entry in the project's change feed.
-    /// Returns `None` once the upload has been removed, a day after it finished.
+    /// Returns the file of a finished upload, given the key from an entry in the project's change
+    /// feed. Returns `None` once the upload has been removed, a day after it finished.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -298,8 +301,8 @@ impl Uploads {
             .iter()
             .filter_map(|partial| Upload::key_for_id(partial))
         {
-            // Mark the partial uploads as published instead of removing them. A client that missed the
-            // response checks them first, and would otherwise resend them.
+            // Mark the partial uploads as published instead of removing them. A client that missed
+            // the response checks them first, and would otherwise resend them.
             let marked = self.mark_published(&partial, &file);
             cleanup = cleanup.and(marked.and_then(|_| remove_parts(&records, &partial)));
         }
@@ -313,8 +316,8 @@ impl Uploads {
         })
     }
 
-    /// Marks an upload as published as `file`, and returns the upload, or `None` if it was removed. The
-    /// record is kept for a day, so that a retried request gets the same response.
+    /// Marks an upload as published as `file`, and returns the upload, or `None` if it was removed.
+    /// The record is kept for a day, so that a retried request gets the same response.
     fn mark_published(&self, key: &[u8], file: &UploadedFile) -> Result<Option<Upload>> {
         let retry_deadline = self.records.expiry_after(DAY_NS);
         retry(|| {
@@ -464,9 +467,9 @@ fn concatenate_parts(
     content.finalize()
 }
 
-/// Checks that the content has this SHA-256 or BLAKE3 hash, and returns the BLAKE3 hash. Hashing continues
-/// after the client disconnects. Otherwise a file that takes longer than the client's timeout could never be
-/// published.
+/// Checks that the content has this SHA-256 or BLAKE3 hash, and returns the BLAKE3 hash. Hashing
+/// continues after the client disconnects. Otherwise a file that takes longer than the client's
+/// timeout could never be published.
 fn verify_hash(content: &FinalizedUpload, expected: &str) -> Result<ChunkId> {
     let mut hasher = FileHasher::default();
     content.read(|bytes| hasher.update(bytes))?;

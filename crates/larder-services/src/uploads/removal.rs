@@ -1,5 +1,5 @@
-//! Removes canceled, expired and evicted uploads, and the uploads of users who lose access. The record is
-//! removed last, so that the next sweep can complete an interrupted removal.
+//! Removes canceled, expired and evicted uploads, and the uploads of users who lose access. The
+//! record is removed last, so that the next sweep can complete an interrupted removal.
 
 use super::{PART_BATCH_SIZE, Uploads, count_guard_name, reservation_guard_name};
 use crate::callers::Caller;
@@ -28,8 +28,8 @@ impl Uploads {
     /// Removes expired uploads.
     ///
     /// # Errors
-    /// `Corrupt` for damaged data; the first store error. A failure for one upload does not stop the removal
-    /// of the others.
+    /// `Corrupt` for damaged data; the first store error. A failure for one upload does not stop
+    /// the removal of the others.
     pub(crate) fn remove_expired(&self) -> Result<()> {
         let now = self.home.retention().accepted_now();
         self.remove_uploads(Upload::BY_EXPIRY, &self.records.before_now(), |upload| {
@@ -54,8 +54,8 @@ impl Uploads {
     /// Removes a user's uploads to one project, or to all projects.
     ///
     /// # Errors
-    /// `Corrupt` for damaged data; the first store error. A failure for one upload does not stop the removal
-    /// of the others.
+    /// `Corrupt` for damaged data; the first store error. A failure for one upload does not stop
+    /// the removal of the others.
     pub(crate) fn remove_for_user(&self, user: &str, project: Option<ProjectNumber>) -> Result<()> {
         let range = RecordRange::Exact(user.as_bytes().to_vec());
         let should_remove =
@@ -82,8 +82,8 @@ impl Uploads {
         outcome
     }
 
-    /// Removes an upload if `should_remove` returns true. Cancels it first, then removes its parts, and
-    /// finally its record.
+    /// Removes an upload if `should_remove` returns true. Cancels it first, then removes its parts,
+    /// and finally its record.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; store errors.
@@ -131,8 +131,8 @@ impl Uploads {
         self.records.commit_with(changes, Durability::Process)
     }
 
-    /// Stops counting an open upload against its user's limit, and releases the bytes that it reserves in the
-    /// project.
+    /// Stops counting an open upload against its user's limit, and releases the bytes that it
+    /// reserves in the project.
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
@@ -151,8 +151,8 @@ impl Uploads {
     }
 }
 
-/// Removes an upload's parts and its receipt (its progress record) from the project's catalog. The receipt
-/// goes first, because every commit that needs the parts has a precondition on it.
+/// Removes an upload's parts and its receipt (its progress record) from the project's catalog. The
+/// receipt goes first, because every commit that needs the parts has a precondition on it.
 ///
 /// # Errors
 /// `Corrupt` for a damaged record; catalog errors.

@@ -1,8 +1,8 @@
 //! Makes room in a project's quota for a new or growing upload.
 //!
-//! Every open upload reserves its file size, even if its client never returns. Inactive uploads are therefore
-//! evicted to make room for new ones. As few as possible are evicted, and none if the file would still not
-//! fit. Guests compete only with other guests, and members with other members.
+//! Every open upload reserves its file size, even if its client never returns. Inactive uploads are
+//! therefore evicted to make room for new ones. As few as possible are evicted, and none if the
+//! file would still not fit. Guests compete only with other guests, and members with other members.
 
 use super::{Uploads, reservation_guard_name};
 use crate::records::{
@@ -14,13 +14,14 @@ use larder_store::Durability;
 use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RecordRange};
 
 impl Uploads {
-    /// Grows an upload's reservation to `bytes`, for a client that announced a smaller size or none.
-    /// Otherwise several such uploads could each fill the quota. Does nothing if the upload is no longer
-    /// open.
+    /// Grows an upload's reservation to `bytes`, for a client that announced a smaller size or
+    /// none. Otherwise several such uploads could each fill the quota. Does nothing if the upload
+    /// is no longer open.
     ///
     /// # Errors
-    /// `QuotaExceeded` if the bytes do not fit alongside the other open uploads; `Conflict` if other uploads
-    /// were evicted or the reservation changed, in which case the caller retries; store errors.
+    /// `QuotaExceeded` if the bytes do not fit alongside the other open uploads; `Conflict` if
+    /// other uploads were evicted or the reservation changed, in which case the caller retries;
+    /// store errors.
     pub(super) fn grow_reservation(&self, drive: &Drive, key: &[u8], bytes: u64) -> Result<()> {
         let found: Option<Versioned<Upload>> = self.records.find(key)?;
         let Some(Versioned {
@@ -50,12 +51,13 @@ impl Uploads {
         self.records.commit_with(changes, Durability::Process)
     }
 
-    /// Checks that the quota leaves `open_bytes` for the project's open uploads, including `incoming`, which
-    /// is the upload being started or grown. If not, evicts inactive uploads, least recently used first.
+    /// Checks that the quota leaves `open_bytes` for the project's open uploads, including
+    /// `incoming`, which is the upload being started or grown. If not, evicts inactive uploads,
+    /// least recently used first.
     ///
     /// # Errors
-    /// `QuotaExceeded` if eviction would not free enough, in which case nothing is evicted. `Conflict` after
-    /// an eviction, because it invalidates what the caller has read. Store errors.
+    /// `QuotaExceeded` if eviction would not free enough, in which case nothing is evicted.
+    /// `Conflict` after an eviction, because it invalidates what the caller has read. Store errors.
     pub(super) fn make_room_in_quota(
         &self,
         drive: &Drive,
@@ -65,8 +67,9 @@ impl Uploads {
         let Some(QuotaExcess { bytes, rejection }) = drive.quota().excess(open_bytes)? else {
             return Ok(());
         };
-        // If the excess is larger than all reservations together, eviction cannot help, so skip scanning
-        // every member's uploads. This is the usual case, because the quota is mostly filled by files.
+        // If the excess is larger than all reservations together, eviction cannot help, so skip
+        // scanning every member's uploads. This is the usual case, because the quota is mostly
+        // filled by files.
         if bytes
             > self
                 .records
@@ -133,8 +136,8 @@ fn may_belong_together(one: &Upload, other: &Upload) -> bool {
     is_partial(one) && is_partial(other) && one.user == other.user
 }
 
-/// Takes uploads from the front of `uploads` until they reserve at least `bytes` in total, then drops any
-/// that turn out to be unnecessary. Returns `None` if all of them together reserve less.
+/// Takes uploads from the front of `uploads` until they reserve at least `bytes` in total, then
+/// drops any that turn out to be unnecessary. Returns `None` if all of them together reserve less.
 fn select_for_eviction(uploads: Vec<Upload>, bytes: u64) -> Option<Vec<Upload>> {
     let mut reserved_bytes: u64 = 0;
     let mut chosen = Vec::new();
@@ -146,8 +149,8 @@ fn select_for_eviction(uploads: Vec<Upload>, bytes: u64) -> Option<Vec<Upload>> 
         chosen.push(upload);
     }
     let mut surplus_bytes = reserved_bytes.checked_sub(bytes)?;
-    // A large upload can make it unnecessary to evict small ones that were chosen earlier. For example,
-    // uploads whose size is not known reserve only a single byte.
+    // A large upload can make it unnecessary to evict small ones that were chosen earlier. For
+    // example, uploads whose size is not known reserve only a single byte.
     chosen.reverse();
     chosen.retain(|upload| {
         let is_needed = upload.reserved_bytes() > surplus_bytes;

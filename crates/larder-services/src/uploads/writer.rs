@@ -1,7 +1,8 @@
 //! Receives the parts of uploads.
 //!
-//! A part's bytes are chunked as they arrive. The part belongs to the upload once a commit has stored the
-//! part's record and updated the upload's receipt, which is the record that tracks its progress.
+//! A part's bytes are chunked as they arrive. The part belongs to the upload once a commit has
+//! stored the part's record and updated the upload's receipt, which is the record that tracks its
+//! progress.
 
 use super::{MAX_PARTS, UploadSession, UploadStatus, Uploads};
 use crate::callers::Caller;
@@ -15,7 +16,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The maximum size of a numbered part, which is the maximum chunk size in Nextcloud's "Chunked file upload".
+/// The maximum size of a numbered part, which is the maximum chunk size in Nextcloud's "Chunked
+/// file upload".
 const MAX_NUMBERED_PART_BYTES: u64 = 5 << 30;
 /// Incoming parts update the upload's last use at most once a minute.
 const TOUCH_INTERVAL_NS: i64 = MINUTE_NS;
@@ -90,8 +92,8 @@ pub struct PartWriter {
     /// True if the part must be exactly `max_bytes` long.
     is_exact: bool,
     written_bytes: u64,
-    /// The data received so far. `None` after an error, or if the part is not needed because the file is
-    /// already published.
+    /// The data received so far. `None` after an error, or if the part is not needed because the
+    /// file is already published.
     content: Option<larder_drive::FileUpload>,
 }
 
@@ -99,8 +101,8 @@ impl PartWriter {
     /// Appends bytes to the part.
     ///
     /// # Errors
-    /// `Conflict` if another request has started sending the same part; `TooLarge` past the end of the part
-    /// or file, or over the limit of a guest's link; `NoSpace` and other disk errors.
+    /// `Conflict` if another request has started sending the same part; `TooLarge` past the end of
+    /// the part or file, or over the limit of a guest's link; `NoSpace` and other disk errors.
     pub fn write(&mut self, bytes: &[u8]) -> Result<()> {
         self.guard.check_not_superseded()?;
         let written_bytes = self.written_bytes.saturating_add(bytes.len() as u64);
@@ -130,12 +132,12 @@ impl PartWriter {
         self.written_bytes
     }
 
-    /// Durably stores the written bytes as a part. The caller must already have checked their hash. Storing
-    /// the same part again has no effect.
+    /// Durably stores the written bytes as a part. The caller must already have checked their hash.
+    /// Storing the same part again has no effect.
     ///
     /// # Errors
-    /// `Invalid` if a fixed-size part is too short; `Conflict` if another request is sending or has sent the
-    /// same part; errors from [`Uploads::status`].
+    /// `Invalid` if a fixed-size part is too short; `Conflict` if another request is sending or has
+    /// sent the same part; errors from [`Uploads::status`].
     pub fn store(self) -> Result<UploadStatus> {
         let Self {
             guard,
@@ -165,12 +167,14 @@ impl PartWriter {
 }
 
 impl Uploads {
-    /// Starts receiving the part at `offset`, and stops any other writer of that part. If the file is already
-    /// published, the bytes are accepted and discarded, so that a client can retry its last part.
+    /// Starts receiving the part at `offset`, and stops any other writer of that part. If the file
+    /// is already published, the bytes are accepted and discarded, so that a client can retry its
+    /// last part.
     ///
     /// # Errors
-    /// `Conflict` if the upload is sequential and expects a different offset; `Invalid` if no part starts at
-    /// `offset`; `Denied` for a concatenation of partial uploads; errors from [`Uploads::status`].
+    /// `Conflict` if the upload is sequential and expects a different offset; `Invalid` if no part
+    /// starts at `offset`; `Denied` for a concatenation of partial uploads; errors from
+    /// [`Uploads::status`].
     pub fn begin_part(
         self: &Arc<Self>,
         caller: &Caller,
@@ -237,8 +241,8 @@ impl Uploads {
         };
         let earlier: Option<Versioned<UploadPart>> = records.find(&part.key)?;
         if earlier.as_ref().is_some_and(|stored| stored.record == part) {
-            // Do not rewrite the receipt, which would restart a publish in progress. Do sync, because the
-            // request that first sent this part may still be waiting for the disk.
+            // Do not rewrite the receipt, which would restart a publish in progress. Do sync,
+            // because the request that first sent this part may still be waiting for the disk.
             drive.chunks().sync()?;
             return Ok(Some(UploadStatus::new(upload, &receipt.record)));
         }
@@ -257,8 +261,8 @@ impl Uploads {
             return Err(Error::new(ErrorKind::TooLarge, message));
         }
         if upload.is_numbered {
-            // Check the quota again, because several concurrent parts may each have fit when they started,
-            // but not fit together.
+            // Check the quota again, because several concurrent parts may each have fit when they
+            // started, but not fit together.
             drive.quota().check_room(after.received_bytes)?;
             self.grow_reservation(&drive, &upload.key, after.received_bytes)?;
         }

@@ -165,8 +165,8 @@ fn single_project_token_cannot_manage_the_server() {
         .expect("admins are allowed");
 }
 
-/// Returns four callers for an admin, none of which sent the password: an app password, a device, a browser
-/// session that is an hour old, and a new browser session.
+/// Returns four callers for an admin, none of which sent the password: an app password, a device, a
+/// browser session that is an hour old, and a new browser session.
 fn callers_without_password(
     services: &Services,
     admin: &Caller,
@@ -303,8 +303,8 @@ fn strangers_cannot_add_users_without_an_invitation() {
         200,
         "admins need no invitation"
     );
-    // Now that they share a project, Bob may add Ann, but only up to a limit that also counts deleted
-    // projects.
+    // Now that they share a project, Bob may add Ann, but only up to a limit that also counts
+    // deleted projects.
     let mut others =
         (1..120).map(|number| add_project(&services, &bob, &format!("spam {number}")).id);
     let rejected_project = others.find(|project| {

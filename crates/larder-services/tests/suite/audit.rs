@@ -76,7 +76,8 @@ fn event_is_committed_atomically_with_its_change() {
             .commit()
     };
 
-    // A failed commit stores neither the token nor the event. A commit whose response is lost stores both.
+    // A failed commit stores neither the token nor the event. A commit whose response is lost
+    // stores both.
     store
         .faults
         .fail(StoreCall::Commit, 0, 1, ErrorKind::NoSpace);

@@ -20,8 +20,8 @@ fn the_old_format_is_rejected_without_a_commit() {
     for table in [RawTable::Users, RawTable::Devices] {
         let store = Store::new();
         store_old_record(&store, table);
-        // Make all commits fail with `Unavailable`. Getting `Unsupported` then shows that no commit was
-        // attempted.
+        // Make all commits fail with `Unavailable`. Getting `Unsupported` then shows that no commit
+        // was attempted.
         store
             .faults
             .fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);

@@ -64,7 +64,8 @@ fn one_user_cannot_take_all_hosting_slots() {
     )
     .expect("others still get a slot");
 
-    // Deleting a project frees its slot. Once restored, the project reads from its host devices again.
+    // Deleting a project frees its slot. Once restored, the project reads from its host devices
+    // again.
     services
         .projects()
         .delete(&bob, &projects[0].id)

@@ -1,5 +1,5 @@
-//! Tests logins through an OpenID provider: which user an identity is linked to, and when the link is
-//! removed.
+//! Tests logins through an OpenID provider: which user an identity is linked to, and when the link
+//! is removed.
 
 use crate::support::{PASSWORD, add_home_member, error_kind, log_in, operator, services, user};
 use larder_core::{ErrorKind, Role};

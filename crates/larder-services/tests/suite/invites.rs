@@ -1,4 +1,5 @@
-//! Tests invitations: how many users can join with one, who can still join, and what new users may do.
+//! Tests invitations: how many users can join with one, who can still join, and what new users may
+//! do.
 
 use crate::support::{
     DAY, PASSWORD, SECOND, Store, add_home_member, add_project, error_kind, log_in, new_project,
@@ -394,7 +395,8 @@ fn new_user_gets_a_quota_only_from_an_admin_invitation() {
     assert_eq!(error_kind(store(&own)), ErrorKind::QuotaExceeded);
     store(&project).expect("others pay for it");
 
-    // The name `admin` is reserved, because commands on the server's machine act as that user by default.
+    // The name `admin` is reserved, because commands on the server's machine act as that user by
+    // default.
     let secret = invite(&services, &ann, &project, Role::Editor, 1);
     assert_eq!(
         error_kind(sign_up(&services, "admin", &secret)),

@@ -1,4 +1,5 @@
-//! Tests project members: their roles, the names under which they see projects, and who the payer is.
+//! Tests project members: their roles, the names under which they see projects, and who the payer
+//! is.
 
 use crate::support::{
     add_home_member, add_project, error_kind, log_in, new_project, operator, services, set_role,
@@ -64,7 +65,8 @@ fn last_owner_survives_concurrent_revocation_of_the_other() {
         set_role(&services, &ann, &project, "ben", Role::Owner).expect("an owner is added");
         let other = services.clone();
         let same_project = project.clone();
-        // This runs after the revocation of Ann's ownership has seen two owners, but before it commits.
+        // This runs after the revocation of Ann's ownership has seen two owners, but before it
+        // commits.
         store.faults.before_next_commit(Box::new(move || {
             revoke_owner(&other, method + 1, &same_project, &ben).expect("another owner is left");
         }));
@@ -470,7 +472,8 @@ fn response_time_does_not_reveal_hidden_projects() {
     let project = add_project(&services, &ann, "work").id;
     add_project(&services, &eve, "own");
     assert_eq!(names(&services, &eve), ["own", "private"]);
-    // No project record is read, so the response takes no longer than for a project that does not exist.
+    // No project record is read, so the response takes no longer than for a project that does not
+    // exist.
     store
         .faults
         .fail(StoreCall::Read, 0, u64::MAX, ErrorKind::Corrupt);

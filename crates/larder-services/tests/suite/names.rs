@@ -4,8 +4,8 @@ use crate::support::{add_project, error_kind, services, set_role, users};
 use larder_core::{ErrorKind, Role};
 use larder_services::{Caller, ProjectAction, Services};
 
-/// Returns the names and ids of the projects that `caller` sees: the deleted ones if `is_deleted`, otherwise
-/// the active ones. Omits the private project.
+/// Returns the names and ids of the projects that `caller` sees: the deleted ones if `is_deleted`,
+/// otherwise the active ones. Omits the private project.
 fn visible(services: &Services, caller: &Caller, is_deleted: bool) -> Vec<(String, String)> {
     let page = services
         .projects()

@@ -324,8 +324,8 @@ fn purge_removes_all_keys() {
         )
         .expect("the file is stored");
     }
-    // The keys of projects other than `home` start with a byte whose top bit is set, followed by the project
-    // number.
+    // The keys of projects other than `home` start with a byte whose top bit is set, followed by
+    // the project number.
     let count_keys = |project: ProjectNumber| {
         let all = store
             .projects
@@ -526,7 +526,8 @@ fn user_name_is_free_only_after_all_memberships_are_removed() {
             .add(&operator(), user("ben", ServerRole::User, None))?
             .commit()
     };
-    // The disk fails after the first two commits, which revoke his access and remove him from one project.
+    // The disk fails after the first two commits, which revoke his access and remove him from one
+    // project.
     store
         .faults
         .fail(StoreCall::Commit, 2, u64::MAX, ErrorKind::Unavailable);

@@ -223,8 +223,8 @@ fn quota_check_does_not_block_requests() {
     }
     limit_user(&services, "ann", 100);
     store.clock.advance(SECOND);
-    // `try_open_project` must return the open drive. Otherwise, the request would have to be handed to a
-    // blocking thread.
+    // `try_open_project` must return the open drive. Otherwise, the request would have to be handed
+    // to a blocking thread.
     let handle = services
         .access()
         .try_open_project(&ann, "work", ProjectAction::Write)

@@ -658,7 +658,8 @@ fn claim_is_fast_with_100_000_due_runs() {
     let due = schedule.next_run.expect("a run").0;
     let copy = |number: i64| {
         let copied = format!("{number:016x}");
-        // All runs are due within one minute. Flipping the sign bit encodes the time as the index does.
+        // All runs are due within one minute. Flipping the sign bit encodes the time as the index
+        // does.
         let at = (due - number * 600_000) as u64 ^ (1 << 63);
         let runner = [id(&laptop).as_bytes(), &[0], &at.to_be_bytes()].concat();
         Op::Put(Box::new(NewRecord {

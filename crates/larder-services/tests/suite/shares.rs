@@ -1,4 +1,5 @@
-//! Tests share links: what they give access to and for how long, and who may create and remove them.
+//! Tests share links: what they give access to and for how long, and who may create and remove
+//! them.
 
 use crate::support::{
     DAY, PASSWORD, SECOND, Store, add_home_member, add_project, error_kind, log_in, operator,
@@ -1136,7 +1137,8 @@ fn links_have_a_budget_for_offloaded_files() {
     };
     visit(&link).read(0, 5).expect("local files are free");
 
-    // A small chunk costs 1 MiB. Prefetching pays for it once, whether or not the visitor stays to read it.
+    // A small chunk costs 1 MiB. Prefetching pays for it once, whether or not the visitor stays to
+    // read it.
     set_offloaded(true);
     visit(&link).prefetch(0..5);
     let reader = visit(&link);

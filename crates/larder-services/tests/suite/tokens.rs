@@ -1,4 +1,5 @@
-//! Tests device tokens and app passwords: their maximum number, their expiry, and who may revoke them.
+//! Tests device tokens and app passwords: their maximum number, their expiry, and who may revoke
+//! them.
 
 use crate::support::{
     PASSWORD, SECOND, add_home_member, error_kind, log_in, operator, sent_by, services,
@@ -383,7 +384,8 @@ fn a_device_that_logs_in_again_keeps_its_id() {
     assert_eq!((&second.id, count(&services, "ann")), (&first.id, 1));
     assert!(is_known(&new) && !is_known(&old));
 
-    // An old secret, another user's secret and an app password's secret all fail to identify the device.
+    // An old secret, another user's secret and an app password's secret all fail to identify the
+    // device.
     let app = NewToken {
         kind: TokenKind::App,
         ..NewToken::device("editor")

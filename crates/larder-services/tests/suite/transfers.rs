@@ -1,4 +1,5 @@
-//! Tests transfers: who may see and change them, what their event log contains, and when they expire.
+//! Tests transfers: who may see and change them, what their event log contains, and when they
+//! expire.
 
 use crate::support::{
     DAY, SECOND, Store, add_project, error_kind, operator, services, set_role, users, write,
@@ -15,7 +16,8 @@ use std::sync::Arc;
 
 const FILM_BYTES: u64 = 1000;
 
-/// Returns services, their store, and the owner of the project `work`, which contains the file `film`.
+/// Returns services, their store, and the owner of the project `work`, which contains the file
+/// `film`.
 fn services_with_film() -> (Arc<Services>, Store, Caller) {
     let (services, store) = services();
     let [ann] = users(&services, ["ann"]);

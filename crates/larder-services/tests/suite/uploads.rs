@@ -22,8 +22,8 @@ use larder_testkit::faulty::StoreCall;
 use sha2::{Digest, Sha256};
 use std::sync::Arc;
 
-/// The part size. It exceeds the minimum chunk size, so that some chunks are reused and others are split
-/// again.
+/// The part size. It exceeds the minimum chunk size, so that some chunks are reused and others are
+/// split again.
 const PART_BYTES: usize = 100_000;
 
 /// Returns a request for an upload to the project `work`, in parts of [`PART_BYTES`] bytes.

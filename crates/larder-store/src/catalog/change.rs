@@ -7,12 +7,13 @@ use serde::{Deserialize, Serialize};
 /// The result of a commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Committed {
-    /// The changes, in order. Empty if the commit's [`OpId`](larder_core::OpId) had already been applied.
+    /// The changes, in order. Empty if the commit's [`OpId`](larder_core::OpId) had already been
+    /// applied.
     pub changes: Vec<CatalogChange>,
     /// The number of nodes and versions that [`Op::PurgeHistory`](super::Op::PurgeHistory) deleted.
     pub purged: usize,
-    /// The log position to pass to [`ChunkStore::sync_to`](crate::ChunkStore::sync_to) to make the commit
-    /// durable. 0 stands for the end of the log.
+    /// The log position to pass to [`ChunkStore::sync_to`](crate::ChunkStore::sync_to) to make the
+    /// commit durable. 0 stands for the end of the log.
     pub position: u64,
 }
 
@@ -57,16 +58,17 @@ pub trait CatalogFeed {
     /// Returns up to `limit` changes after `after`, and the cursor following the last one.
     ///
     /// # Errors
-    /// `Conflict` if the feed no longer reaches back to `after`. Restart from [`CatalogFeed::latest_cursor`]
-    /// and a fresh listing.
+    /// `Conflict` if the feed no longer reaches back to `after`. Restart from
+    /// [`CatalogFeed::latest_cursor`] and a fresh listing.
     fn changes(&self, after: &Cursor, limit: usize) -> Result<(Vec<CatalogChange>, Cursor)>;
 
-    /// Returns the cursor after the newest change. The cursor may advance between calls even if nothing
-    /// changed.
+    /// Returns the cursor after the newest change. The cursor may advance between calls even if
+    /// nothing changed.
     fn latest_cursor(&self) -> Result<Cursor>;
 
-    /// Returns a change token for each folder. After any change below a folder, its token is one it has never
-    /// had before. Without a change, the token almost always stays the same. `at` is the current time.
+    /// Returns a change token for each folder. After any change below a folder, its token is one it
+    /// has never had before. Without a change, the token almost always stays the same. `at` is the
+    /// current time.
     ///
     /// # Errors
     /// `Unsupported` on a device's mirror.

@@ -23,11 +23,12 @@ pub struct Commit {
     pub at: Timestamp,
     /// Idempotency key: a second commit with the same id changes nothing and succeeds.
     pub op_id: Option<OpId>,
-    /// Preconditions, checked before the first operation. The commit fails with `Conflict` if one does not
-    /// hold. A commit that involves versioned records may have at most
+    /// Preconditions, checked before the first operation. The commit fails with `Conflict` if one
+    /// does not hold. A commit that involves versioned records may have at most
     /// [`MAX_RECORD_EXPECTS`](super::MAX_RECORD_EXPECTS) preconditions.
     pub preconditions: Vec<Expect>,
-    /// The operations; at most [`MAX_RECORD_OPS`](super::MAX_RECORD_OPS) of them put or remove records.
+    /// The operations; at most [`MAX_RECORD_OPS`](super::MAX_RECORD_OPS) of them put or remove
+    /// records.
     pub ops: Vec<Op>,
     /// The durability that the call waits for.
     pub durability: Durability,
@@ -47,8 +48,8 @@ impl Commit {
 
     /// Returns a no-op commit that succeeds only if operation `id` has already been applied.
     pub(super) fn probe(id: OpId) -> Self {
-        // This precondition never holds, but preconditions are not checked for an operation that was already
-        // applied.
+        // This precondition never holds, but preconditions are not checked for an operation that
+        // was already applied.
         let preconditions = vec![Expect::Version(NodeId(0), 0)];
         let durability = Durability::Process;
         Self {
@@ -70,14 +71,14 @@ pub enum Expect {
     Name(NodeId, Name, Option<NodeId>),
     /// The file has this content.
     Content(NodeId, ManifestRoot),
-    /// The node is in the tree: neither the node nor an ancestor is deleted. Fails with `Unavailable` if one
-    /// of them is a draft folder.
+    /// The node is in the tree: neither the node nor an ancestor is deleted. Fails with
+    /// `Unavailable` if one of them is a draft folder.
     Alive(NodeId),
     /// The record has this value, or does not exist if `None`.
     Record(RawTable, Vec<u8>, Option<Vec<u8>>),
-    /// The record has this version, or does not exist if `None`. `None` is `Invalid` unless the commit also
-    /// puts the record, because a database cannot lock a missing record but can guarantee that it is inserted
-    /// only once.
+    /// The record has this version, or does not exist if `None`. `None` is `Invalid` unless the
+    /// commit also puts the record, because a database cannot lock a missing record but can
+    /// guarantee that it is inserted only once.
     RecordVersion {
         /// The table.
         table: RecordTable,
@@ -86,18 +87,19 @@ pub enum Expect {
         /// The version.
         version: Option<RecordVersion>,
     },
-    /// After the commit, [`used_bytes`](super::CatalogOverview::used_bytes) is at most this number or has not
-    /// grown. Fails with `QuotaExceeded` otherwise.
+    /// After the commit, [`used_bytes`](super::CatalogOverview::used_bytes) is at most this number
+    /// or has not grown. Fails with `QuotaExceeded` otherwise.
     WithinQuota(u64),
-    /// No lock prevents this user from making the commit. Fails with `Locked` otherwise. Checked before all
-    /// other preconditions.
+    /// No lock prevents this user from making the commit. Fails with `Locked` otherwise. Checked
+    /// before all other preconditions.
     Unlocked(LockHolder),
 }
 
 /// The attributes of a new node; the catalog fills in the rest.
 #[derive(Clone, Debug)]
 pub struct NewNode {
-    /// From [`Catalog::new_id`](super::Catalog::new_id), or from an id range that was assigned to a device.
+    /// From [`Catalog::new_id`](super::Catalog::new_id), or from an id range that was assigned to a
+    /// device.
     pub id: NodeId,
     /// The node's type.
     pub kind: NodeKind,
@@ -111,9 +113,9 @@ pub struct NewNode {
     pub content: NodeContent,
     /// Last change of content; `None` takes the time of the commit.
     pub mtime: Option<Timestamp>,
-    /// Hides the node from other frontends. A draft is removed at the next startup unless [`Op::SetContent`]
-    /// has published it. A draft folder is not linked under its name yet, so even mounts do not show the
-    /// folder or its contents until [`Op::Link`] publishes it.
+    /// Hides the node from other frontends. A draft is removed at the next startup unless
+    /// [`Op::SetContent`] has published it. A draft folder is not linked under its name yet, so
+    /// even mounts do not show the folder or its contents until [`Op::Link`] publishes it.
     pub draft: bool,
 }
 
@@ -141,20 +143,22 @@ impl NewNode {
     }
 }
 
-/// One operation of a commit. Changing a deleted item, or an item in a deleted folder, fails with `NotFound`.
+/// One operation of a commit. Changing a deleted item, or an item in a deleted folder, fails with
+/// `NotFound`.
 #[derive(Clone, Debug)]
 pub enum Op {
     /// Checks a precondition against the result of the preceding operations.
     Expect(Expect),
-    /// Records who makes the commit, for [`author_at`](super::CatalogHistory::author_at). Without it,
-    /// the author is unknown.
+    /// Records who makes the commit, for [`author_at`](super::CatalogHistory::author_at). Without
+    /// it, the author is unknown.
     SetAuthor(Box<Author>),
-    /// Overrides the timestamps of nodes that the following operations change. The history still records the
-    /// commit time. A ctime more than [`MAX_CLOCK_SKEW_NS`](super::MAX_CLOCK_SKEW_NS) ahead of the commit is ignored.
+    /// Overrides the timestamps of nodes that the following operations change. The history still
+    /// records the commit time. A ctime more than [`MAX_CLOCK_SKEW_NS`](super::MAX_CLOCK_SKEW_NS)
+    /// ahead of the commit is ignored.
     SetTimes(Vec<NodeTimes>),
-    /// Creates `node` as `name` in `parent`. Errors: `Exists` if the name is taken; `NotFound` if the parent
-    /// does not exist; `NotADirectory` if the parent is not a folder; `Invalid` if another node, including
-    /// one in the history, has or had this id.
+    /// Creates `node` as `name` in `parent`. Errors: `Exists` if the name is taken; `NotFound` if
+    /// the parent does not exist; `NotADirectory` if the parent is not a folder; `Invalid` if
+    /// another node, including one in the history, has or had this id.
     Create {
         /// The folder.
         parent: NodeId,
@@ -172,8 +176,8 @@ pub enum Op {
         /// The new name.
         name: Name,
     },
-    /// Removes a name. A node that loses its last name moves to the history, except that a draft is deleted
-    /// permanently.
+    /// Removes a name. A node that loses its last name moves to the history, except that a draft is
+    /// deleted permanently.
     Unlink {
         /// The folder.
         parent: NodeId,
@@ -182,37 +186,38 @@ pub enum Op {
         /// The nodes that may be removed.
         mode: Unlink,
     },
-    /// Turns a folder into a draft by unlinking its name, which hides the folder and its contents until
-    /// [`Op::Link`] publishes it. Errors: `Invalid` for any other node.
+    /// Turns a folder into a draft by unlinking its name, which hides the folder and its contents
+    /// until [`Op::Link`] publishes it. Errors: `Invalid` for any other node.
     Conceal {
         /// The folder.
         node: NodeId,
     },
-    /// Discards a draft folder. If it became a draft through [`Op::Conceal`], it moves to the history with
-    /// its contents. Otherwise the next [`Op::PurgeHistory`] deletes it regardless of age. Errors: `Invalid`
-    /// for any other node.
+    /// Discards a draft folder. If it became a draft through [`Op::Conceal`], it moves to the
+    /// history with its contents. Otherwise the next [`Op::PurgeHistory`] deletes it regardless of
+    /// age. Errors: `Invalid` for any other node.
     Discard {
         /// The folder.
         node: NodeId,
     },
-    /// Removes a deleted node from the history. The node is no longer listed, cannot be restored, and is
-    /// deleted by the next [`Op::PurgeHistory`] regardless of age. For a folder, this includes its contents
-    /// and nodes previously deleted from it, but not files that are still linked elsewhere. Errors: `Invalid`
-    /// for any other node.
+    /// Removes a deleted node from the history. The node is no longer listed, cannot be restored,
+    /// and is deleted by the next [`Op::PurgeHistory`] regardless of age. For a folder, this
+    /// includes its contents and nodes previously deleted from it, but not files that are still
+    /// linked elsewhere. Errors: `Invalid` for any other node.
     Expire {
         /// The node.
         node: NodeId,
     },
-    /// Permanently deletes a previous version of a file. The history keeps only the period during which that
-    /// version was current. A later [`Op::PurgeHistory`] deletes the content, as if this commit had replaced
-    /// it. Errors: `NotFound` if there is no such version.
+    /// Permanently deletes a previous version of a file. The history keeps only the period during
+    /// which that version was current. A later [`Op::PurgeHistory`] deletes the content, as if this
+    /// commit had replaced it. Errors: `NotFound` if there is no such version.
     ExpireVersion {
         /// The file.
         node: NodeId,
         /// The version number to delete.
         version: u64,
     },
-    /// Renames a node. Moving a folder below itself is `Invalid`. A replaced node moves to the history.
+    /// Renames a node. Moving a folder below itself is `Invalid`. A replaced node moves to the
+    /// history.
     Rename {
         /// Current folder and name.
         from: Location,
@@ -228,7 +233,8 @@ pub enum Op {
         /// The other name.
         b: Location,
     },
-    /// Sets the content of a file. The previous content moves to the history; a draft becomes visible.
+    /// Sets the content of a file. The previous content moves to the history; a draft becomes
+    /// visible.
     SetContent {
         /// The file.
         node: NodeId,
@@ -236,16 +242,16 @@ pub enum Op {
         root: ManifestRoot,
         /// The new mtime; ctime becomes the time of the commit.
         mtime: Timestamp,
-        /// Content that was only an intermediate state of the file. If the previous content equals this, it
-        /// stays readable through open handles but is not listed as a version.
+        /// Content that was only an intermediate state of the file. If the previous content equals
+        /// this, it stays readable through open handles but is not listed as a version.
         interim: Option<ManifestRoot>,
-        /// The content that the writer started from, if known. A device sends this to the server as the
-        /// precondition, because the file's current local content may be a newer version from another client,
-        /// which the writer never saw.
+        /// The content that the writer started from, if known. A device sends this to the server as
+        /// the precondition, because the file's current local content may be a newer version from
+        /// another client, which the writer never saw.
         base: Option<ManifestRoot>,
     },
-    /// Records an idempotency key in addition to [`Commit::op_id`]. Errors: `Exists` if the key has been used
-    /// before.
+    /// Records an idempotency key in addition to [`Commit::op_id`]. Errors: `Exists` if the key has
+    /// been used before.
     MarkApplied(OpId),
     /// Sets attributes.
     SetAttrs {
@@ -254,8 +260,8 @@ pub enum Op {
         /// The attributes.
         attrs: Attrs,
     },
-    /// Sets an extended attribute or WebDAV dead property, or removes it if the value is `None`. Errors:
-    /// `NotFound` if the attribute to remove does not exist.
+    /// Sets an extended attribute or WebDAV dead property, or removes it if the value is `None`.
+    /// Errors: `NotFound` if the attribute to remove does not exist.
     SetXattr {
         /// The node.
         node: NodeId,
@@ -277,9 +283,10 @@ pub enum Op {
     },
     /// Acquires, renews or releases a lock. See [`LockOp`] for errors.
     Lock(LockOp),
-    /// Inserts or replaces a versioned record. Errors: `Exists` if it collides with another record in a
-    /// unique index ([`RecordTable::is_unique`]); `Invalid` if it exceeds the limits of [`NewRecord`], or if
-    /// the commit would write to the change feeds of two projects (node changes count too).
+    /// Inserts or replaces a versioned record. Errors: `Exists` if it collides with another record
+    /// in a unique index ([`RecordTable::is_unique`]); `Invalid` if it exceeds the limits of
+    /// [`NewRecord`], or if the commit would write to the change feeds of two projects (node
+    /// changes count too).
     Put(Box<NewRecord>),
     /// Removes a versioned record, if there is one.
     Remove {
@@ -296,21 +303,21 @@ pub enum Op {
         /// The folder and name to restore to. Fails with `Exists` if the name is taken.
         to: Location,
     },
-    /// Links a node under this name if the node or an ancestor was deleted. Does nothing if the node is in
-    /// the tree. Errors: `Unavailable` as for [`Expect::Alive`].
+    /// Links a node under this name if the node or an ancestor was deleted. Does nothing if the
+    /// node is in the tree. Errors: `Unavailable` as for [`Expect::Alive`].
     Revive {
         /// The node.
         node: NodeId,
         /// The folder and name to restore to.
         to: Location,
     },
-    /// Deletes history older than `before`: old versions, and deleted nodes with their contents. Only garbage
-    /// collection uses this, before its mark phase.
+    /// Deletes history older than `before`: old versions, and deleted nodes with their contents.
+    /// Only garbage collection uses this, before its mark phase.
     PurgeHistory {
         /// The cutoff. History that ended before this time is deleted.
         before: Timestamp,
-        /// The cutoff for interim contents, which are intermediate states of a file that are not listed as
-        /// versions.
+        /// The cutoff for interim contents, which are intermediate states of a file that are not
+        /// listed as versions.
         interim_before: Timestamp,
         /// The maximum number of nodes and versions to delete in this commit.
         limit: usize,

@@ -1,5 +1,5 @@
-//! Converts a device's outbox entries into the operations that its server commits. The entries are built in
-//! `larder-sync/src/outbox/local.rs`, so a new kind of step must be added in both places.
+//! Converts a device's outbox entries into the operations that its server commits. The entries are
+//! built in `larder-sync/src/outbox/local.rs`, so a new kind of step must be added in both places.
 
 use super::{
     Attrs, Expect, Location, NewNode, NodeWithXattrs, Op, OutboxEntry, OutboxStep, Removal,
@@ -8,12 +8,12 @@ use super::{
 use larder_core::NodeId;
 use std::collections::HashSet;
 
-/// Returns the operations that apply `entries` atomically on the server. Each entry's preconditions are
-/// checked before its first operation.
+/// Returns the operations that apply `entries` atomically on the server. Each entry's preconditions
+/// are checked before its first operation.
 pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
     let mut ops = Vec::new();
-    // Nodes that need no `Alive` check, because an earlier step creates, restores or already checks them. The
-    // check is expensive: it reads all of a node's ancestors while other commits wait.
+    // Nodes that need no `Alive` check, because an earlier step creates, restores or already checks
+    // them. The check is expensive: it reads all of a node's ancestors while other commits wait.
     let mut known_alive = HashSet::new();
     for entry in entries {
         if !entry.times.is_empty() {

@@ -3,8 +3,8 @@
 use larder_core::{Error, Location, Name, Node, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The author of a commit, with names as of the time of the commit. The author is unknown if both fields are
-/// `None`.
+/// The author of a commit, with names as of the time of the commit. The author is unknown if both
+/// fields are `None`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Author {
     /// The name of the user.
@@ -20,7 +20,8 @@ pub struct PastChange {
     pub at: Timestamp,
     /// The node that changed.
     pub node: NodeId,
-    /// The folder of the name that the node gained or lost, or else a folder that the node has been in.
+    /// The folder of the name that the node gained or lost, or else a folder that the node has been
+    /// in.
     pub folder: NodeId,
     /// What happened to the node.
     pub kind: PastChangeKind,
@@ -52,9 +53,9 @@ pub struct OldVersion {
 }
 
 impl OldVersion {
-    /// Returns true if this version was permanently deleted. It remains as a tombstone without content that
-    /// records when the version was current. Without the tombstone, a former path of the file would appear to
-    /// have had the next version's content.
+    /// Returns true if this version was permanently deleted. It remains as a tombstone without
+    /// content that records when the version was current. Without the tombstone, a former path of
+    /// the file would appear to have had the next version's content.
     pub fn is_expired(&self) -> bool {
         // The draft flag is free to serve as the marker, because drafts have no versions.
         self.node.draft
@@ -72,14 +73,14 @@ pub struct Deleted {
     pub node: NodeId,
     /// When it was deleted.
     pub at: Timestamp,
-    /// True if the node still had other names, so that only this name was removed. This is not serialized,
-    /// but derived from the kind of index key under which the record is stored.
+    /// True if the node still had other names, so that only this name was removed. This is not
+    /// serialized, but derived from the kind of index key under which the record is stored.
     #[serde(skip)]
     pub had_other_links: bool,
 }
 
-/// A name that a node was moved away from, or under which it was deleted before it was restored. Names that
-/// can still be restored are recorded as [`Deleted`] instead.
+/// A name that a node was moved away from, or under which it was deleted before it was restored.
+/// Names that can still be restored are recorded as [`Deleted`] instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerName {
     /// The folder the name was in.
@@ -95,35 +96,38 @@ pub struct FormerName {
 /// A page of the names that nodes have lost. See [`CatalogHistory::removed_names_page`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RemovedNamesPage {
-    /// Each name with the node that had it. A page may be short or empty even if it is not the last page.
+    /// Each name with the node that had it. A page may be short or empty even if it is not the last
+    /// page.
     pub names: Vec<(NodeId, Location)>,
     /// The start of the next page; `None` at the end.
     pub next: Option<Vec<u8>>,
 }
 
-/// Records when a node acquired a name other than the one it was created with. Without such a record, the
-/// node has had the name since its creation or since before the history begins.
+/// Records when a node acquired a name other than the one it was created with. Without such a
+/// record, the node has had the name since its creation or since before the history begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Arrival {
     /// The node that got the name.
     pub node: NodeId,
     /// The time, by the clock of this catalog.
     pub at: Timestamp,
-    /// The node's last version before it got the name. All recorded contents up to this version had been
-    /// superseded by then. 0 means that the node was created at this time, whatever its `btime` says.
+    /// The node's last version before it got the name. All recorded contents up to this version had
+    /// been superseded by then. 0 means that the node was created at this time, whatever its
+    /// `btime` says.
     pub version: u64,
 }
 
-/// The history of a [`Catalog`](super::Catalog): old versions, deleted nodes, former names and authors.
+/// The history of a [`Catalog`](super::Catalog): old versions, deleted nodes, former names and
+/// authors.
 pub trait CatalogHistory {
-    /// Returns the previous versions of a file, oldest first, including tombstones of permanently deleted
-    /// versions.
+    /// Returns the previous versions of a file, oldest first, including tombstones of permanently
+    /// deleted versions.
     fn versions(&self, node: NodeId) -> Result<Vec<OldVersion>> {
         self.versions_page(node, None, usize::MAX)
     }
 
-    /// Returns up to `limit` previous versions after `after`, oldest first. A file can have millions of
-    /// versions; see also [`versions`](super::versions).
+    /// Returns up to `limit` previous versions after `after`, oldest first. A file can have
+    /// millions of versions; see also [`versions`](super::versions).
     fn versions_page(
         &self,
         node: NodeId,
@@ -131,8 +135,9 @@ pub trait CatalogHistory {
         limit: usize,
     ) -> Result<Vec<OldVersion>>;
 
-    /// Returns all nodes deleted from a folder, sorted by name and then oldest first, optionally filtered by
-    /// `name`. There can be millions; use [`Self::deleted_page`] or [`Self::deletions_at`] to paginate.
+    /// Returns all nodes deleted from a folder, sorted by name and then oldest first, optionally
+    /// filtered by `name`. There can be millions; use [`Self::deleted_page`] or
+    /// [`Self::deletions_at`] to paginate.
     fn deleted(&self, parent: NodeId, name: Option<&Name>) -> Result<Vec<Deleted>> {
         match name {
             Some(name) => self.deletions_at(&(parent, name.clone()), None, usize::MAX),
@@ -140,8 +145,8 @@ pub trait CatalogHistory {
         }
     }
 
-    /// Returns up to `limit` deletions from a folder that follow `after`, sorted by name and then oldest
-    /// first.
+    /// Returns up to `limit` deletions from a folder that follow `after`, sorted by name and then
+    /// oldest first.
     fn deleted_page(
         &self,
         parent: NodeId,
@@ -157,8 +162,8 @@ pub trait CatalogHistory {
         limit: usize,
     ) -> Result<Vec<Deleted>>;
 
-    /// Returns up to `limit` deletions after `after` across all folders, sorted by folder, then name, then
-    /// oldest first. Unlinks of files that still had other hard links are omitted.
+    /// Returns up to `limit` deletions after `after` across all folders, sorted by folder, then
+    /// name, then oldest first. Unlinks of files that still had other hard links are omitted.
     ///
     /// # Errors
     /// `Unsupported` on a device's mirror.
@@ -166,8 +171,8 @@ pub trait CatalogHistory {
         Err(Error::unsupported("only a server can list all deletions"))
     }
 
-    /// Returns the first name after `after` that was ever removed from a folder, even if the node later got
-    /// the name back.
+    /// Returns the first name after `after` that was ever removed from a folder, even if the node
+    /// later got the name back.
     fn next_removed_name(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<Name>>;
 
     /// Calls `visit` for each change in the history since `since`, in no particular order.
@@ -182,9 +187,9 @@ pub trait CatalogHistory {
         Err(Error::unsupported("only a server can list past changes"))
     }
 
-    /// Returns up to `limit` of the names that nodes have lost by a move or a deletion, in no particular
-    /// order. `after` is the [`RemovedNamesPage::next`] of the previous page. A name that is lost between two
-    /// pages may be missing, and a name may be repeated.
+    /// Returns up to `limit` of the names that nodes have lost by a move or a deletion, in no
+    /// particular order. `after` is the [`RemovedNamesPage::next`] of the previous page. A name
+    /// that is lost between two pages may be missing, and a name may be repeated.
     ///
     /// # Errors
     /// `Unsupported` on a device's mirror.
@@ -192,8 +197,8 @@ pub trait CatalogHistory {
         Err(Error::unsupported("only a server can list removed names"))
     }
 
-    /// Returns up to `limit` moves away from a name, oldest first, after `after`. Covers the retained
-    /// history, except for moves made by Larder versions that did not record them.
+    /// Returns up to `limit` moves away from a name, oldest first, after `after`. Covers the
+    /// retained history, except for moves made by Larder versions that did not record them.
     fn former_names(
         &self,
         at: &Location,
@@ -201,7 +206,8 @@ pub trait CatalogHistory {
         limit: usize,
     ) -> Result<Vec<FormerName>>;
 
-    /// Returns up to `limit` records of existing nodes acquiring a name, oldest first, after `after`.
+    /// Returns up to `limit` records of existing nodes acquiring a name, oldest first, after
+    /// `after`.
     fn arrivals(
         &self,
         at: &Location,
@@ -209,9 +215,9 @@ pub trait CatalogHistory {
         limit: usize,
     ) -> Result<Vec<Arrival>>;
 
-    /// Returns the author of the changes made at this time, if known. The time is either a commit time or a
-    /// timestamp that a commit set on a node. Authors are retained as long as the history, and for at least a
-    /// year.
+    /// Returns the author of the changes made at this time, if known. The time is either a commit
+    /// time or a timestamp that a commit set on a node. Authors are retained as long as the
+    /// history, and for at least a year.
     fn author_at(&self, _time: Timestamp) -> Result<Author> {
         Ok(Author::default())
     }

@@ -1,7 +1,8 @@
-//! Device-hosted content: file content whose chunks live on a device and may be absent from the server.
+//! Device-hosted content: file content whose chunks live on a device and may be absent from the
+//! server.
 //!
-//! Content is identified by its manifest, so it remains device-hosted in copies and earlier versions of a
-//! file.
+//! Content is identified by its manifest, so it remains device-hosted in copies and earlier
+//! versions of a file.
 
 use super::{Catalog, Expect, Op, RawTable, versions};
 use larder_core::{ChunkId, Error, KeepHosted, ManifestRoot, NodeId, Result, Timestamp};
@@ -17,30 +18,32 @@ const MAX_VERSIONS_SEARCHED: usize = 1000;
 pub struct HostDevice {
     /// The id of the device's token. Empty on the device itself.
     pub device: String,
-    /// The node under which the device published the content. The device uses it to find the chunks.
+    /// The node under which the device published the content. The device uses it to find the
+    /// chunks.
     pub node: NodeId,
 }
 
 /// The record that describes device-hosted content.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HostedContent {
-    /// The time of the last commit that referenced the content. Each such commit updates the record, so that
-    /// garbage collection cannot delete it concurrently.
+    /// The time of the last commit that referenced the content. Each such commit updates the
+    /// record, so that garbage collection cannot delete it concurrently.
     pub last_referenced_at: Timestamp,
-    /// True once a commit has referenced the content. Until then, garbage collection keeps its chunks,
-    /// because files already on the server may share them.
+    /// True once a commit has referenced the content. Until then, garbage collection keeps its
+    /// chunks, because files already on the server may share them.
     pub is_committed: bool,
     /// What the server does with fetched chunks.
     pub keep: KeepHosted,
     /// The devices that host the content, at most [`MAX_HOSTS`].
     pub hosts: Vec<HostDevice>,
-    /// True if the content was derived from device-hosted content. The host devices do not know about the
-    /// derived content and may drop its chunks, so the server must fetch all the chunks once a commit
-    /// references the content. Serialized after the other fields, because older records lack this field.
+    /// True if the content was derived from device-hosted content. The host devices do not know
+    /// about the derived content and may drop its chunks, so the server must fetch all the chunks
+    /// once a commit references the content. Serialized after the other fields, because older
+    /// records lack this field.
     #[serde(skip)]
     pub is_derived: bool,
-    /// The BLAKE3 hash of the content, as reported by a host device. `None` if the manifest root already
-    /// provides it. Serialized last, because older records lack it.
+    /// The BLAKE3 hash of the content, as reported by a host device. `None` if the manifest root
+    /// already provides it. Serialized last, because older records lack it.
     #[serde(skip)]
     pub hash: Option<ChunkId>,
 }
@@ -66,7 +69,8 @@ impl HostedContent {
         Ok(Self::read_with_precondition(catalog, root)?.0)
     }
 
-    /// Reads the record for a file's current content, falling back to its newest device-hosted version.
+    /// Reads the record for a file's current content, falling back to its newest device-hosted
+    /// version.
     ///
     /// # Errors
     /// `NotFound` if the file is unknown; otherwise same as [`HostedContent::read`].

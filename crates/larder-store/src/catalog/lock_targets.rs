@@ -1,7 +1,7 @@
 //! Finds the nodes that a commit changes, and the locks that prevent the change.
 //!
-//! `locks/check.rs` decides whether a lock applies to a node. `larder-drive` uses the same nodes to protect
-//! files that mounts have open.
+//! `locks/check.rs` decides whether a lock applies to a node. `larder-drive` uses the same nodes to
+//! protect files that mounts have open.
 
 use super::{Catalog, Op};
 use crate::locks::LockHolder;
@@ -14,13 +14,13 @@ pub struct ChangedNode {
     pub node: NodeId,
     /// True if locks on the node's descendants can also prevent the change.
     pub affects_descendants: bool,
-    /// True if the operation replaces the content or deletes the node, rather than changing attributes or
-    /// folder entries.
+    /// True if the operation replaces the content or deletes the node, rather than changing
+    /// attributes or folder entries.
     pub changes_content: bool,
 }
 
-/// Returns the nodes that `op` changes. Nodes that do not exist are left out, because the commit itself
-/// reports an error for them.
+/// Returns the nodes that `op` changes. Nodes that do not exist are left out, because the commit
+/// itself reports an error for them.
 pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
     let shallow = |node| ChangedNode {
         node,
@@ -68,8 +68,8 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
     }
 }
 
-/// Returns a node's ancestors, from its parent up to the root. The list is cut short at a deleted node, and
-/// is empty if the ancestors form a cycle.
+/// Returns a node's ancestors, from its parent up to the root. The list is cut short at a deleted
+/// node, and is empty if the ancestors form a cycle.
 pub fn ancestors(catalog: &dyn Catalog, id: NodeId) -> Result<Vec<NodeId>> {
     walk_up(id, |current| parent_of(catalog, current))
 }
@@ -105,8 +105,8 @@ impl LockHolder {
     /// Checks that no lock prevents this user from changing `node` and, if `deep`, its descendants.
     ///
     /// # Errors
-    /// `Locked` if the node is covered by a lock whose token was not presented and that does not exempt the
-    /// user; index errors.
+    /// `Locked` if the node is covered by a lock whose token was not presented and that does not
+    /// exempt the user; index errors.
     pub fn check_change(&self, catalog: &dyn Catalog, node: NodeId, deep: bool) -> Result<()> {
         if catalog.locks().is_empty() {
             return Ok(());
@@ -118,8 +118,8 @@ impl LockHolder {
             .check(self, node, deep, &ancestor_ids)
     }
 
-    /// Checks the locks on every node that `ops` change. Each ancestor is read only once, because other
-    /// commits may be waiting and a recursive copy touches many folders of a deep tree.
+    /// Checks the locks on every node that `ops` change. Each ancestor is read only once, because
+    /// other commits may be waiting and a recursive copy touches many folders of a deep tree.
     ///
     /// # Errors
     /// Same as [`LockHolder::check_change`].

@@ -1,7 +1,9 @@
-//! The metadata store: nodes, names, extended attributes, history and records, changed by atomic commits.
+//! The metadata store: nodes, names, extended attributes, history and records, changed by atomic
+//! commits.
 //!
-//! Its operations are file system operations, not key-value operations, so that a database backend can run
-//! each as one statement. Semantics follow POSIX where POSIX defines them. Callers check permissions.
+//! Its operations are file system operations, not key-value operations, so that a database backend
+//! can run each as one statement. Semantics follow POSIX where POSIX defines them. Callers check
+//! permissions.
 
 mod change;
 mod commit;
@@ -48,38 +50,40 @@ use larder_core::{ErrorKind, Name, Node, NodeId, OpId, Result};
 
 /// The store for nodes, names and all other data except chunk bodies.
 ///
-/// This trait covers the file tree and commits. Its four supertraits read the history, records, change feed
-/// and totals, and their methods are available on `dyn Catalog` too.
+/// This trait covers the file tree and commits. Its four supertraits read the history, records,
+/// change feed and totals, and their methods are available on `dyn Catalog` too.
 ///
 /// # Guarantees
-/// Every implementation must provide the following. The conformance suite in `tests/` checks the guarantees
-/// that can be tested without a crash.
+/// Every implementation must provide the following. The conformance suite in `tests/` checks the
+/// guarantees that can be tested without a crash.
 ///
 /// - **There is a root.** A new catalog contains the folder [`NodeId::ROOT`].
-/// - **Commits are atomic.** Either all operations take effect, along with their history, records and feed
-///   entries, or none do, even across a crash. After a disk error, the outcome may be unknown.
+/// - **Commits are atomic.** Either all operations take effect, along with their history, records
+///   and feed entries, or none do, even across a crash. After a disk error, the outcome may be
+///   unknown.
 /// - **Commits are serializable.** No other commit runs between the check of an [`Expect`] and the
 ///   operations, and each operation sees the effects of the preceding ones.
-/// - **Commits become durable in order.** Once a commit returns, it and all earlier commits have its
-///   [`Durability`].
+/// - **Commits become durable in order.** Once a commit returns, it and all earlier commits have
+///   its [`Durability`].
 /// - **A commit with an id is idempotent.** Repeating it succeeds without effect, regardless of its
 ///   preconditions. The id is kept for at least 30 days.
-/// - **Reads see only complete commits**, including every commit that has returned. A call with more than
-///   1,024 results may see concurrent commits partially.
-/// - **Node ids are unique.** A node never gets the id of another node, including nodes in the history.
-/// - **Versions increase.** Every operation that changes a node raises its version, and no [`RecordVersion`]
-///   is used twice. Only a mirror lowers node versions, to match its server.
-/// - **The feed has no gaps.** It contains every [`CatalogChange`] in commit order. Reading from a cursor
-///   that the feed no longer reaches is an error.
-/// - **Only a purge discards data.** Whatever a commit deletes or replaces stays in the history until
-///   [`Op::PurgeHistory`], except for drafts.
+/// - **Reads see only complete commits**, including every commit that has returned. A call with
+///   more than 1,024 results may see concurrent commits partially.
+/// - **Node ids are unique.** A node never gets the id of another node, including nodes in the
+///   history.
+/// - **Versions increase.** Every operation that changes a node raises its version, and no
+///   [`RecordVersion`] is used twice. Only a mirror lowers node versions, to match its server.
+/// - **The feed has no gaps.** It contains every [`CatalogChange`] in commit order. Reading from a
+///   cursor that the feed no longer reaches is an error.
+/// - **Only a purge discards data.** Whatever a commit deletes or replaces stays in the history
+///   until [`Op::PurgeHistory`], except for drafts.
 ///
 /// # Errors
 /// Any call can fail with the following *catalog errors*, also called index errors elsewhere:
 /// - `Corrupt` for damaged data;
 /// - disk errors (see [`larder_core::Error::io`]);
-/// - `Unavailable` while the index is being rebuilt, for writes after a failed sync, and on a device's mirror
-///   if the server does not respond;
+/// - `Unavailable` while the index is being rebuilt, for writes after a failed sync, and on a
+///   device's mirror if the server does not respond;
 /// - `Denied` on a mirror whose server no longer accepts the device.
 ///
 /// # Examples
@@ -126,8 +130,8 @@ pub trait Catalog:
     /// `NotFound`; `NotADirectory` if the parent is not a folder.
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node>;
 
-    /// Like [`Catalog::lookup`], but never contacts a server. A name that is not known locally is reported as
-    /// missing.
+    /// Like [`Catalog::lookup`], but never contacts a server. A name that is not known locally is
+    /// reported as missing.
     ///
     /// # Errors
     /// Same as [`Catalog::lookup`].
@@ -135,8 +139,9 @@ pub trait Catalog:
         self.lookup(parent, name)
     }
 
-    /// Returns a node's names in sorted order, including names in deleted folders. If a file's hard links
-    /// were created by a server or by an earlier version of Larder, only the newest may be known.
+    /// Returns a node's names in sorted order, including names in deleted folders. If a file's hard
+    /// links were created by a server or by an earlier version of Larder, only the newest may be
+    /// known.
     ///
     /// # Errors
     /// `NotFound`.
@@ -149,7 +154,8 @@ pub trait Catalog:
     /// `NotFound`, `NotADirectory`.
     fn list(&self, parent: NodeId, after: Option<&Name>, limit: usize) -> Result<Vec<DirEntry>>;
 
-    /// Like [`Catalog::list`], but never contacts a server. Names that are not known locally are left out.
+    /// Like [`Catalog::list`], but never contacts a server. Names that are not known locally are
+    /// left out.
     ///
     /// # Errors
     /// Same as [`Catalog::list`].
@@ -174,7 +180,8 @@ pub trait Catalog:
     /// Reserves an id for [`NewNode`].
     fn new_id(&self) -> Result<NodeId>;
 
-    /// Preloads the data needed to commit `ops`. This can be slow, so callers do it before taking locks.
+    /// Preloads the data needed to commit `ops`. This can be slow, so callers do it before taking
+    /// locks.
     ///
     /// # Errors
     /// Any error from the server, if a request is needed.
@@ -197,13 +204,13 @@ pub trait Catalog:
         }
     }
 
-    /// Returns the project's locks, which commits modify through [`LockOp`](crate::locks::LockOp). Locks
-    /// persisted by an earlier process are loaded by the drive that opens the catalog, because loading them
-    /// requires the drive's clocks.
+    /// Returns the project's locks, which commits modify through [`LockOp`](crate::locks::LockOp).
+    /// Locks persisted by an earlier process are loaded by the drive that opens the catalog,
+    /// because loading them requires the drive's clocks.
     fn locks(&self) -> &LockTable;
 
-    /// Returns the outbox if this catalog is a mirror of a server's catalog. Note that other clients can
-    /// change the server's catalog at any time.
+    /// Returns the outbox if this catalog is a mirror of a server's catalog. Note that other
+    /// clients can change the server's catalog at any time.
     fn outbox(&self) -> Option<&dyn Outbox> {
         None
     }

@@ -3,7 +3,8 @@
 /// The nodes that a rename may replace at its destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replace {
-    /// Nothing; `Exists` if the name is taken. renameat2(2) RENAME_NOREPLACE, RFC 4918 Overwrite: F.
+    /// Nothing; `Exists` if the name is taken. renameat2(2) RENAME_NOREPLACE, RFC 4918 Overwrite:
+    /// F.
     Nothing,
     /// The same as rename(2): a file replaces a file, and a folder replaces an empty folder.
     Posix,
@@ -22,8 +23,8 @@ pub enum Unlink {
     Tree,
 }
 
-/// Whether [`Op::SetXattr`](super::Op::SetXattr) requires the attribute to exist or to be absent. Source:
-/// setxattr(2).
+/// Whether [`Op::SetXattr`](super::Op::SetXattr) requires the attribute to exist or to be absent.
+/// Source: setxattr(2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum XattrMode {
     /// Creates or replaces.

@@ -1,5 +1,5 @@
-//! Iterators over long listings. They read one page at a time to bound memory use, so concurrent changes may
-//! or may not be visible.
+//! Iterators over long listings. They read one page at a time to bound memory use, so concurrent
+//! changes may or may not be visible.
 
 use super::{Catalog, OldVersion, RawRecord, RawTable};
 use larder_core::{Name, Node, NodeId, Result};
@@ -16,8 +16,8 @@ pub struct DirEntry {
 /// Entries per page.
 pub const PAGE_SIZE: usize = 1024;
 
-/// Iterates over the entries of a folder, drafts included, in byte order of their names. The errors are those
-/// of [`Catalog::list`].
+/// Iterates over the entries of a folder, drafts included, in byte order of their names. The errors
+/// are those of [`Catalog::list`].
 pub fn entries(catalog: &dyn Catalog, folder: NodeId) -> impl Iterator<Item = Result<DirEntry>> {
     paginate(move |last: Option<&DirEntry>| {
         catalog.list(folder, last.map(|last| &last.name), PAGE_SIZE)
@@ -38,8 +38,8 @@ pub fn records(catalog: &dyn Catalog, table: RawTable) -> impl Iterator<Item = R
     })
 }
 
-/// Iterates over the items of a paginated listing. `read` returns the page after the given item, or an empty
-/// page at the end. Iteration stops after an error.
+/// Iterates over the items of a paginated listing. `read` returns the page after the given item, or
+/// an empty page at the end. Iteration stops after an error.
 pub fn paginate<T: Clone>(
     read: impl FnMut(Option<&T>) -> Result<Vec<T>>,
 ) -> impl Iterator<Item = Result<T>> {

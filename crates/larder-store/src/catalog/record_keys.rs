@@ -1,29 +1,30 @@
-//! Keys for tables that hold several kinds of record, and values shared between modules. They are defined in
-//! one place to prevent collisions between features. [`RawTable`](super::RawTable) documents the keys of
-//! other tables.
+//! Keys for tables that hold several kinds of record, and values shared between modules. They are
+//! defined in one place to prevent collisions between features. [`RawTable`](super::RawTable)
+//! documents the keys of other tables.
 
 /// Keys in [`RawTable::Settings`](super::RawTable::Settings).
 pub mod settings {
-    /// The known time, as two timestamps: the newest clock reading that was accepted, and the newest known
-    /// time at which a commit was made while the clock was behind. Each is in nanoseconds, as 8 big-endian
-    /// bytes. The smallest possible number means never.
+    /// The known time, as two timestamps: the newest clock reading that was accepted, and the
+    /// newest known time at which a commit was made while the clock was behind. Each is in
+    /// nanoseconds, as 8 big-endian bytes. The smallest possible number means never.
     pub const KNOWN_TIME: &[u8] = b"known-time";
-    /// The accepted time in [`KNOWN_TIME`] that this record belongs to, the uptime at that time, and how much
-    /// of the allowance for clock jumps has been used during this boot, followed by the boot id. The numbers
-    /// are 8 bytes each, encoded as in `KNOWN_TIME`.
+    /// The accepted time in [`KNOWN_TIME`] that this record belongs to, the uptime at that time,
+    /// and how much of the allowance for clock jumps has been used during this boot, followed by
+    /// the boot id. The numbers are 8 bytes each, encoded as in `KNOWN_TIME`.
     pub const KNOWN_UPTIME: &[u8] = b"known-uptime";
     /// The latest cutoff of a purge that removed history, in nanoseconds, as 8 big-endian bytes.
     pub const PURGED_BEFORE: &[u8] = b"purged-before";
     /// The epochs of the change feed, in JSON.
     pub const EPOCHS: &[u8] = b"epochs";
-    /// The number of the last node id range that was granted to a device in ascending order, in decimal.
+    /// The number of the last node id range that was granted to a device in ascending order, in
+    /// decimal.
     pub const LAST_RANGE: &[u8] = b"ranges";
-    /// The run of previously skipped id ranges from which ranges are now being granted: the next range and
-    /// the end of the run, in decimal.
+    /// The run of previously skipped id ranges from which ranges are now being granted: the next
+    /// range and the end of the run, in decimal.
     pub const SKIPPED_RANGES: &[u8] = b"ranges-skipped";
 
-    /// The blocks of node ids that a mount remaps to other inode numbers, in inode number order. 8 bytes
-    /// each, big endian.
+    /// The blocks of node ids that a mount remaps to other inode numbers, in inode number order. 8
+    /// bytes each, big endian.
     pub const INODE_BLOCKS: &[u8] = b"inode-blocks";
 
     /// The 32-byte key with which a server encrypts cursors.
@@ -35,12 +36,14 @@ pub mod settings {
     /// The result of the server's last scrub, in JSON.
     pub const LAST_SCRUB: &[u8] = b"last-scrub";
 
-    /// Returns the key under which the last id range granted to `device` is stored. The value is in decimal.
+    /// Returns the key under which the last id range granted to `device` is stored. The value is in
+    /// decimal.
     pub fn device_range(device: &str) -> Vec<u8> {
         format!("range-of-{device}").into_bytes()
     }
 
-    /// Returns the key for the period of a user's last undo or bulk restore, which lets the user revert it.
+    /// Returns the key for the period of a user's last undo or bulk restore, which lets the user
+    /// revert it.
     pub fn last_undo(user: &str) -> Vec<u8> {
         format!("last-undo-{user}").into_bytes()
     }
@@ -67,6 +70,7 @@ pub mod mirror {
 
 /// Keys in [`RawTable::Rules`](super::RawTable::Rules).
 pub mod rules {
-    /// The key under which a device stores its own rules. On a server, the keys are device ids instead.
+    /// The key under which a device stores its own rules. On a server, the keys are device ids
+    /// instead.
     pub const LOCAL: &[u8] = b"own";
 }

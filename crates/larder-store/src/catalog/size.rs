@@ -25,15 +25,16 @@ impl std::iter::Sum for Counts {
 /// An upper bound of the size of a catalog's files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SizeEstimate {
-    /// [`CatalogOverview::used_bytes`] plus any deleted files that have not been subtracted yet, so it is
-    /// never an underestimate.
+    /// [`CatalogOverview::used_bytes`] plus any deleted files that have not been subtracted yet, so
+    /// it is never an underestimate.
     pub used_bytes: u64,
     /// True if `used_bytes` includes no deleted files.
     pub is_exact: bool,
 }
 
 impl Op {
-    /// Returns the size of the content that the operation stores, without holes; 0 if it stores none.
+    /// Returns the size of the content that the operation stores, without holes; 0 if it stores
+    /// none.
     pub fn content_bytes(&self) -> u64 {
         let root = match self {
             Self::Create { node, .. } => match &node.content {
@@ -60,9 +61,9 @@ pub trait CatalogOverview {
     /// Returns the size of the catalog, without a scan.
     fn counts(&self) -> Result<Counts>;
 
-    /// Returns [`Counts::allocated_bytes`] excluding deleted files that exist only in the history. The first
-    /// call scans every node. Later calls scan only the folders deleted since, unless something was restored,
-    /// which requires another full scan.
+    /// Returns [`Counts::allocated_bytes`] excluding deleted files that exist only in the history.
+    /// The first call scans every node. Later calls scan only the folders deleted since, unless
+    /// something was restored, which requires another full scan.
     fn used_bytes(&self) -> Result<u64>;
 
     /// Returns an upper bound of [`CatalogOverview::used_bytes`] without a scan.
@@ -73,8 +74,8 @@ pub trait CatalogOverview {
         })
     }
 
-    /// Returns up to `limit` names after `after`, sorted by folder and then bytewise. Names in deleted
-    /// folders and names of drafts are included.
+    /// Returns up to `limit` names after `after`, sorted by folder and then bytewise. Names in
+    /// deleted folders and names of drafts are included.
     ///
     /// # Errors
     /// `Unsupported` on a device's mirror, and on a view that hides names.
@@ -82,11 +83,12 @@ pub trait CatalogOverview {
         Err(Error::unsupported("only a server can list all names"))
     }
 
-    /// Returns the lowest node id that is at least `from`, including deleted nodes that the history still
-    /// holds.
+    /// Returns the lowest node id that is at least `from`, including deleted nodes that the history
+    /// still holds.
     fn first_node_from(&self, from: NodeId) -> Result<Option<NodeId>>;
 
-    /// Returns the lowest id that is at least `from` and belongs to a node that may have extended attributes.
+    /// Returns the lowest id that is at least `from` and belongs to a node that may have extended
+    /// attributes.
     fn first_xattrs_from(&self, from: NodeId) -> Result<Option<NodeId>> {
         Ok(Some(from))
     }
@@ -95,8 +97,8 @@ pub trait CatalogOverview {
     /// Reads every node.
     fn newest_ctime(&self) -> Result<Timestamp>;
 
-    /// Returns true if [`new_id`](super::Catalog::new_id) has handed out this id, as far as the catalog
-    /// remembers. Does not reserve an id.
+    /// Returns true if [`new_id`](super::Catalog::new_id) has handed out this id, as far as the
+    /// catalog remembers. Does not reserve an id.
     ///
     /// # Errors
     /// `Unsupported` on a device's mirror.

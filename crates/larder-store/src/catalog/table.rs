@@ -1,5 +1,5 @@
-//! Tables of raw records, each used by one process or device. Records that concurrent requests may change are
-//! stored as versioned records instead; see [`RecordTable`].
+//! Tables of raw records, each used by one process or device. Records that concurrent requests may
+//! change are stored as versioned records instead; see [`RecordTable`].
 
 use super::{RecordCursor, RecordScan, RecordTable, VersionedRecord};
 use larder_core::Result;
@@ -17,13 +17,13 @@ pub type RawRecord = (Vec<u8>, Vec<u8>);
 pub enum RawTable {
     /// WebDAV locks by token. Only [`Op::Lock`](super::Op::Lock) changes them.
     Locks = 1,
-    /// No longer written. The logs of drives that were converted from an older format still contain users in
-    /// this table.
+    /// No longer written. The logs of drives that were converted from an older format still contain
+    /// users in this table.
     Users = 2,
     /// Settings changed while running.
     Settings = 3,
-    /// No longer written. The logs of drives that were converted from an older format still contain devices
-    /// in this table.
+    /// No longer written. The logs of drives that were converted from an older format still contain
+    /// devices in this table.
     Devices = 4,
     /// The part of the server's catalog that a mirror knows, by folder.
     Mirror = 5,
@@ -35,25 +35,27 @@ pub enum RawTable {
     Conflicts = 8,
     /// Selective sync rules: keyed by device id on a server, and under a single key on a device.
     Rules = 9,
-    /// The reasons for which nodes of a mirror lost their last name, by node id. Recorded only if the reason
-    /// matters later.
+    /// The reasons for which nodes of a mirror lost their last name, by node id. Recorded only if
+    /// the reason matters later.
     Removals = 10,
-    /// Unfinished restores of deleted folders, keyed by folder. The value is a time: the restore covers
-    /// contents that were deleted since then.
+    /// Unfinished restores of deleted folders, keyed by folder. The value is a time: the restore
+    /// covers contents that were deleted since then.
     Restores = 11,
-    /// [`HostedContent`](super::HostedContent) records for device-hosted content, keyed by the digest of the
-    /// manifest root.
+    /// [`HostedContent`](super::HostedContent) records for device-hosted content, keyed by the
+    /// digest of the manifest root.
     Hosted = 12,
     /// The published items of a local folder, by folder and name, and by node.
     Published = 13,
-    /// Cached BLAKE3 hashes of large contents, keyed by the digest of the manifest root. They can all be
-    /// recomputed.
+    /// Cached BLAKE3 hashes of large contents, keyed by the digest of the manifest root. They can
+    /// all be recomputed.
     Hashes = 14,
     /// Users' favorite files and folders, keyed by user name and document id.
     Favorites = 15,
-    /// The files that share links and favorites follow. See [`documents`](crate::kv_catalog::documents).
+    /// The files that share links and favorites follow. See
+    /// [`documents`](crate::kv_catalog::documents).
     Documents = 16,
-    /// Cached metadata of photos and videos, keyed by the digest of the manifest root. It can be read again.
+    /// Cached metadata of photos and videos, keyed by the digest of the manifest root. It can be
+    /// read again.
     Media = 17,
 }
 
@@ -75,8 +77,9 @@ pub trait CatalogRecords {
     fn versioned_record(&self, table: RecordTable, key: &[u8]) -> Result<Option<VersionedRecord>>;
 
     /// Returns up to `limit` records of a scan in index order, capped at
-    /// [`MAX_RECORDS_PER_PAGE`](super::MAX_RECORDS_PER_PAGE). Each record comes with a cursor from which the
-    /// scan can resume. An empty page marks the end. A record appears once for each key it has in the index.
+    /// [`MAX_RECORDS_PER_PAGE`](super::MAX_RECORDS_PER_PAGE). Each record comes with a cursor from
+    /// which the scan can resume. An empty page marks the end. A record appears once for each key
+    /// it has in the index.
     fn versioned_records_page(
         &self,
         scan: &RecordScan,

@@ -1,7 +1,8 @@
 //! A server's records about users and projects, such as accounts, tokens, members and uploads.
 //!
-//! Many requests modify these records concurrently, so each has a version that a commit can use as a
-//! precondition. A record can be looked up by its primary key or by up to four secondary index keys.
+//! Many requests modify these records concurrently, so each has a version that a commit can use as
+//! a precondition. A record can be looked up by its primary key or by up to four secondary index
+//! keys.
 
 use larder_core::{ManifestRoot, ProjectNumber, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,8 @@ pub const MAX_INDEX_KEYS: usize = 4;
 pub const MAX_RECORDS_PER_PAGE: usize = 1000;
 /// The maximum number of records that one commit puts or removes.
 pub const MAX_RECORD_OPS: usize = 256;
-/// The maximum number of preconditions in a commit with records. Other commits wait while they are checked.
+/// The maximum number of preconditions in a commit with records. Other commits wait while they are
+/// checked.
 pub const MAX_RECORD_EXPECTS: usize = 64;
 
 /// Tables of versioned records. Add new tables only at the end, because the catalog persists their
@@ -61,8 +63,9 @@ pub enum RecordTable {
 }
 
 impl RecordTable {
-    /// Returns true if each key in `index` belongs to at most one record of the table. The unique indexes are
-    /// those for a user's e-mail address and external identity, and for the ids of tokens and projects.
+    /// Returns true if each key in `index` belongs to at most one record of the table. The unique
+    /// indexes are those for a user's e-mail address and external identity, and for the ids of
+    /// tokens and projects.
     pub fn is_unique(self, index: u8) -> bool {
         matches!(
             (self, index),
@@ -71,8 +74,8 @@ impl RecordTable {
     }
 }
 
-/// The version of a record. It increases with each change and is never reused, even if the record is removed
-/// and recreated or the catalog is restored from a backup.
+/// The version of a record. It increases with each change and is never reused, even if the record
+/// is removed and recreated or the catalog is restored from a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RecordVersion(pub u64);
 
@@ -90,14 +93,15 @@ pub struct NewRecord {
     pub value: Vec<u8>,
     /// The keys in indexes: at most [`MAX_INDEX_KEYS`], of at most [`MAX_RECORD_KEY_BYTES`] each.
     pub indexes: Vec<IndexKey>,
-    /// The time at which the record expires. The catalog only stores this time. It is up to callers to ignore
-    /// expired records and to remove them.
+    /// The time at which the record expires. The catalog only stores this time. It is up to callers
+    /// to ignore expired records and to remove them.
     pub expires: Option<Timestamp>,
-    /// Content that garbage collection retains for as long as the record exists. Until the record is
-    /// committed, a lease must protect all of the content's chunks, including chunks that were already in the
-    /// store.
+    /// Content that garbage collection retains for as long as the record exists. Until the record
+    /// is committed, a lease must protect all of the content's chunks, including chunks that were
+    /// already in the store.
     pub manifest_root: Option<ManifestRoot>,
-    /// The project whose change feed reports that the record was stored, and later that it was removed.
+    /// The project whose change feed reports that the record was stored, and later that it was
+    /// removed.
     pub feed_project: Option<ProjectNumber>,
 }
 
@@ -134,12 +138,14 @@ pub enum RecordRange {
 pub struct RecordScan {
     /// The table.
     pub table: RecordTable,
-    /// The index that `range` applies to and that determines the order. `None` scans by primary key.
+    /// The index that `range` applies to and that determines the order. `None` scans by primary
+    /// key.
     pub index: Option<u8>,
     /// The range.
     pub range: RecordRange,
 }
 
-/// An opaque position in a scan, just after one of its records. It is only valid for scans of the same index.
+/// An opaque position in a scan, just after one of its records. It is only valid for scans of the
+/// same index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordCursor(pub Vec<u8>);

@@ -1,8 +1,9 @@
 //! Maps the time of a change to its author.
 //!
-//! A record names the author of all changes from its time onward, so no records are added while a single user
-//! is working. A commit whose time is not the newest gets a record for that instant only. This happens when
-//! another commit overtook it, the clock was set back, or a device supplied its own timestamps.
+//! A record names the author of all changes from its time onward, so no records are added while a
+//! single user is working. A commit whose time is not the newest gets a record for that instant
+//! only. This happens when another commit overtook it, the clock was set back, or a device supplied
+//! its own timestamps.
 //!
 //! See `docs/decisions/0470-look-up-authors-by-time.md`.
 
@@ -28,7 +29,8 @@ pub(super) fn author_at(kv: &dyn Kv, time: Timestamp) -> Result<Author> {
         .map_or_else(|| Ok(Author::default()), |(_, value)| keys::decode(value))
 }
 
-/// Records the commit's author, both at the commit time and at the timestamps that the commit set on nodes.
+/// Records the commit's author, both at the commit time and at the timestamps that the commit set
+/// on nodes.
 pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Result<()> {
     let is_tree_change = |change: &CatalogChange| {
         !matches!(

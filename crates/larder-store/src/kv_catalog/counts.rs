@@ -1,8 +1,8 @@
 //! The size of the catalog, updated by every commit and corrected by a recount.
 //!
-//! Files may repeat chunks, so their sizes can add up to more than 2^64 bytes. The sum is therefore kept in
-//! 128 bits, which cannot overflow however many nodes there are. As a result, adding a node never fails
-//! because of the count, and deleting a node subtracts exactly what it added.
+//! Files may repeat chunks, so their sizes can add up to more than 2^64 bytes. The sum is therefore
+//! kept in 128 bits, which cannot overflow however many nodes there are. As a result, adding a node
+//! never fails because of the count, and deleting a node subtracts exactly what it added.
 
 use super::{KvCatalog, keys};
 use crate::catalog::Counts;
@@ -24,8 +24,8 @@ pub(super) struct Totals {
     pub(super) next_id: u64,
 }
 
-/// The stored form of [`Totals`]. If the byte count exceeds 2^64 - 1, the excess is appended as a big-endian
-/// u128, which older versions ignore.
+/// The stored form of [`Totals`]. If the byte count exceeds 2^64 - 1, the excess is appended as a
+/// big-endian u128, which older versions ignore.
 #[derive(Serialize, Deserialize)]
 struct TotalsRecord {
     counts: Counts,
@@ -111,9 +111,9 @@ impl Totals {
 }
 
 impl KvCatalog {
-    /// Recounts all nodes and corrects the totals. Returns the counts before and after, or `None` if they
-    /// were already correct. Commits continue during the scan, but if they invalidate several attempts, the
-    /// last attempt blocks them.
+    /// Recounts all nodes and corrects the totals. Returns the counts before and after, or `None`
+    /// if they were already correct. Commits continue during the scan, but if they invalidate
+    /// several attempts, the last attempt blocks them.
     pub fn recount(&self) -> Result<Option<(Counts, Counts)>> {
         for _ in 0..MAX_ATTEMPTS {
             let before = self.node_commits.load(Ordering::Acquire);
@@ -131,7 +131,8 @@ impl KvCatalog {
     /// The key by which [`KvCatalog::other_projects`] finds a project.
     pub(crate) const TOTALS_KEY: &'static [u8] = keys::TOTALS;
 
-    /// Returns the size of every other project in a server's index. Call this on the catalog of `home`.
+    /// Returns the size of every other project in a server's index. Call this on the catalog of
+    /// `home`.
     pub fn other_projects(&self) -> Result<Vec<(ProjectNumber, Counts)>> {
         let mut projects = Vec::new();
         self.for_each_pair(&project_kv::projects_prefix(keys::TOTALS), |key, value| {

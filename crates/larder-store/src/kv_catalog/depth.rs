@@ -1,10 +1,11 @@
-//! Limits folder nesting to the maximum path depth, regardless of the order in which folders are created or
-//! moved.
+//! Limits folder nesting to the maximum path depth, regardless of the order in which folders are
+//! created or moved.
 //!
-//! Locks, rules and drafts all walk up from a node and treat a walk longer than the maximum path as a cycle,
-//! so the limit must also hold when whole trees move. A subtree is scanned only when a commit moves a folder
-//! with subfolders deeper, or restores a folder. The project's other commits wait during the scan, about 100
-//! ms for 65,000 entries. Folders whose link count shows that they have no subfolders are skipped.
+//! Locks, rules and drafts all walk up from a node and treat a walk longer than the maximum path as
+//! a cycle, so the limit must also hold when whole trees move. A subtree is scanned only when a
+//! commit moves a folder with subfolders deeper, or restores a folder. The project's other commits
+//! wait during the scan, about 100 ms for 65,000 entries. Folders whose link count shows that they
+//! have no subfolders are skipped.
 
 use super::keys;
 use super::txn::Txn;
@@ -13,15 +14,16 @@ use crate::kv::KeyValue;
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result, name};
 use std::collections::HashSet;
 
-/// One less than the maximum path depth, so that the entries of the deepest folder still have valid paths.
+/// One less than the maximum path depth, so that the entries of the deepest folder still have valid
+/// paths.
 const MAX_FOLDER_DEPTH: usize = name::MAX_PATH_DEPTH - 1;
 /// Deeper than any real tree. A longer walk means that the folders form a cycle.
 const MAX_WALK_STEPS: usize = 65_536;
 const PAGE_SIZE: usize = 256;
 
 impl Txn<'_> {
-    /// Calls `visit` for `folder` and each of its ancestors except the root. Returns the number of folders
-    /// visited.
+    /// Calls `visit` for `folder` and each of its ancestors except the root. Returns the number of
+    /// folders visited.
     ///
     /// # Errors
     /// `Corrupt` if the folders form a cycle; errors from `visit`.
@@ -42,8 +44,8 @@ impl Txn<'_> {
             }
             current = match self.node(current) {
                 Ok(node) => node.parent,
-                // On a mirror, the server may have moved a folder into a parent that the mirror does not
-                // know.
+                // On a mirror, the server may have moved a folder into a parent that the mirror
+                // does not know.
                 Err(error) if error.kind() == ErrorKind::NotFound && current != folder => break,
                 Err(error) => return Err(error),
             };
@@ -51,8 +53,8 @@ impl Txn<'_> {
         Ok(depth)
     }
 
-    /// Checks that a new folder `id` in `parent` is within the depth limit. Depths are cached, because a
-    /// recursive copy creates many folders while other commits wait.
+    /// Checks that a new folder `id` in `parent` is within the depth limit. Depths are cached,
+    /// because a recursive copy creates many folders while other commits wait.
     ///
     /// # Errors
     /// `Invalid` if the folder would be nested too deeply.
@@ -73,8 +75,9 @@ impl Txn<'_> {
         }
     }
 
-    /// Checks that moving a folder into `to` as `name` keeps the folder and all its subfolders within the
-    /// depth limit. This always holds if its current parent, `from`, is at least as deep as `to`.
+    /// Checks that moving a folder into `to` as `name` keeps the folder and all its subfolders
+    /// within the depth limit. This always holds if its current parent, `from`, is at least as deep
+    /// as `to`.
     ///
     /// # Errors
     /// `Invalid` if a folder would be nested too deeply.
@@ -119,7 +122,8 @@ impl Txn<'_> {
             {
                 for (_, id) in &page? {
                     let child = self.node(keys::decode_id(id)?)?;
-                    // While a mirror receives changes one by one, a folder may have two names for a moment.
+                    // While a mirror receives changes one by one, a folder may have two names for a
+                    // moment.
                     if child.is_folder() && seen.insert(child.id) {
                         remaining_subfolders = remaining_subfolders.saturating_sub(1);
                         folders.push((child.id, child.nlink, level + 1));

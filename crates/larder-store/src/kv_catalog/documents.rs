@@ -1,8 +1,9 @@
 //! Gives a file an identity that survives saving, for share links and favorites.
 //!
-//! Most editors save by replacing a file with a new node. A *document* follows its node through renames. It
-//! passes to another file if the same author gives that file the document's name within a minute, and the old
-//! node is deleted or left with a backup name. Only files that were passed to [`track`] are followed.
+//! Most editors save by replacing a file with a new node. A *document* follows its node through
+//! renames. It passes to another file if the same author gives that file the document's name within
+//! a minute, and the old node is deleted or left with a backup name. Only files that were passed to
+//! [`track`] are followed.
 //!
 //! | key in [`RawTable::Documents`] | value |
 //! |---|---|
@@ -56,7 +57,8 @@ pub fn current_node(catalog: &dyn Catalog, document: NodeId) -> Result<NodeId> {
         .map_or(Ok(document), |id| keys::decode_id(&id))
 }
 
-/// Returns the id of the document that `node` holds, or `None` if its document has passed to another node.
+/// Returns the id of the document that `node` holds, or `None` if its document has passed to
+/// another node.
 pub fn document_id(catalog: &dyn Catalog, node: NodeId) -> Result<Option<NodeId>> {
     match catalog.record(TABLE, &node_key(node))? {
         Some(bytes) => Ok(Some(keys::decode::<Document>(&bytes)?.id)),
@@ -64,8 +66,8 @@ pub fn document_id(catalog: &dyn Catalog, node: NodeId) -> Result<Option<NodeId>
     }
 }
 
-/// Returns the document id of `node`, and the operations that must be committed before the id is stored. They
-/// fail with `Conflict` if the node has been renamed in the meantime.
+/// Returns the document id of `node`, and the operations that must be committed before the id is
+/// stored. They fail with `Conflict` if the node has been renamed in the meantime.
 pub fn track(catalog: &dyn Catalog, node: &Node) -> Result<(NodeId, Vec<Op>)> {
     let id = document_id(catalog, node.id)?.map_or_else(|| catalog.new_id(), Ok)?;
     if !node.is_file() || catalog.record(TABLE, &node_key(node.id))?.is_some() {
@@ -211,7 +213,8 @@ fn name_lost(
     store(txn, node, &document)
 }
 
-/// Records that node `id` got a name, and gives it the document that had the name if this completes a save.
+/// Records that node `id` got a name, and gives it the document that had the name if this completes
+/// a save.
 fn name_taken(
     txn: &mut Txn<'_>,
     id: NodeId,
@@ -284,8 +287,8 @@ fn hand_over(
     )
 }
 
-/// Deletes the records of a node. Its document keeps pointing at it, because a link would otherwise fall back
-/// to the document's first node, which may still exist as a backup.
+/// Deletes the records of a node. Its document keeps pointing at it, because a link would otherwise
+/// fall back to the document's first node, which may still exist as a backup.
 pub(super) fn untrack(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
     let Some(document) = load(txn, node)? else {
         return Ok(());
@@ -306,8 +309,8 @@ fn release_name(txn: &mut Txn<'_>, node: NodeId, location: &Location) -> Result<
     Ok(())
 }
 
-/// Returns true if editors use `name` for a previous version of `original`, such as `a.txt~`, `a.blend1`,
-/// `a.bak` or `~WRL0001.tmp`.
+/// Returns true if editors use `name` for a previous version of `original`, such as `a.txt~`,
+/// `a.blend1`, `a.bak` or `~WRL0001.tmp`.
 pub fn is_backup_name(name: &Name, original: &Name) -> bool {
     let [name, original] = [name, original].map(|name| name.as_bytes().to_ascii_lowercase());
     // Without an extension, a longer name is more likely a real one: `notes` becomes `notes 2025`.
@@ -318,7 +321,8 @@ pub fn is_backup_name(name: &Name, original: &Name) -> bool {
     name != original && (has_added_suffix || has_backup_suffix || name.starts_with(b"~"))
 }
 
-/// Returns when the author made the commit's change number `index`. One commit can hold days of offline work.
+/// Returns when the author made the commit's change number `index`. One commit can hold days of
+/// offline work.
 fn changed_at(txn: &Txn<'_>, node: NodeId, index: usize) -> Timestamp {
     txn.device_ctimes
         .range((node, 0)..=(node, index))

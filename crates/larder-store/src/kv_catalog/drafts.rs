@@ -1,8 +1,9 @@
-//! Drafts: nodes that are not yet visible through the frontends. A new file is a draft until its first
-//! content is complete, and a folder is a draft while it is being filled over several commits.
+//! Drafts: nodes that are not yet visible through the frontends. A new file is a draft until its
+//! first content is complete, and a folder is a draft while it is being filled over several
+//! commits.
 //!
-//! This module also marks permanently deleted nodes for the next purge, and determines whether a node is in
-//! the visible tree.
+//! This module also marks permanently deleted nodes for the next purge, and determines whether a
+//! node is in the visible tree.
 
 use super::txn::Txn;
 use super::{KvCatalog, PAGE_SIZE, keys};
@@ -14,12 +15,12 @@ use larder_core::{
 use std::cell::RefCell;
 use std::collections::HashSet;
 
-/// The value under a draft's key if the folder was previously linked and therefore has history. Other drafts
-/// have an empty value.
+/// The value under a draft's key if the folder was previously linked and therefore has history.
+/// Other drafts have an empty value.
 const WAS_LINKED: &[u8] = b"n";
 
-/// Removes drafts left behind by a crash. On a device this does nothing, because drafts are kept until the
-/// device starts a session.
+/// Removes drafts left behind by a crash. On a device this does nothing, because drafts are kept
+/// until the device starts a session.
 pub(super) fn drop_drafts(catalog: &KvCatalog, at: Timestamp) -> Result<()> {
     if super::is_mirror(&*catalog.kv)? {
         return Ok(());
@@ -57,8 +58,8 @@ pub(super) fn drop_drafts(catalog: &KvCatalog, at: Timestamp) -> Result<()> {
     }
 }
 
-/// Returns true if writing `value` under a project's `key` permanently deletes a version or a node, so that
-/// the next purge frees its content.
+/// Returns true if writing `value` under a project's `key` permanently deletes a version or a node,
+/// so that the next purge frees its content.
 pub(crate) fn is_purge_mark(key: &[u8], value: &[u8]) -> bool {
     if key.starts_with(keys::VERSIONS) {
         return keys::decode::<OldVersion>(value).is_ok_and(|old| old.is_expired());
@@ -98,8 +99,8 @@ impl Txn<'_> {
         self.link_entry(to.0, to.1, &node)
     }
 
-    /// Discards a draft folder. If it was previously linked, it returns to the history. Otherwise no user has
-    /// ever seen it, so the next purge deletes it regardless of history retention.
+    /// Discards a draft folder. If it was previously linked, it returns to the history. Otherwise
+    /// no user has ever seen it, so the next purge deletes it regardless of history retention.
     pub(super) fn discard(&mut self, id: NodeId) -> Result<()> {
         let mut node = self.node(id)?;
         let name = node.name.clone().filter(|_| node.draft && node.is_folder());
@@ -108,16 +109,16 @@ impl Txn<'_> {
         let was_linked = self.was_linked(id)?;
         self.write(keys::draft(id), None);
         node.draft = false;
-        // Report the discard as the removal of a name, because a commit that only removes names is accepted
-        // on a full disk.
+        // Report the discard as the removal of a name, because a commit that only removes names is
+        // accepted on a full disk.
         self.report(CatalogChange::Unlinked {
             parent: node.parent,
             name: name.clone(),
             node: id,
         });
         if was_linked {
-            // This runs at startup, possibly before the clock is set. A time in the past would make the purge
-            // delete the folder too early.
+            // This runs at startup, possibly before the clock is set. A time in the past would make
+            // the purge delete the folder too early.
             let at = self.at.max(node.ctime);
             // The folder has been hidden, so it must not appear to have had its name until now.
             self.record_arrival(node.parent, &name, &node)?;
@@ -140,11 +141,12 @@ impl Txn<'_> {
         self.mark_for_purge(node, name)
     }
 
-    /// Restores a deleted node, unless it was permanently deleted after the caller read the history.
+    /// Restores a deleted node, unless it was permanently deleted after the caller read the
+    /// history.
     pub(super) fn restore(&mut self, id: NodeId, to: Location) -> Result<()> {
         let parent = self.node(id)?.parent;
-        // If the old parent is the destination, skip the walk through its ancestors. The destination is
-        // checked anyway, because it must be in the tree to accept the name.
+        // If the old parent is the destination, skip the walk through its ancestors. The
+        // destination is checked anyway, because it must be in the tree to accept the name.
         if parent != to.0 && self.is_expired(parent)? {
             return Err(Error::not_found(format!(
                 "node {id} was permanently deleted"
@@ -183,8 +185,8 @@ impl Txn<'_> {
             ended_at: old.ended_at,
         };
         self.write(key, Some(keys::encode(&tombstone)));
-        // Operations that started before this commit may still be reading or restoring this version. Keep it
-        // as an interim content, so that the purge waits for them to finish.
+        // Operations that started before this commit may still be reading or restoring this
+        // version. Keep it as an interim content, so that the purge waits for them to finish.
         let old = OldVersion {
             ended_at: self.at,
             ..old
@@ -216,15 +218,15 @@ impl Txn<'_> {
         Ok(self.read(&keys::draft(id))?.as_deref() == Some(WAS_LINKED))
     }
 
-    /// Checks that entries can be added to a folder, meaning that neither it nor an ancestor is deleted.
-    /// Without this check, a writer would not learn that its change is lost. Devices are exempt from the
-    /// ancestor check, because the server restores the folder.
+    /// Checks that entries can be added to a folder, meaning that neither it nor an ancestor is
+    /// deleted. Without this check, a writer would not learn that its change is lost. Devices are
+    /// exempt from the ancestor check, because the server restores the folder.
     ///
     /// # Errors
     /// `NotADirectory`; `NotFound` if the folder is deleted.
     pub(super) fn check_reachable(&mut self, id: NodeId) -> Result<()> {
-        // A node with a cached depth has already been found to be in the tree. This shortcut saves lookups,
-        // because a copy puts many files into each folder.
+        // A node with a cached depth has already been found to be in the tree. This shortcut saves
+        // lookups, because a copy puts many files into each folder.
         if id == NodeId::ROOT || self.depths.contains_key(&id) {
             return Ok(());
         }
@@ -239,9 +241,9 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Checks that a file's content may be changed, which requires at least one of its names to be in a
-    /// folder that is in the tree. Hard links that the catalog has no record of are assumed to be in the
-    /// tree.
+    /// Checks that a file's content may be changed, which requires at least one of its names to be
+    /// in a folder that is in the tree. Hard links that the catalog has no record of are assumed to
+    /// be in the tree.
     ///
     /// # Errors
     /// `NotFound` if the file is deleted.
@@ -260,11 +262,11 @@ impl Txn<'_> {
         }
     }
 
-    /// Returns true if all names of a file that is or was hard-linked are in deleted folders. If some of its
-    /// names are unknown, the file counts as reachable.
+    /// Returns true if all names of a file that is or was hard-linked are in deleted folders. If
+    /// some of its names are unknown, the file counts as reachable.
     fn all_links_unreachable(&self, file: &Node) -> Result<bool> {
-        // There may be thousands of names in deep folders. A folder seen before is already known to be
-        // outside the tree.
+        // There may be thousands of names in deep folders. A folder seen before is already known to
+        // be outside the tree.
         let seen = RefCell::new(HashSet::new());
         let find_unseen_node = |id: NodeId| {
             if seen.borrow_mut().insert(id) {
@@ -275,13 +277,15 @@ impl Txn<'_> {
         };
         let is_in_tree =
             |folder| depth_in_tree(folder, find_unseen_node).map(|depth| depth.is_some());
-        // Try the newest name first. It is usually reachable, and a file may have thousands of names.
+        // Try the newest name first. It is usually reachable, and a file may have thousands of
+        // names.
         if file.name.is_some() && is_in_tree(file.parent)? {
             return Ok(false);
         }
         let mut count = 0;
         for (folder, name) in self.links(file.id)? {
-            // The link record may be stale if the file lost this name while it was the file's only name.
+            // The link record may be stale if the file lost this name while it was the file's only
+            // name.
             if self.entry(folder, &name)? == Some(file.id) {
                 if is_in_tree(folder)? {
                     return Ok(false);
@@ -300,8 +304,9 @@ impl Txn<'_> {
     /// Returns true if the node is in the tree, as seen by a device.
     ///
     /// # Errors
-    /// `Unavailable` if the node is in a draft folder that is still being copied or restored. If that copy or
-    /// restore failed, any nodes that the device had put in the folder would be lost with it.
+    /// `Unavailable` if the node is in a draft folder that is still being copied or restored. If
+    /// that copy or restore failed, any nodes that the device had put in the folder would be lost
+    /// with it.
     pub fn is_visible(&self, id: NodeId) -> Result<bool> {
         let depth = depth_in_tree(id, |id| match self.find_node(id)? {
             Some(node) if node.draft && node.is_folder() => Err(Error::unavailable(
@@ -322,8 +327,8 @@ impl Txn<'_> {
     }
 }
 
-/// Returns the depth of a node, where the root has depth 0, or `None` if the node is not in the tree. The
-/// ancestors of a node that is or was hard-linked are not counted.
+/// Returns the depth of a node, where the root has depth 0, or `None` if the node is not in the
+/// tree. The ancestors of a node that is or was hard-linked are not counted.
 fn depth_in_tree(
     id: NodeId,
     node: impl Fn(NodeId) -> Result<Option<Node>>,

@@ -5,8 +5,8 @@ use super::{keys, versioned_records};
 use crate::catalog::{Commit, Expect, MAX_RECORD_EXPECTS, MAX_RECORD_OPS, Op};
 use larder_core::{Error, Result};
 
-/// Checks that `commit` is within the limits for versioned records, and that it expects a record to be absent
-/// only if it also puts that record.
+/// Checks that `commit` is within the limits for versioned records, and that it expects a record to
+/// be absent only if it also puts that record.
 ///
 /// # Errors
 /// `Invalid`.
@@ -74,8 +74,8 @@ pub(super) fn check(txn: &mut Txn<'_>, expect: &Expect) -> Result<()> {
             key,
             version,
         } => versioned_records::record_version(txn, *table, key)? == *version,
-        // These preconditions depend on the commit's operations, so they are checked in the `quota` and
-        // `locks` modules.
+        // These preconditions depend on the commit's operations, so they are checked in the `quota`
+        // and `locks` modules.
         Expect::WithinQuota(_) | Expect::Unlocked(_) => true,
     };
     if holds {

@@ -1,7 +1,8 @@
-//! The keys of the catalog, and the encoding of their values. `docs/format/drive.md` specifies the layout.
+//! The keys of the catalog, and the encoding of their values. `docs/format/drive.md` specifies the
+//! layout.
 //!
-//! Numbers are big endian, so that byte order matches numeric order. The kinds `p`, `e`, `k`, `l`, `u` and `s`
-//! are reserved for a device's mirror: see `larder-sync/src/outbox/keys.rs`.
+//! Numbers are big endian, so that byte order matches numeric order. The kinds `p`, `e`, `k`, `l`,
+//! `u` and `s` are reserved for a device's mirror: see `larder-sync/src/outbox/keys.rs`.
 
 use crate::catalog::record_keys::mirror;
 use crate::catalog::{RawTable, RecordTable};
@@ -23,9 +24,9 @@ pub(super) const LAST_VERSION: &[u8] = b"V";
 /// Key of the change feed position up to which change tokens are current.
 pub(super) const CHANGE_TOKEN_CURSOR: &[u8] = b"F";
 
-/// The key prefix of a device's outbox entries. Each value holds the entry's id and steps, as `(u128,
-/// Vec<OutboxStep>)`. Garbage collection reads the entries, because they may hold the only reference to some
-/// content.
+/// The key prefix of a device's outbox entries. Each value holds the entry's id and steps, as
+/// `(u128, Vec<OutboxStep>)`. Garbage collection reads the entries, because they may hold the only
+/// reference to some content.
 pub const OUTBOX_PREFIX: &[u8] = b"p";
 
 /// Key of the time and author of the newest change.
@@ -165,8 +166,8 @@ pub(super) fn change_token(folder: NodeId) -> Vec<u8> {
     with_id(CHANGE_TOKENS, folder, &[])
 }
 
-/// Key of the author of changes from `at` onward. Later times sort first, so a forward scan finds the
-/// preceding record in time.
+/// Key of the author of changes from `at` onward. Later times sort first, so a forward scan finds
+/// the preceding record in time.
 pub(super) fn author(at: Timestamp) -> Vec<u8> {
     [AUTHORS, &(!sortable(at)).to_be_bytes()].concat()
 }
@@ -267,14 +268,15 @@ fn with_history_suffix(mut key: Vec<u8>, at: Timestamp, id: NodeId) -> Vec<u8> {
     key
 }
 
-/// Maps a time to an unsigned number with the same order. Flipping the sign bit makes times before 1970 sort
-/// first.
+/// Maps a time to an unsigned number with the same order. Flipping the sign bit makes times before
+/// 1970 sort first.
 fn sortable(at: Timestamp) -> u64 {
     (at.0 as u64) ^ (1 << 63)
 }
 
 fn with_id(prefix: &[u8], id: NodeId, rest: &[u8]) -> Vec<u8> {
-    // This is faster than `concat`, which matters because resolving a path builds two keys per component.
+    // This is faster than `concat`, which matters because resolving a path builds two keys per
+    // component.
     let mut key = Vec::with_capacity(prefix.len() + 8 + rest.len());
     key.extend_from_slice(prefix);
     key.extend_from_slice(&id.0.to_be_bytes());

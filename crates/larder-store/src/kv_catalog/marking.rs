@@ -1,5 +1,5 @@
-//! Finds the chunks that a catalog references, for garbage collection, eviction and scrubbing. Marking must
-//! never miss a live chunk, even while commits continue.
+//! Finds the chunks that a catalog references, for garbage collection, eviction and scrubbing.
+//! Marking must never miss a live chunk, even while commits continue.
 
 use super::hosted::{ChunkRetention, HostedMarks};
 use super::pages::{PageMarker, ReferenceFinder, decode_node};
@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, HashSet};
 const CONTENT_PREFIXES: [&[u8]; 3] = [keys::NODES, keys::VERSIONS, keys::INTERIMS];
 
 impl KvCatalog {
-    /// Calls `visit` with the project and value of every key of this kind, starting with `home`. A server's
-    /// index holds the keys of all projects.
+    /// Calls `visit` with the project and value of every key of this kind, starting with `home`. A
+    /// server's index holds the keys of all projects.
     pub(super) fn for_each_in_all_projects(
         &self,
         kind: &[u8],
@@ -30,16 +30,16 @@ impl KvCatalog {
         Ok(())
     }
 
-    /// Calls `mark_live` for every chunk referenced by a record, a node or an old version, including manifest
-    /// pages. On a server, the catalog of `home` covers all projects.
+    /// Calls `mark_live` for every chunk referenced by a record, a node or an old version,
+    /// including manifest pages. On a server, the catalog of `home` covers all projects.
     ///
-    /// Every chunk that is referenced when marking starts is reported, even if commits continue. This works
-    /// because records are scanned before nodes and nodes before versions, and content only moves in that
-    /// direction. The caller must not purge history concurrently, and chunks that become referenced later
-    /// must be leased.
+    /// Every chunk that is referenced when marking starts is reported, even if commits continue.
+    /// This works because records are scanned before nodes and nodes before versions, and content
+    /// only moves in that direction. The caller must not purge history concurrently, and chunks
+    /// that become referenced later must be leased.
     ///
-    /// Unreadable pages that a scrub has set aside are skipped, and their number is returned. If it is not
-    /// zero, unreported chunks may still be in use.
+    /// Unreadable pages that a scrub has set aside are skipped, and their number is returned. If it
+    /// is not zero, unreported chunks may still be in use.
     pub fn mark(
         &self,
         chunks: &dyn ChunkStore,
@@ -50,9 +50,9 @@ impl KvCatalog {
         })
     }
 
-    /// Like [`KvCatalog::mark`], but also passes the referencing project and a flag that is false if the
-    /// project might not possess the chunk. Each project reports all its chunks, including shared ones,
-    /// except chunks that only host devices need to keep.
+    /// Like [`KvCatalog::mark`], but also passes the referencing project and a flag that is false
+    /// if the project might not possess the chunk. Each project reports all its chunks, including
+    /// shared ones, except chunks that only host devices need to keep.
     pub(crate) fn mark_by_project(
         &self,
         chunks: &dyn ChunkStore,
@@ -88,8 +88,8 @@ impl KvCatalog {
                 }
             })?;
         }
-        // Scan the outbox last, because local content that was replaced by the server's has moved there by
-        // now.
+        // Scan the outbox last, because local content that was replaced by the server's has moved
+        // there by now.
         self.for_each_unsent(|root| {
             mark(
                 ProjectNumber::HOME,
@@ -100,12 +100,13 @@ impl KvCatalog {
         Ok(pages.values().map(|pages| pages.unreadable_pages).sum())
     }
 
-    /// Returns the nodes, deleted ones included, whose current or previous content uses a chunk that
-    /// `is_target` accepts, each with its project. The catalog of `home` searches all projects of a server.
+    /// Returns the nodes, deleted ones included, whose current or previous content uses a chunk
+    /// that `is_target` accepts, each with its project. The catalog of `home` searches all projects
+    /// of a server.
     ///
     /// # Errors
-    /// Errors from the index. The chunks on an unreadable page are not searched, so `is_target` should accept
-    /// the page itself.
+    /// Errors from the index. The chunks on an unreadable page are not searched, so `is_target`
+    /// should accept the page itself.
     pub fn find_referencing_nodes(
         &self,
         chunks: &dyn ChunkStore,
@@ -130,13 +131,13 @@ impl KvCatalog {
         Ok(found)
     }
 
-    /// Calls `mark_live` for every chunk that a mirror must keep: the chunks of unsent contents, drafts,
-    /// local history, records and the nodes in `in_use`, which must include every node with unsent changes.
-    /// Also reports the manifest pages of other contents that list a locally stored chunk. Returns the number
-    /// of unreadable pages, as [`KvCatalog::mark`] does.
+    /// Calls `mark_live` for every chunk that a mirror must keep: the chunks of unsent contents,
+    /// drafts, local history, records and the nodes in `in_use`, which must include every node with
+    /// unsent changes. Also reports the manifest pages of other contents that list a locally stored
+    /// chunk. Returns the number of unreadable pages, as [`KvCatalog::mark`] does.
     ///
-    /// Chunks put under a lease before or during this call must stay leased until it returns. Every chunk
-    /// that a node references is then either leased, reported, or available from the server.
+    /// Chunks put under a lease before or during this call must stay leased until it returns. Every
+    /// chunk that a node references is then either leased, reported, or available from the server.
     pub fn mark_mirror(
         &self,
         chunks: &dyn ChunkStore,
@@ -151,9 +152,9 @@ impl KvCatalog {
         )
     }
 
-    /// Returns the eight-byte id prefixes of all chunks in a mirror that may never have reached the server.
-    /// These are the chunks of unsent contents, drafts, local history and the nodes in `changed`, which must
-    /// include every node with unsent changes.
+    /// Returns the eight-byte id prefixes of all chunks in a mirror that may never have reached the
+    /// server. These are the chunks of unsent contents, drafts, local history and the nodes in
+    /// `changed`, which must include every node with unsent changes.
     pub fn unsent_chunks(
         &self,
         chunks: &dyn ChunkStore,
@@ -163,8 +164,8 @@ impl KvCatalog {
         self.mark_local_content(chunks, changed, None, &mut |id| {
             _ = unsent.insert(id.prefix())
         })?;
-        // An earlier version shares most of its chunks with the current version, which has been sent. The
-        // server has those shared chunks, so remove them from the set.
+        // An earlier version shares most of its chunks with the current version, which has been
+        // sent. The server has those shared chunks, so remove them from the set.
         let mut edited = HashSet::new();
         for prefix in [keys::VERSIONS, keys::INTERIMS] {
             self.for_each_pair(prefix, |_, value| {
@@ -187,8 +188,8 @@ impl KvCatalog {
         Ok(unsent)
     }
 
-    /// Implements [`KvCatalog::mark_mirror`]. If `server_pages` is `None`, the pages of other contents are
-    /// skipped.
+    /// Implements [`KvCatalog::mark_mirror`]. If `server_pages` is `None`, the pages of other
+    /// contents are skipped.
     fn mark_local_content(
         &self,
         chunks: &dyn ChunkStore,
@@ -222,8 +223,8 @@ impl KvCatalog {
                 Ok(true)
             })?;
         }
-        // Scan the outbox last, because content can move there from nodes during the scan, just as it can
-        // move to the history.
+        // Scan the outbox last, because content can move there from nodes during the scan, just as
+        // it can move to the history.
         self.for_each_unsent(|root| local_pages.mark(root, &mut mark_live))?;
         Ok(local_pages.unreadable_pages)
     }

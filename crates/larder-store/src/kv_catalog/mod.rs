@@ -1,7 +1,8 @@
 //! The file-system catalog over an ordered key-value index.
 //!
-//! Reads go straight to the index. Commits run one at a time, each in a [`Txn`], so that preconditions still
-//! hold when the batch is applied. Commits wait for the disk outside that lock and share one sync.
+//! Reads go straight to the index. Commits run one at a time, each in a [`Txn`], so that
+//! preconditions still hold when the batch is applied. Commits wait for the disk outside that lock
+//! and share one sync.
 //!
 //! See `docs/design/catalog.md`.
 
@@ -52,15 +53,15 @@ use quota::{DeletedFiles, Quota};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The maximum number of attempts to read two related keys, such as a name and its node, when commits keep
-/// changing them between the reads.
+/// The maximum number of attempts to read two related keys, such as a name and its node, when
+/// commits keep changing them between the reads.
 const MAX_READ_ATTEMPTS: usize = 100;
 
 /// A user id and a group id.
 pub type Owner = (u32, u32);
 
-/// A [`Catalog`] on top of any key-value index. The index is a trait object rather than a type parameter, so
-/// that each binary contains only one copy of this code.
+/// A [`Catalog`] on top of any key-value index. The index is a trait object rather than a type
+/// parameter, so that each binary contains only one copy of this code.
 pub struct KvCatalog {
     kv: Arc<dyn Kv>,
     next_id: AtomicU64,
@@ -70,8 +71,8 @@ pub struct KvCatalog {
     purge_backlog: PurgeBacklog,
     /// The deleted files, which do not count against the quota. Lock this after `totals`.
     deleted_files: Mutex<DeletedFiles>,
-    /// Held while deleted files are counted, so that concurrent callers share one count. Locked before
-    /// `totals`.
+    /// Held while deleted files are counted, so that concurrent callers share one count. Locked
+    /// before `totals`.
     counting_deleted: Mutex<()>,
     /// Lock this before `totals`.
     change_tokens: Mutex<ChangeTokens>,
@@ -80,9 +81,9 @@ pub struct KvCatalog {
 }
 
 impl KvCatalog {
-    /// Opens the catalog in `kv`. If the index is empty, creates the root folder of `home`, owned by `owner`.
-    /// Also removes drafts left behind by a crash, except on a device, where that happens when a session
-    /// starts.
+    /// Opens the catalog in `kv`. If the index is empty, creates the root folder of `home`, owned
+    /// by `owner`. Also removes drafts left behind by a crash, except on a device, where that
+    /// happens when a session starts.
     pub fn open(kv: impl Kv + 'static, at: Timestamp, owner: Owner) -> Result<Self> {
         Self::open_dyn(Arc::new(kv), at, owner)
     }
@@ -102,8 +103,8 @@ impl KvCatalog {
         Ok(catalog)
     }
 
-    /// Opens the catalog in `kv` for reading only. Nothing is checked or cleaned up, so this works whichever
-    /// keys are lost. Drafts remain, and the root folder may be absent.
+    /// Opens the catalog in `kv` for reading only. Nothing is checked or cleaned up, so this works
+    /// whichever keys are lost. Drafts remain, and the root folder may be absent.
     pub fn open_for_salvage(kv: impl Kv + 'static) -> Self {
         Self::with_totals(Arc::new(kv), Totals::empty())
     }
@@ -122,8 +123,8 @@ impl KvCatalog {
         }
     }
 
-    /// Returns the names and node ids in a folder. Unlike [`Catalog::list`], this reads no nodes, so it
-    /// includes the entries whose nodes are lost.
+    /// Returns the names and node ids in a folder. Unlike [`Catalog::list`], this reads no nodes,
+    /// so it includes the entries whose nodes are lost.
     pub fn entry_ids(&self, folder: NodeId) -> impl Iterator<Item = Result<(Name, NodeId)>> {
         paginate(move |last: Option<&(Name, NodeId)>| {
             let after = last.map(|(name, _)| keys::entry(folder, name));
@@ -215,8 +216,8 @@ impl KvCatalog {
         })
     }
 
-    /// Executes a commit and returns its result with the position of its batch. Returns `None` if deleted
-    /// files must be counted before the quota can be checked.
+    /// Executes a commit and returns its result with the position of its batch. Returns `None` if
+    /// deleted files must be counted before the quota can be checked.
     fn execute(
         &self,
         mut txn: Txn<'_>,
@@ -287,7 +288,8 @@ impl Catalog for KvCatalog {
             match self.node(keys::decode_id(&id)?) {
                 Ok(node) if node.nlink > 0 => return Ok(node),
                 Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
-                // The node was deleted between the two reads. The name may now refer to another node.
+                // The node was deleted between the two reads. The name may now refer to another
+                // node.
                 _ => {}
             }
         }
@@ -316,7 +318,8 @@ impl Catalog for KvCatalog {
         if has_other_links {
             for (key, _) in self.kv.scan(&keys::links(id), None, usize::MAX)? {
                 let (parent, name) = keys::parse_link(&key)?;
-                // The link record may be stale if the file lost this name while it was the file's only name.
+                // The link record may be stale if the file lost this name while it was the file's
+                // only name.
                 if self.kv.get(&keys::entry(parent, &name))?.as_deref()
                     == Some(&id.0.to_be_bytes()[..])
                 {

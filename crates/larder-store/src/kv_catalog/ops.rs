@@ -1,5 +1,5 @@
-//! Applies a commit's operations to names and nodes. `apply` is the entry point. Changes are buffered in the
-//! [`Txn`] until all operations have succeeded, so errors need no cleanup.
+//! Applies a commit's operations to names and nodes. `apply` is the entry point. Changes are
+//! buffered in the [`Txn`] until all operations have succeeded, so errors need no cleanup.
 
 use super::keys;
 use super::txn::Txn;
@@ -193,8 +193,8 @@ impl Txn<'_> {
         ))
     }
 
-    /// Removes a name. A node that loses its last name moves to the history, except that a draft is deleted
-    /// permanently.
+    /// Removes a name. A node that loses its last name moves to the history, except that a draft is
+    /// deleted permanently.
     pub(super) fn detach(&mut self, parent: NodeId, name: Name, mut node: Node) -> Result<()> {
         self.unlink_entry(parent, name.clone(), &node)?;
         if !node.is_folder() && node.nlink > 1 {
@@ -342,8 +342,8 @@ impl Txn<'_> {
         self.record_former_name(b.0, &b.1, &second, self.at);
         self.unlink_entry(a.0, a.1.clone(), &first)?;
         self.unlink_entry(b.0, b.1.clone(), &second)?;
-        // Read both nodes again, because one may be the parent of the other, in which case unlinking has
-        // changed it.
+        // Read both nodes again, because one may be the parent of the other, in which case
+        // unlinking has changed it.
         (first, second) = (self.node(first.id)?, self.node(second.id)?);
         for (node, (parent, name)) in [(&mut first, b), (&mut second, a)] {
             node.parent = parent;
@@ -375,8 +375,8 @@ impl Txn<'_> {
             } else {
                 keys::version(id, node.version)
             };
-            // A device's version numbers can repeat, and empty content must not displace content that exists
-            // nowhere else.
+            // A device's version numbers can repeat, and empty content must not displace content
+            // that exists nowhere else.
             if old.size_bytes > 0 || self.read(&key)?.is_none() {
                 self.write(
                     key,

@@ -1,8 +1,8 @@
 //! Finds the chunks that contents refer to, by reading manifests page by page.
 //!
-//! A page may be listed any number of times, in one file or in many, so a few stored pages can expand to
-//! millions of page references. Each distinct page is therefore read only once, and only one page is in
-//! memory at a time.
+//! A page may be listed any number of times, in one file or in many, so a few stored pages can
+//! expand to millions of page references. Each distinct page is therefore read only once, and only
+//! one page is in memory at a time.
 
 use super::keys;
 use crate::catalog::OldVersion;
@@ -45,11 +45,12 @@ impl<'a> PageMarker<'a> {
         }
     }
 
-    /// Calls `mark_live` for every chunk and page of a content, but skips those on pages that were read
-    /// before.
+    /// Calls `mark_live` for every chunk and page of a content, but skips those on pages that were
+    /// read before.
     ///
     /// # Errors
-    /// Errors from reading pages, except for the errors that [`PageMarker::unreadable_pages`] counts.
+    /// Errors from reading pages, except for the errors that [`PageMarker::unreadable_pages`]
+    /// counts.
     pub(super) fn mark(
         &mut self,
         root: &ManifestRoot,
@@ -62,8 +63,8 @@ impl<'a> PageMarker<'a> {
             match self.chunks.get(&page) {
                 Ok(bytes) => manifest::decode(&bytes, &mut children)?,
                 Err(error) if self.is_partial && error.kind() == ErrorKind::NotFound => {}
-                // Scrub set the page aside. It may become readable again, so the chunks that it lists must be
-                // kept.
+                // Scrub set the page aside. It may become readable again, so the chunks that it
+                // lists must be kept.
                 Err(error) if !self.chunks.missing(&[page])?.is_empty() => {
                     tracing::warn!(%page, %error, "manifest page unreadable");
                     self.unreadable_pages += 1;
@@ -96,9 +97,9 @@ impl<'a> PageMarker<'a> {
         }
     }
 
-    /// Calls `mark_live` for each manifest page that lists a locally stored chunk or page, because the local
-    /// data could not be found without it. Pages that cannot be read are skipped, since the server may have
-    /// them.
+    /// Calls `mark_live` for each manifest page that lists a locally stored chunk or page, because
+    /// the local data could not be found without it. Pages that cannot be read are skipped, since
+    /// the server may have them.
     pub(super) fn mark_pages_with_local_chunks(
         &mut self,
         root: &ManifestRoot,
@@ -150,7 +151,8 @@ impl<'a, F: FnMut(&ChunkId) -> bool> ReferenceFinder<'a, F> {
         }
     }
 
-    /// Returns true if `is_target` accepts any of these extents, or any extent listed by a page among them.
+    /// Returns true if `is_target` accepts any of these extents, or any extent listed by a page
+    /// among them.
     pub(super) fn references_target(&mut self, extents: &[Extent], level: u8) -> bool {
         let mut ids = extents
             .iter()
@@ -166,8 +168,8 @@ impl<'a, F: FnMut(&ChunkId) -> bool> ReferenceFinder<'a, F> {
             return *cached;
         }
         let mut children = Vec::new();
-        // Treat an unreadable page as listing no targets. The caller is expected to make such a page a target
-        // itself.
+        // Treat an unreadable page as listing no targets. The caller is expected to make such a
+        // page a target itself.
         let read = self
             .chunks
             .get(&page_references_target.0)

@@ -8,20 +8,20 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use std::collections::VecDeque;
 
-/// The minimum retention of idempotency keys in nanoseconds (30 days). A device that missed a response
-/// resends its entry, and without the key it would mistake its own change for a conflict.
+/// The minimum retention of idempotency keys in nanoseconds (30 days). A device that missed a
+/// response resends its entry, and without the key it would mistake its own change for a conflict.
 const OP_ID_RETENTION_NS: i64 = 30 * DAY_NS;
 
-/// The minimum retention of authors in nanoseconds (one year). Users also want to know who wrote a file's
-/// current version, which may be older than the history.
+/// The minimum retention of authors in nanoseconds (one year). Users also want to know who wrote a
+/// file's current version, which may be older than the history.
 const AUTHOR_RETENTION_NS: i64 = 365 * DAY_NS;
 
-/// The maximum number of keys that one scan collects in each of the two lists, versions and deleted nodes (10
-/// MB).
+/// The maximum number of keys that one scan collects in each of the two lists, versions and deleted
+/// nodes (10 MB).
 const MAX_EXPIRED_KEYS: usize = 65_536;
 
-/// Keys of expired history. Collecting them scans the whole history, so it happens before the commit takes
-/// its lock. Later commits of the same purge continue with the remaining keys.
+/// Keys of expired history. Collecting them scans the whole history, so it happens before the
+/// commit takes its lock. Later commits of the same purge continue with the remaining keys.
 #[derive(Default)]
 pub(super) struct PurgeList {
     /// The cutoffs used for the scan: one for the history and one for interim contents.
@@ -37,9 +37,9 @@ pub(super) struct PurgeList {
 pub(super) struct PurgeBacklog(Mutex<PurgeList>);
 
 impl PurgeBacklog {
-    /// Returns the expired history for the purge in `ops` to delete, or an empty list if `ops` contains no
-    /// purge. `at` is the time of the commit. Keys left over from the previous commit are reused if possible,
-    /// to avoid another scan.
+    /// Returns the expired history for the purge in `ops` to delete, or an empty list if `ops`
+    /// contains no purge. `at` is the time of the commit. Keys left over from the previous commit
+    /// are reused if possible, to avoid another scan.
     pub(super) fn take(&self, kv: &dyn Kv, ops: &[Op], at: Timestamp) -> Result<PurgeList> {
         for op in ops {
             let Op::PurgeHistory {
@@ -72,8 +72,8 @@ impl PurgeBacklog {
         Ok(PurgeList::default())
     }
 
-    /// Saves the remaining keys for the next commit, after a commit that deleted `purged` nodes and versions.
-    /// If nothing was deleted, the next commit scans again.
+    /// Saves the remaining keys for the next commit, after a commit that deleted `purged` nodes and
+    /// versions. If nothing was deleted, the next commit scans again.
     pub(super) fn put_back(&self, mut expired: PurgeList, purged: usize) {
         if purged > 0 {
             expired
@@ -130,8 +130,8 @@ fn find_expired(
     })
 }
 
-/// Returns true if `arrival` records the creation of a node whose `btime` a client has set to `before` or later.
-/// Without the record, the node would look new.
+/// Returns true if `arrival` records the creation of a node whose `btime` a client has set to
+/// `before` or later. Without the record, the node would look new.
 fn corrects_recent_btime(kv: &dyn Kv, arrival: &Arrival, before: Timestamp) -> bool {
     if arrival.version > 0 {
         return false;
@@ -142,8 +142,8 @@ fn corrects_recent_btime(kv: &dyn Kv, arrival: &Arrival, before: Timestamp) -> b
     keys::decode::<Node>(&bytes).is_ok_and(|node| node.btime >= before)
 }
 
-/// Scans the keys that start with `prefix`, and adds a key to `expired_keys` if `is_expired` accepts its
-/// value.
+/// Scans the keys that start with `prefix`, and adds a key to `expired_keys` if `is_expired`
+/// accepts its value.
 fn collect_expired<T: DeserializeOwned>(
     kv: &dyn Kv,
     prefix: &[u8],
@@ -158,7 +158,8 @@ fn collect_expired<T: DeserializeOwned>(
     })
 }
 
-/// Returns the keys of the author records to delete when purging history older than `before` at time `now`.
+/// Returns the keys of the author records to delete when purging history older than `before` at
+/// time `now`.
 fn expired_authors(kv: &dyn Kv, before: Timestamp, now: Timestamp) -> Result<Vec<Vec<u8>>> {
     let before = before.min(Timestamp(now.0.saturating_sub(AUTHOR_RETENTION_NS)));
     let older = kv.keys(

@@ -1,7 +1,8 @@
 //! Attributes stored chunks to current files, old versions and deleted files.
 //!
-//! The scans run in that order, and each chunk counts for the first content that references it. Commits may
-//! continue meanwhile, so the result is approximate and must never decide what is deleted.
+//! The scans run in that order, and each chunk counts for the first content that references it.
+//! Commits may continue meanwhile, so the result is approximate and must never decide what is
+//! deleted.
 
 use super::pages::PageMarker;
 use super::{KvCatalog, keys, versioned_records};
@@ -33,7 +34,8 @@ pub struct ReferencedSpace {
     pub deleted_bytes: u64,
     /// Additional bytes of unfinished uploads.
     pub upload_bytes: u64,
-    /// The ten files that contribute most to `version_bytes`, largest first, if that is at least 1 MiB each.
+    /// The ten files that contribute most to `version_bytes`, largest first, if that is at least
+    /// 1 MiB each.
     pub largest_histories: Vec<HistorySize>,
 }
 
@@ -77,8 +79,9 @@ struct SpaceScan<'a> {
 }
 
 impl KvCatalog {
-    /// Adds up the chunks of all projects by use. `claim` must return the size of a chunk the first time it is
-    /// called for that chunk, and 0 afterward. Reads all nodes, versions and manifest pages.
+    /// Adds up the chunks of all projects by use. `claim` must return the size of a chunk the first
+    /// time it is called for that chunk, and 0 afterward. Reads all nodes, versions and manifest
+    /// pages.
     ///
     /// # Errors
     /// `Unavailable` if the work of this thread is canceled; errors of the store.
@@ -139,7 +142,8 @@ impl SpaceScan<'_> {
         Ok(bytes)
     }
 
-    /// Claims the old versions of all files with the status `wanted`. Also returns the largest histories.
+    /// Claims the old versions of all files with the status `wanted`. Also returns the largest
+    /// histories.
     fn claim_versions(
         &mut self,
         catalog: &KvCatalog,

@@ -1,9 +1,9 @@
 //! Preserves the timestamps of nodes that are changed on one machine and stored on another.
 //!
-//! st_ctime, and a folder's st_mtime, may change only through an operation on the node (POSIX.1-2024, XBD
-//! 4.12). A device therefore sends the timestamps that its change set, and the server accepts them if the
-//! node's ctime on the server is the one the device last saw. The history is always ordered by commit time,
-//! whatever timestamps a device sends.
+//! st_ctime, and a folder's st_mtime, may change only through an operation on the node
+//! (POSIX.1-2024, XBD 4.12). A device therefore sends the timestamps that its change set, and the
+//! server accepts them if the node's ctime on the server is the one the device last saw. The
+//! history is always ordered by commit time, whatever timestamps a device sends.
 //!
 //! See `docs/decisions/0030-preserve-device-timestamps.md`.
 

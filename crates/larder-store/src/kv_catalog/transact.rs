@@ -9,23 +9,24 @@ use larder_core::{Location, Name, Node, NodeId, Result, Timestamp};
 /// A callback that applies a commit's operations in place of the default implementation.
 pub type ApplyOps<'a> = dyn FnMut(&mut Txn<'_>, Vec<Op>) -> Result<()> + 'a;
 
-/// A catalog in which a mirror can make edits that [`Op`] cannot express. A server's catalog does not need to
-/// implement this.
+/// A catalog in which a mirror can make edits that [`Op`] cannot express. A server's catalog does
+/// not need to implement this.
 ///
 /// Within a commit, a [`Txn`] offers:
 /// - operations: [`Txn::apply`] and [`Txn::apply_local`], or with fewer checks, [`Txn::rename`],
 ///   [`Txn::set_content`] and [`Txn::move_untracked`];
 /// - reads of nodes, names, extended attributes and records;
-/// - unchecked low-level edits for replicating the server's state, such as [`Txn::save`], [`Txn::put_entry`]
-///   and [`Txn::put_xattr`]. The caller must maintain the totals with [`Txn::update_totals`], the feed with
-///   [`Txn::report`], and hard link records with [`Txn::record_link`];
+/// - unchecked low-level edits for replicating the server's state, such as [`Txn::save`],
+///   [`Txn::put_entry`] and [`Txn::put_xattr`]. The caller must maintain the totals with
+///   [`Txn::update_totals`], the feed with [`Txn::report`], and hard link records with
+///   [`Txn::record_link`];
 /// - access to the mirror's own keys: [`Txn::read`], [`Txn::write`], [`Txn::keys_with_prefix`] and
 ///   [`Txn::pairs_after`]. `keys.rs` lists the prefixes reserved for the mirror.
 pub trait Transactional: Catalog {
-    /// Like [`Catalog::commit`], but passes the operations to `apply`. All edits made by `apply` are part of
-    /// the commit and are discarded if it fails. Other commits wait, so `apply` must not block or use the
-    /// catalog. `apply` is called at most once, unless the commit has a quota precondition, in which case it
-    /// may be retried.
+    /// Like [`Catalog::commit`], but passes the operations to `apply`. All edits made by `apply`
+    /// are part of the commit and are discarded if it fails. Other commits wait, so `apply` must
+    /// not block or use the catalog. `apply` is called at most once, unless the commit has a quota
+    /// precondition, in which case it may be retried.
     fn transact(
         &self,
         commit: Commit,
@@ -36,7 +37,8 @@ pub trait Transactional: Catalog {
     /// Returns the value of one of the mirror's own keys.
     fn value(&self, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
-    /// Returns up to `limit` of the mirror's own key-value pairs with `prefix`, in key order, after `after`.
+    /// Returns up to `limit` of the mirror's own key-value pairs with `prefix`, in key order, after
+    /// `after`.
     fn pairs(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>>;
 }
 
@@ -65,8 +67,8 @@ impl Txn<'_> {
         self.at
     }
 
-    /// Applies a change made locally on a device. The change may be below a deleted folder, because the
-    /// server will restore that folder.
+    /// Applies a change made locally on a device. The change may be below a deleted folder, because
+    /// the server will restore that folder.
     pub fn apply_local(&mut self, op: Op) -> Result<()> {
         self.is_local = true;
         let applied = self.apply(op);
@@ -74,7 +76,8 @@ impl Txn<'_> {
         applied
     }
 
-    /// Moves a node to a free name. It keeps its version and ctime, and the history does not record the move.
+    /// Moves a node to a free name. It keeps its version and ctime, and the history does not record
+    /// the move.
     pub fn move_untracked(&mut self, from: Location, to: Location) -> Result<()> {
         let node = self.lookup(from.0, &from.1)?;
         if node.is_folder() {
@@ -140,7 +143,8 @@ impl Txn<'_> {
         self.read(&keys::record(table, key))
     }
 
-    /// Updates the totals for `node`, which replaces `before`, or is a new node if `before` is `None`.
+    /// Updates the totals for `node`, which replaces `before`, or is a new node if `before` is
+    /// `None`.
     pub fn update_totals(&mut self, before: Option<&Node>, node: &Node) {
         match before {
             Some(before) => self

@@ -1,5 +1,5 @@
-//! One commit in progress. Its reads see its own writes, and nothing is applied before every operation has
-//! succeeded.
+//! One commit in progress. Its reads see its own writes, and nothing is applied before every
+//! operation has succeeded.
 
 use super::counts::Totals;
 use super::keys;
@@ -13,7 +13,8 @@ use larder_core::{
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::{Bound, Range};
 
-/// Callbacks that let a mirror take part in catalog operations, because it stores extra state about nodes.
+/// Callbacks that let a mirror take part in catalog operations, because it stores extra state about
+/// nodes.
 pub trait TxnHooks {
     /// Called before an operation of [`Txn::apply_local`] gives `node` a new version and ctime.
     fn before_local_change(&self, txn: &mut Txn<'_>, node: &Node) -> Result<()>;
@@ -27,8 +28,8 @@ pub trait TxnHooks {
     /// Returns true if a purge must keep a deleted node.
     fn is_needed(&self, txn: &Txn<'_>, node: &Node) -> Result<bool>;
 
-    /// Returns `node` with a link count that includes all its names. Called before a purge removes one of
-    /// them.
+    /// Returns `node` with a link count that includes all its names. Called before a purge removes
+    /// one of them.
     fn with_all_names(&self, txn: &mut Txn<'_>, node: Node) -> Result<Node>;
 
     /// Deletes the mirror's state about a node that is being permanently deleted.
@@ -42,8 +43,8 @@ pub(super) struct AcceptedTimes {
     pub(super) version_before: Option<u64>,
 }
 
-/// A commit in progress. Its reads see its own writes. [`Transactional`](super::Transactional) lists what a
-/// mirror can do with it.
+/// A commit in progress. Its reads see its own writes. [`Transactional`](super::Transactional)
+/// lists what a mirror can do with it.
 pub struct Txn<'a> {
     kv: &'a dyn Kv,
     /// The history that the commit purges.
@@ -69,7 +70,8 @@ pub struct Txn<'a> {
     pub(super) feed_project: Option<ProjectNumber>,
     /// Lock operations, which are applied at the end of the commit.
     pub(super) lock_ops: Vec<LockOp>,
-    /// Cached depths of the folders that receive new entries. Cleared whenever a folder may have moved.
+    /// Cached depths of the folders that receive new entries. Cleared whenever a folder may have
+    /// moved.
     pub(super) depths: HashMap<NodeId, usize>,
     /// A range of node ids known to be absent from the index.
     free_ids: Range<u64>,
@@ -80,7 +82,8 @@ pub struct Txn<'a> {
 }
 
 impl<'a> Txn<'a> {
-    /// Creates a transaction with empty totals. The real totals are filled in once it holds the commit lock.
+    /// Creates a transaction with empty totals. The real totals are filled in once it holds the
+    /// commit lock.
     pub(super) fn new(
         kv: &'a dyn Kv,
         at: Timestamp,
@@ -137,8 +140,8 @@ impl<'a> Txn<'a> {
         self.edits.insert(key, value);
     }
 
-    /// Returns up to `limit` keys with `prefix`, in no particular order, including the changes of this
-    /// commit.
+    /// Returns up to `limit` keys with `prefix`, in no particular order, including the changes of
+    /// this commit.
     pub fn keys_with_prefix(&self, prefix: &[u8], limit: usize) -> Result<Vec<Vec<u8>>> {
         let pending = self
             .edits
@@ -162,8 +165,9 @@ impl<'a> Txn<'a> {
         Ok(found)
     }
 
-    /// Returns the next page of pairs with `prefix` after the key `after`, in order, including this commit's
-    /// changes. The page may be shorter or longer than `limit`, and is empty only at the end.
+    /// Returns the next page of pairs with `prefix` after the key `after`, in order, including this
+    /// commit's changes. The page may be shorter or longer than `limit`, and is empty only at the
+    /// end.
     pub fn pairs_after(&self, prefix: &[u8], after: &[u8], limit: usize) -> Result<Vec<KeyValue>> {
         let mut after = after.to_vec();
         loop {
@@ -237,8 +241,9 @@ impl<'a> Txn<'a> {
         id.map(|id| keys::decode_id(&id)).transpose()
     }
 
-    /// Returns true if `name` exists in `parent`. Checking a run of names in ascending order costs only three
-    /// index reads in total, which matters because a recursive copy fills a folder over many commits.
+    /// Returns true if `name` exists in `parent`. Checking a run of names in ascending order costs
+    /// only three index reads in total, which matters because a recursive copy fills a folder over
+    /// many commits.
     pub(super) fn is_taken(&mut self, parent: NodeId, name: &Name) -> Result<bool> {
         let key = keys::entry(parent, name);
         if let Some(node) = self.edits.get(&key) {
@@ -265,8 +270,8 @@ impl<'a> Txn<'a> {
         Ok(false)
     }
 
-    /// Returns true if node `id` exists. A run of consecutive ids shares one index scan, because a recursive
-    /// copy creates many nodes while other commits wait.
+    /// Returns true if node `id` exists. A run of consecutive ids shares one index scan, because a
+    /// recursive copy creates many nodes while other commits wait.
     pub(super) fn exists(&mut self, id: NodeId) -> Result<bool> {
         if let Some(node) = self.edits.get(&keys::node(id)) {
             return Ok(node.is_some());
@@ -325,7 +330,8 @@ impl<'a> Txn<'a> {
         self.touch_folder(parent, i64::from(node.is_folder()))
     }
 
-    /// Points `name` in `parent` at `node` and reports the change. Updates neither the node nor the folder.
+    /// Points `name` in `parent` at `node` and reports the change. Updates neither the node nor the
+    /// folder.
     pub fn put_entry(&mut self, parent: NodeId, name: Name, node: NodeId) {
         self.write(
             keys::entry(parent, &name),
@@ -362,9 +368,9 @@ impl<'a> Txn<'a> {
     fn touch_folder(&mut self, id: NodeId, subfolder_delta: i64) -> Result<()> {
         let mut folder = self.node(id)?;
         folder.mtime = self.at;
-        // On a device, the link count may come from the server, which does not know about new subfolders yet,
-        // so removing one could make the count too low. Keep it at 2 or more, because only a deleted folder
-        // has fewer links.
+        // On a device, the link count may come from the server, which does not know about new
+        // subfolders yet, so removing one could make the count too low. Keep it at 2 or more,
+        // because only a deleted folder has fewer links.
         if folder.nlink > 0 {
             folder.nlink = folder
                 .nlink

@@ -1,5 +1,5 @@
-//! Decides whether a lock blocks a change or conflicts with another lock. `index` finds the relevant locks,
-//! and `catalog/lock_targets.rs` finds the nodes that a commit changes.
+//! Decides whether a lock blocks a change or conflicts with another lock. `index` finds the
+//! relevant locks, and `catalog/lock_targets.rs` finds the nodes that a commit changes.
 
 use super::index::{LockCounts, LockIndex};
 use super::lock_record::{Lock, LockHolder};
@@ -30,16 +30,16 @@ impl LockIndex {
     ) -> Result<()> {
         let mut blocking = self.count_covering(node, ancestors);
         if deep {
-            // Add only the locks below the node, because `count_covering` has already counted those on the
-            // node itself.
+            // Add only the locks below the node, because `count_covering` has already counted those
+            // on the node itself.
             blocking.add(self.count_below(node));
         }
         if blocking.is_empty() {
             return Ok(());
         }
         let permitted = self.count_permitted(holder, node, deep, ancestors);
-        // Each exclusive lock requires its token. For shared locks, the token of one is enough. Source: RFC
-        // 4918 § 7.
+        // Each exclusive lock requires its token. For shared locks, the token of one is enough.
+        // Source: RFC 4918 § 7.
         if blocking.exclusive > permitted.exclusive
             || (blocking.shared > 0 && permitted.shared == 0)
         {
@@ -48,8 +48,8 @@ impl LockIndex {
         Ok(())
     }
 
-    /// Counts the locks on, above and below `node` that do not block `holder`, because `holder` presents
-    /// their token or the lock exempts its user.
+    /// Counts the locks on, above and below `node` that do not block `holder`, because `holder`
+    /// presents their token or the lock exempts its user.
     fn count_permitted(
         &self,
         holder: &LockHolder,
@@ -59,14 +59,15 @@ impl LockIndex {
     ) -> LockCounts {
         let tokens = || holder.tokens.iter().map(String::as_str);
         let mut permitted = self.covering_among(tokens(), node, ancestors);
-        // Locks that exempt their user are never deep, so only those on the node itself can cover it.
+        // Locks that exempt their user are never deep, so only those on the node itself can cover
+        // it.
         permitted.extend(self.locks_on(node).filter(|held| held.lock.exempts_holder));
         if deep {
             permitted
                 .extend(self.within_among(tokens().chain(self.exempt_tokens(&holder.user)), node));
         }
-        // Remove duplicates. A token may be presented twice, and both searches find a lock that is on the
-        // node itself.
+        // Remove duplicates. A token may be presented twice, and both searches find a lock that is
+        // on the node itself.
         permitted.sort_by(|a, b| a.lock.token.cmp(&b.lock.token));
         permitted.dedup_by(|a, b| a.lock.token == b.lock.token);
         let mut counts = LockCounts::default();

@@ -1,9 +1,9 @@
-//! An in-memory index of locks. The cost of a check depends on the depth of the node, not on the number of
-//! locks.
+//! An in-memory index of locks. The cost of a check depends on the depth of the node, not on the
+//! number of locks.
 //!
-//! Every ancestor of a locked node has a [`LockedNode`] that counts the locks on and below it. Checking a
-//! node takes one walk up the tree, and checking a whole subtree reads one counter. Parents are recorded when
-//! a lock is acquired, and updated by [`LockIndex::reparent`].
+//! Every ancestor of a locked node has a [`LockedNode`] that counts the locks on and below it.
+//! Checking a node takes one walk up the tree, and checking a whole subtree reads one counter.
+//! Parents are recorded when a lock is acquired, and updated by [`LockIndex::reparent`].
 //!
 //! The index never reads the catalog. Callers pass in a node's ancestors, nearest first.
 
@@ -119,8 +119,8 @@ impl LockIndex {
             .collect()
     }
 
-    /// Returns the tokens of the locks of `user` that allow their holder to make changes without presenting
-    /// the token.
+    /// Returns the tokens of the locks of `user` that allow their holder to make changes without
+    /// presenting the token.
     pub(super) fn exempt_tokens(&self, user: &str) -> impl Iterator<Item = &str> {
         let own = self
             .tokens_by_user
@@ -161,7 +161,8 @@ impl LockIndex {
     pub(super) fn insert(&mut self, held: HeldLock, ancestors: &[NodeId]) {
         let root = held.lock.root;
         let counts = LockCounts::from_lock(&held.lock);
-        // Repair the parent chain in case a move was not reported, so that no node ends up in two chains.
+        // Repair the parent chain in case a move was not reported, so that no node ends up in two
+        // chains.
         for (depth, parent) in ancestors.iter().enumerate() {
             let node = if depth == 0 {
                 root
@@ -223,7 +224,8 @@ impl LockIndex {
         }
     }
 
-    /// Counts the locks that cover `node`: the locks on the node itself, and the deep locks on its ancestors.
+    /// Counts the locks that cover `node`: the locks on the node itself, and the deep locks on its
+    /// ancestors.
     pub(super) fn count_covering(&self, node: NodeId, ancestors: &[NodeId]) -> LockCounts {
         let mut found = LockCounts::default();
         if let Some(entry) = self.nodes.get(&node) {
@@ -246,8 +248,8 @@ impl LockIndex {
         tokens.filter_map(|token| self.locks.get(token))
     }
 
-    /// Returns the locks that cover `node`, sorted by token. `ancestors` lists the node's ancestors, nearest
-    /// first.
+    /// Returns the locks that cover `node`, sorted by token. `ancestors` lists the node's
+    /// ancestors, nearest first.
     pub fn covering(&self, node: NodeId, ancestors: &[NodeId]) -> Vec<&HeldLock> {
         let mut found: Vec<&HeldLock> = self.locks_on(node).collect();
         for folder in ancestors {
@@ -305,7 +307,8 @@ impl LockIndex {
         }
     }
 
-    /// Returns the locks with these tokens that are on or below `top`. Each ancestor is visited only once.
+    /// Returns the locks with these tokens that are on or below `top`. Each ancestor is visited
+    /// only once.
     pub(super) fn within_among<'a>(
         &self,
         tokens: impl Iterator<Item = &'a str>,

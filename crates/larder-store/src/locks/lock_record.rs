@@ -1,10 +1,11 @@
 //! Lock types and their stored form.
 //!
-//! If the disk fails to store a lock durably, the request is rejected, but the lock's record may have been
-//! written, and the failed disk can no longer delete it. A lock is therefore first written as *unconfirmed*,
-//! and rewritten once it is durable. An unconfirmed record contains the boot id. A restart within the same
-//! boot ignores the record, because no client was granted that lock. After a power loss the record is
-//! honored, because the lock may have been granted and only its confirmation lost.
+//! If the disk fails to store a lock durably, the request is rejected, but the lock's record may
+//! have been written, and the failed disk can no longer delete it. A lock is therefore first
+//! written as *unconfirmed*, and rewritten once it is durable. An unconfirmed record contains the
+//! boot id. A restart within the same boot ignores the record, because no client was granted that
+//! lock. After a power loss the record is honored, because the lock may have been granted and only
+//! its confirmation lost.
 
 use larder_core::{Error, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -30,11 +31,12 @@ pub struct Lock {
     pub user: String,
     /// When it expires.
     pub expires: Timestamp,
-    /// The granted lifetime in seconds. After a restart, the remaining lifetime is capped at this value.
+    /// The granted lifetime in seconds. After a restart, the remaining lifetime is capped at this
+    /// value.
     #[serde(skip)]
     pub timeout_s: u64,
-    /// True if the holder may change the node without presenting the token. Such a lock is always exclusive
-    /// and never deep.
+    /// True if the holder may change the node without presenting the token. Such a lock is always
+    /// exclusive and never deep.
     #[serde(skip)]
     pub exempts_holder: bool,
 }
@@ -48,13 +50,14 @@ pub struct HeldLock {
     pub deadline: Duration,
     /// The id of the boot that the deadline is relative to. `None` if the system has no boot ids.
     pub boot_id: Option<String>,
-    /// The id of the boot in which the lock was acquired. `None` once the lock is known to be durable.
+    /// The id of the boot in which the lock was acquired. `None` once the lock is known to be
+    /// durable.
     pub unconfirmed_boot_id: Option<String>,
 }
 
 impl HeldLock {
-    /// Returns the lock with its expiry as clients see it. `now` is the present time, and `uptime` the time
-    /// since the machine booted.
+    /// Returns the lock with its expiry as clients see it. `now` is the present time, and `uptime`
+    /// the time since the machine booted.
     pub fn with_wall_expiry(&self, now: Timestamp, uptime: Duration) -> Lock {
         let remaining_ns = self.deadline.saturating_sub(uptime).as_nanos() as i64;
         Lock {
@@ -83,8 +86,8 @@ impl HeldLock {
         postcard::to_stdvec(&record).expect("the record encodes")
     }
 
-    /// Decodes a record of [`RawTable::Locks`](crate::catalog::RawTable::Locks). The deadline is valid only
-    /// within the recorded boot.
+    /// Decodes a record of [`RawTable::Locks`](crate::catalog::RawTable::Locks). The deadline is
+    /// valid only within the recorded boot.
     ///
     /// # Errors
     /// `Corrupt`.
@@ -111,8 +114,9 @@ impl HeldLock {
 /// An operation on a lock.
 #[derive(Clone, Debug)]
 pub enum LockOp {
-    /// Acquires a lock on a node that existed before the commit. Errors: `NotFound`; `Locked` if it overlaps
-    /// another lock, unless both are shared; `NoSpace` beyond 10,000 locks in total or 1,000 per user.
+    /// Acquires a lock on a node that existed before the commit. Errors: `NotFound`; `Locked` if it
+    /// overlaps another lock, unless both are shared; `NoSpace` beyond 10,000 locks in total or
+    /// 1,000 per user.
     Acquire {
         /// The lock.
         lock: Box<HeldLock>,

@@ -1,11 +1,11 @@
-//! A project's WebDAV locks, kept in memory. Catalog commits update them together with their stored records,
-//! so a lock cannot race with a commit.
+//! A project's WebDAV locks, kept in memory. Catalog commits update them together with their stored
+//! records, so a lock cannot race with a commit.
 //!
-//! A lock belongs to a node, and a deep lock also covers its descendants. A lock on a folder protects the
-//! folder's entries too. Source: RFC 4918 § 6 and § 7.
+//! A lock belongs to a node, and a deep lock also covers its descendants. A lock on a folder
+//! protects the folder's entries too. Source: RFC 4918 § 6 and § 7.
 //!
-//! `index` finds the locks that affect a node, `check` decides whether they block a change, and `lock_record`
-//! defines the stored form.
+//! `index` finds the locks that affect a node, `check` decides whether they block a change, and
+//! `lock_record` defines the stored form.
 
 mod check;
 mod index;
@@ -57,8 +57,8 @@ impl LockTable {
         !self.has_locks.load(Ordering::Acquire)
     }
 
-    /// Drops the locks that have expired at `uptime` (the time since boot) and returns a read guard on the
-    /// rest. Do not commit while holding the guard.
+    /// Drops the locks that have expired at `uptime` (the time since boot) and returns a read guard
+    /// on the rest. Do not commit while holding the guard.
     pub fn read(&self, uptime: Duration) -> RwLockReadGuard<'_, LockIndex> {
         let index = self.index.read();
         if !index.has_expired(uptime) {
@@ -84,7 +84,8 @@ impl LockTable {
         self.update_flag(&index);
     }
 
-    /// Forgets a lock that was never granted to a client. Its record may remain if the disk has failed.
+    /// Forgets a lock that was never granted to a client. Its record may remain if the disk has
+    /// failed.
     pub fn forget(&self, token: &str) {
         let mut index = self.index.write();
         index.remove(token);
@@ -94,7 +95,8 @@ impl LockTable {
     /// Checks that a lock can be taken at `uptime`.
     ///
     /// # Errors
-    /// `Locked` if it overlaps with another one, unless both are shared; `NoSpace` for too many locks.
+    /// `Locked` if it overlaps with another one, unless both are shared; `NoSpace` for too many
+    /// locks.
     pub(crate) fn check_new(&self, lock: &LockWithAncestors, uptime: Duration) -> Result<()> {
         self.read(uptime)
             .check_new(&lock.held.lock, &lock.ancestors)
@@ -125,8 +127,8 @@ impl LockTable {
         locked.flat_map(|node| index.tokens_within(node)).collect()
     }
 
-    /// Returns the tokens of locks that have expired since the last call, so that their records can be
-    /// deleted.
+    /// Returns the tokens of locks that have expired since the last call, so that their records can
+    /// be deleted.
     pub(crate) fn take_expired(&self) -> Vec<String> {
         self.index.write().take_expired()
     }
@@ -197,8 +199,8 @@ mod tests {
         let table = LockTable::default();
         table.load(vec![lock_until(second)]);
         table.check_held("token").expect("it can be renewed");
-        // Simulate another request that reads the locks, and so expires this one, before the commit applies
-        // the renewal.
+        // Simulate another request that reads the locks, and so expires this one, before the commit
+        // applies the renewal.
         assert!(table.read(second).find("token").is_none());
         table.apply(LockChanges {
             acquired: vec![lock_until(2 * second)],

@@ -1,8 +1,9 @@
-//! Admission control for writes. A write needs room in the memtable, and the disk needs room for the
-//! checkpoint that flushes the memtable.
+//! Admission control for writes. A write needs room in the memtable, and the disk needs room for
+//! the checkpoint that flushes the memtable.
 //!
-//! A checkpoint that might not fit is never started. If no checkpoint could flush the memtables, all writes
-//! would stall, including garbage collection's writes, so writes are rejected before that point.
+//! A checkpoint that might not fit is never started. If no checkpoint could flush the memtables,
+//! all writes would stall, including garbage collection's writes, so writes are rejected before
+//! that point.
 
 use super::engine::Engine;
 use super::memtable::{Memtable, Memtables};
@@ -13,8 +14,8 @@ use crate::project_kv::key_in_project;
 use larder_core::{Error, ErrorKind, Result};
 use std::sync::atomic::Ordering;
 
-/// The space that a checkpoint needs beyond its entries, for filters, block offsets and the table list. The
-/// entries themselves take less space on disk than in the memtable.
+/// The space that a checkpoint needs beyond its entries, for filters, block offsets and the table
+/// list. The entries themselves take less space on disk than in the memtable.
 const CHECKPOINT_OVERHEAD_BYTES: u64 = 1 << 20;
 
 impl Engine {
@@ -26,8 +27,8 @@ impl Engine {
         };
         let mut attempts_before_waiting = None;
         loop {
-            // Read the attempt count before checking the memtables, so that a checkpoint that finishes in
-            // between is not missed.
+            // Read the attempt count before checking the memtables, so that a checkpoint that
+            // finishes in between is not missed.
             let attempts = self.checkpointer.lock().attempts;
             if !is_full(&self.tables.read()) {
                 return Ok(());
@@ -54,14 +55,14 @@ impl Engine {
         }
     }
 
-    /// Like [`Engine::wait_for_memtable`], but for a catalog write, which must also leave enough space for a
-    /// checkpoint and for garbage collection.
+    /// Like [`Engine::wait_for_memtable`], but for a catalog write, which must also leave enough
+    /// space for a checkpoint and for garbage collection.
     ///
     /// A write that [frees space](frees_space) may use the space reserved for garbage collection.
     ///
     /// # Errors
-    /// `NoSpace` if too little space is left; `Unavailable` if the log is behind its backup; any error from
-    /// [`Engine::wait_for_memtable`].
+    /// `NoSpace` if too little space is left; `Unavailable` if the log is behind its backup; any
+    /// error from [`Engine::wait_for_memtable`].
     pub(crate) fn admit(&self, batch: &WriteBatch) -> Result<()> {
         if !batch.changes.is_empty() && self.is_behind_backup.load(Ordering::Relaxed) {
             return Err(Error::unavailable(
@@ -92,8 +93,8 @@ impl Engine {
         Err(checkpointed.err().unwrap_or_else(no_space))
     }
 
-    /// Returns true if a checkpoint of both memtables fits on the disk and leaves `reserved` bytes. Requests
-    /// a checkpoint early, while it still fits easily.
+    /// Returns true if a checkpoint of both memtables fits on the disk and leaves `reserved` bytes.
+    /// Requests a checkpoint early, while it still fits easily.
     fn fits_checkpoint(&self, reserved: u64) -> Result<bool> {
         let memtable_bytes: u64 = self
             .tables
@@ -115,8 +116,8 @@ impl Engine {
         Ok(memtable_bytes < spare)
     }
 
-    /// Checks that the disk has space to write `frozen` to the index. Releases the reserved disk space if
-    /// that is necessary and sufficient.
+    /// Checks that the disk has space to write `frozen` to the index. Releases the reserved disk
+    /// space if that is necessary and sufficient.
     ///
     /// # Errors
     /// `NoSpace` if it does not fit; any error from statvfs(2).
@@ -138,9 +139,9 @@ impl Engine {
     }
 }
 
-/// Returns true if a write frees more than it takes. A write qualifies if it only removes names, which makes
-/// their content collectable, or if at least half of its edits delete something (purging one version deletes
-/// one key and updates the totals).
+/// Returns true if a write frees more than it takes. A write qualifies if it only removes names,
+/// which makes their content collectable, or if at least half of its edits delete something
+/// (purging one version deletes one key and updates the totals).
 fn frees_space(batch: &WriteBatch) -> bool {
     let is_removal = !batch.changes.is_empty()
         && batch
@@ -151,7 +152,8 @@ fn frees_space(batch: &WriteBatch) -> bool {
     for (key, value) in &batch.edits {
         match value {
             None => deleting_edits += 1,
-            // A permanent deletion takes two edits: the mark, and the record that the next purge deletes.
+            // A permanent deletion takes two edits: the mark, and the record that the next purge
+            // deletes.
             Some(value) if is_purge_mark(&key_in_project(key), value) => deleting_edits += 2,
             Some(_) => {}
         }

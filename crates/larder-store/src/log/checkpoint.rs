@@ -1,7 +1,7 @@
 //! Checkpoints flush the memtable to the index, so that startup has little log to replay.
 //!
-//! The index is written first, then the superblock. The index records the log position it reflects, so a
-//! crash between the two loses nothing.
+//! The index is written first, then the superblock. The index records the log position it reflects,
+//! so a crash between the two loses nothing.
 
 use super::engine::Engine;
 use super::format::superblock::{self, IndexState, Superblock};
@@ -15,14 +15,14 @@ impl Engine {
     /// Moves all committed changes into the index.
     ///
     /// # Errors
-    /// `NoSpace` and other errors of the disk; the memtable then keeps the changes. `Corrupt` if the index
-    /// failed.
+    /// `NoSpace` and other errors of the disk; the memtable then keeps the changes. `Corrupt` if
+    /// the index failed.
     pub(crate) fn checkpoint(&self) -> Result<()> {
         let mut superblock = self.superblock.lock();
         {
             let mut checkpointer = self.checkpointer.lock();
-            // A checkpoint does not satisfy a pending rebuild request, so leave that for the checkpointer
-            // thread.
+            // A checkpoint does not satisfy a pending rebuild request, so leave that for the
+            // checkpointer thread.
             checkpointer.checkpoint_requested &= checkpointer.rebuild_requested;
         }
         let outcome = self.checkpoint_with(&mut superblock);
@@ -37,8 +37,8 @@ impl Engine {
         outcome
     }
 
-    /// Requests a checkpoint if there are changes to flush and enough time has passed since this method last
-    /// requested one.
+    /// Requests a checkpoint if there are changes to flush and enough time has passed since this
+    /// method last requested one.
     pub(crate) fn checkpoint_if_due(&self, now: Timestamp) {
         let is_idle = self.tables.read().active.is_empty();
         let mut checkpointer = self.checkpointer.lock();
@@ -100,7 +100,8 @@ impl Engine {
         // Writing the index also creates files, so make sure that the directory is still ours.
         self.appender.check_in_place()?;
         self.check_checkpoint_space(&frozen)?;
-        // The index must never be ahead of the durable log, which is the source of truth after a power loss.
+        // The index must never be ahead of the durable log, which is the source of truth after a
+        // power loss.
         self.appender.wait_durable(end)?;
         self.segments.add_to_list(end.segment());
         let is_complete = !self.must_rebuild();
@@ -130,8 +131,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns true if the store should keep a disk space reserve. A nearly empty project cache does not,
-    /// because a device may have many such caches.
+    /// Returns true if the store should keep a disk space reserve. A nearly empty project cache
+    /// does not, because a device may have many such caches.
     fn needs_reserve(&self) -> bool {
         !self.settings.is_cache
             || self
@@ -152,16 +153,16 @@ impl Engine {
         };
         let index = self.index()?;
         let merged = index.merge(should_continue);
-        // Report the error only if this is still the current index. A rebuild may have replaced it during the
-        // merge.
+        // Report the error only if this is still the current index. A rebuild may have replaced it
+        // during the merge.
         if let (Err(error), true) = (&merged, Arc::ptr_eq(&index, &self.index()?)) {
             self.report_index_error(error);
         }
         merged
     }
 
-    /// Replaces the superblock. Fails if the log was deleted or moved, because a superblock without a log
-    /// would make a later startup in that directory refuse to open the store.
+    /// Replaces the superblock. Fails if the log was deleted or moved, because a superblock without
+    /// a log would make a later startup in that directory refuse to open the store.
     ///
     /// # Errors
     /// `Unavailable` if the log was deleted or moved; `NoSpace` and other disk errors.
@@ -171,15 +172,15 @@ impl Engine {
             .replace(superblock::FILE_NAME, &superblock.encode())
     }
 
-    /// Returns true if the next start has to rebuild the index, because it failed or lacks the content of
-    /// damaged records.
+    /// Returns true if the next start has to rebuild the index, because it failed or lacks the
+    /// content of damaged records.
     fn must_rebuild(&self) -> bool {
         let checkpointer = self.checkpointer.lock();
         checkpointer.index_lost || checkpointer.log_gaps.is_some()
     }
 
-    /// Marks the index for a rebuild at the next startup. Until then, it keeps serving reads as far as it
-    /// can.
+    /// Marks the index for a rebuild at the next startup. Until then, it keeps serving reads as far
+    /// as it can.
     fn mark_index_lost(&self, superblock: &mut Superblock, error: &Error) {
         self.report_index_error(error);
         superblock.index = IndexState::Lost;
@@ -188,8 +189,8 @@ impl Engine {
         }
     }
 
-    /// Takes a final checkpoint, closes the index and marks the store as cleanly closed. If the index has
-    /// failed, marks it for a rebuild instead.
+    /// Takes a final checkpoint, closes the index and marks the store as cleanly closed. If the
+    /// index has failed, marks it for a rebuild instead.
     ///
     /// # Errors
     /// Any error from [`Engine::checkpoint`]. The next startup then replays the log.

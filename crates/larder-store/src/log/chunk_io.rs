@@ -1,5 +1,5 @@
-//! Reads and writes chunk bodies. Reads hold no lock, so compaction may move a chunk mid-read. A failed read
-//! therefore looks up the location again.
+//! Reads and writes chunk bodies. Reads hold no lock, so compaction may move a chunk mid-read. A
+//! failed read therefore looks up the location again.
 
 use super::appender::{ChunkRecord, Payload};
 use super::engine::Engine;
@@ -13,7 +13,8 @@ use larder_core::{ChunkId, Error, ErrorKind, Result};
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 
-/// The maximum number of chunks per write. pwritev(2) accepts 1024 buffers, and each chunk needs two.
+/// The maximum number of chunks per write. pwritev(2) accepts 1024 buffers, and each chunk needs
+/// two.
 const MAX_CHUNKS_PER_WRITE: usize = 512;
 
 /// A chunk that is about to be appended.
@@ -48,7 +49,8 @@ impl Engine {
     /// Returns the verified body of chunk `id`.
     ///
     /// # Errors
-    /// `NotFound` if the store does not have it, `Corrupt` if it is damaged, and errors of the disk.
+    /// `NotFound` if the store does not have it, `Corrupt` if it is damaged, and errors of the
+    /// disk.
     pub(crate) fn get_chunk(&self, id: &ChunkId) -> Result<Bytes> {
         let mut location = self.require_location(id)?;
         loop {
@@ -73,8 +75,8 @@ impl Engine {
         }
     }
 
-    /// Returns the location of chunk `id`. For a quarantined chunk, returns its last location: the record may
-    /// be readable again.
+    /// Returns the location of chunk `id`. For a quarantined chunk, returns its last location: the
+    /// record may be readable again.
     ///
     /// # Errors
     /// `NotFound` if the store does not have it, and errors of the index.
@@ -86,7 +88,8 @@ impl Engine {
         location.ok_or_else(|| Error::not_found(format!("chunk {id} not found")))
     }
 
-    /// Returns the location of chunk `id`, or `None` if the store does not have it or has quarantined it.
+    /// Returns the location of chunk `id`, or `None` if the store does not have it or has
+    /// quarantined it.
     pub(crate) fn location(&self, id: &ChunkId) -> Result<Option<RecordLocation>> {
         let Some(slot) = self.slot(&slot::chunk_key(id))? else {
             return Ok(None);
@@ -100,8 +103,8 @@ impl Engine {
     /// Reads the body of chunk `id` at `location` and verifies it against the id.
     ///
     /// # Errors
-    /// `NotFound` if the segment does not exist, `Corrupt` if the body is damaged, and other errors of the
-    /// disk.
+    /// `NotFound` if the segment does not exist, `Corrupt` if the body is damaged, and other errors
+    /// of the disk.
     pub(crate) fn read_chunk(&self, id: &ChunkId, location: RecordLocation) -> Result<Bytes> {
         let RecordLocation {
             position,
@@ -146,8 +149,8 @@ impl Engine {
         ))
     }
 
-    /// Returns the verified body of chunk `id` if it is stored uncompressed and unencrypted and is in the
-    /// page cache.
+    /// Returns the verified body of chunk `id` if it is stored uncompressed and unencrypted and is
+    /// in the page cache.
     pub(crate) fn cached_chunk(&self, id: &ChunkId) -> Option<Bytes> {
         let location = self.location(id).ok().flatten()?;
         if self.verified_records.contains(location.position) {
@@ -160,8 +163,8 @@ impl Engine {
             .map(|()| body)
     }
 
-    /// Like [`Engine::cached_chunk`], but verifies only the CRC32C of the record. Returns `None` if the
-    /// record at `location` was not verified against the id before.
+    /// Like [`Engine::cached_chunk`], but verifies only the CRC32C of the record. Returns `None` if
+    /// the record at `location` was not verified against the id before.
     fn read_verified_cached(&self, id: &ChunkId, location: RecordLocation) -> Option<Bytes> {
         let record = self
             .verified_records
@@ -173,7 +176,8 @@ impl Engine {
         is_valid.then(|| record.slice(HEADER_BYTES..))
     }
 
-    /// Returns the record of a chunk if it is stored uncompressed and unencrypted and is in the page cache.
+    /// Returns the record of a chunk if it is stored uncompressed and unencrypted and is in the
+    /// page cache.
     fn cached_record(&self, location: RecordLocation) -> Option<Bytes> {
         let is_plain = location.flags == 0;
         is_plain
@@ -203,8 +207,8 @@ impl Engine {
     /// Stores `body` as chunk `id`.
     ///
     /// # Errors
-    /// `Invalid` if the body is too long for a record, `NoSpace` and other errors of the disk. After an error
-    /// nothing has changed.
+    /// `Invalid` if the body is too long for a record, `NoSpace` and other errors of the disk.
+    /// After an error nothing has changed.
     pub(crate) fn put_chunk(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         let Some(chunk) = self.prepare_chunk(lease, id, body)? else {
             return Ok(PutOutcome::Duplicate);
@@ -283,12 +287,12 @@ impl Engine {
         })
     }
 
-    /// Appends chunks in one write. Returns the number of bytes written, which is 0 if other writers have
-    /// stored them all in the meantime.
+    /// Appends chunks in one write. Returns the number of bytes written, which is 0 if other
+    /// writers have stored them all in the meantime.
     fn append_chunks(&self, mut chunks: Vec<NewChunk<'_>>) -> Result<u64> {
         let mut log = self.appender.lock()?;
-        // Two concurrent writers may both have found a chunk missing. Under this lock the second one sees the
-        // record of the first.
+        // Two concurrent writers may both have found a chunk missing. Under this lock the second
+        // one sees the record of the first.
         let tables = self.tables.read();
         chunks.retain(|chunk| chunk.overwrite || tables.find(&chunk.key).flatten().is_none());
         drop(tables);
@@ -316,7 +320,8 @@ impl Engine {
             }
             appended => appended?,
         };
-        // The caller has just hashed the bodies, so records that store them unchanged count as verified.
+        // The caller has just hashed the bodies, so records that store them unchanged count as
+        // verified.
         let plain = headers.iter().filter(|header| header.flags == 0);
         plain.for_each(|header| self.verified_records.insert(header.position));
         let slots = chunks

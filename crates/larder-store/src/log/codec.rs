@@ -85,8 +85,8 @@ impl Codec {
         Ok(compressed)
     }
 
-    /// Encodes the payload of a META record. A large payload is compressed only if `may_compress` is true,
-    /// because older versions of Larder cannot read compressed META records.
+    /// Encodes the payload of a META record. A large payload is compressed only if `may_compress`
+    /// is true, because older versions of Larder cannot read compressed META records.
     pub(crate) fn encode_meta(&self, plain: Vec<u8>, may_compress: bool) -> Payload {
         let raw_len = plain.len() as u32;
         let compressed = may_compress.then(|| compress(&plain)).flatten();
@@ -123,8 +123,8 @@ impl Codec {
         decompress(&plain, raw_len as usize)
     }
 
-    /// Returns the index slot for a value in the META record of `header`. The slot of a long value only
-    /// points to that record.
+    /// Returns the index slot for a value in the META record of `header`. The slot of a long value
+    /// only points to that record.
     pub(crate) fn encode_slot(&self, header: &Header, value: &[u8]) -> Vec<u8> {
         match &self.cipher {
             _ if edits::is_large(value) => RecordLocation::from_header(header).pointer_slot(),

@@ -1,8 +1,9 @@
-//! The state of an open store, and reads and writes of its key space. A write goes to the log first and then
-//! to the memtable, and `checkpoint` later flushes it to the index. Chunks are handled in `chunk_io`.
+//! The state of an open store, and reads and writes of its key space. A write goes to the log first
+//! and then to the memtable, and `checkpoint` later flushes it to the index. Chunks are handled in
+//! `chunk_io`.
 //!
-//! The index must never contain anything that is not in the log, because the index may be deleted at any
-//! time.
+//! The index must never contain anything that is not in the log, because the index may be deleted
+//! at any time.
 
 use super::appender::{Appender, LogEndGuard, Payload};
 use super::codec::Codec;
@@ -33,8 +34,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 /// An open store.
 ///
-/// Lock order: `maintenance`, `superblock`, the [`Appender`] lock, `tables`, `index`, `checkpointer`. The
-/// internal lock that the [`Index`] takes for writes comes last.
+/// Lock order: `maintenance`, `superblock`, the [`Appender`] lock, `tables`, `index`,
+/// `checkpointer`. The internal lock that the [`Index`] takes for writes comes last.
 pub(crate) struct Engine {
     pub settings: LogSettings,
     pub disk: Arc<Disk>,
@@ -52,16 +53,17 @@ pub(crate) struct Engine {
     pub leases: Leases,
     /// True if any chunk is quarantined or has been since the store was opened.
     pub has_quarantined: AtomicBool,
-    /// True if the backup has changes that this log lacks, for example because the data directory was rolled
-    /// back to a snapshot. Changes to files are then rejected, because they could never be backed up.
+    /// True if the backup has changes that this log lacks, for example because the data directory
+    /// was rolled back to a snapshot. Changes to files are then rejected, because they could never
+    /// be backed up.
     pub is_behind_backup: AtomicBool,
     pub reserve: Reserve,
     pub checkpointer: Mutex<CheckpointerState>,
     pub checkpointer_changed: Condvar,
     /// Held by garbage collection, eviction, scrub and rebuild, which exclude one another.
     pub maintenance: Mutex<()>,
-    /// Damaged segments that compaction skips until the next scrub, because everything readable has already
-    /// been moved out of them.
+    /// Damaged segments that compaction skips until the next scrub, because everything readable has
+    /// already been moved out of them.
     pub skipped_segments: Mutex<BTreeSet<u32>>,
     /// True if the index was rebuilt when the store was opened.
     pub rebuilt: bool,
@@ -76,7 +78,8 @@ pub(crate) struct CheckpointerState {
     pub rebuild_requested: bool,
     /// The index failed and was not rebuilt successfully since.
     pub index_lost: bool,
-    /// Describes the gaps in the log that the index was built from. Their content is missing from the index.
+    /// Describes the gaps in the log that the index was built from. Their content is missing from
+    /// the index.
     pub log_gaps: Option<String>,
     /// The store is being closed.
     pub closing: bool,
@@ -91,8 +94,8 @@ pub(crate) struct CheckpointerState {
 }
 
 impl Engine {
-    /// Returns the slot of `key`. A slot is the index entry for a key: either the value itself, or the
-    /// location of a record in the log.
+    /// Returns the slot of `key`. A slot is the index entry for a key: either the value itself, or
+    /// the location of a record in the log.
     pub(crate) fn slot(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         if let Some(found) = self.tables.read().find(key) {
             return Ok(found.map(<[u8]>::to_vec));
@@ -132,9 +135,9 @@ impl Engine {
         }
     }
 
-    /// Returns up to `limit` pairs in key order whose keys start with `prefix` and are greater than `after`.
-    /// The lock is released every 1,024 pairs so that a long scan does not block writers, which means that
-    /// the scan may see concurrent commits.
+    /// Returns up to `limit` pairs in key order whose keys start with `prefix` and are greater than
+    /// `after`. The lock is released every 1,024 pairs so that a long scan does not block writers,
+    /// which means that the scan may see concurrent commits.
     ///
     /// # Errors
     /// `Corrupt` if a value is damaged; index errors.
@@ -172,9 +175,9 @@ impl Engine {
         Ok(pairs)
     }
 
-    /// Like [`Engine::scan`], but passes the pairs to `visitor`. Inline values are visited without copying.
-    /// After one page, or at the first value that is not inline, this falls back to a scan so that the lock
-    /// is held only briefly.
+    /// Like [`Engine::scan`], but passes the pairs to `visitor`. Inline values are visited without
+    /// copying. After one page, or at the first value that is not inline, this falls back to a scan
+    /// so that the lock is held only briefly.
     pub(crate) fn visit(
         &self,
         prefix: &[u8],
@@ -261,7 +264,8 @@ impl Engine {
         }
         let start = after.map_or(Bound::Included(prefix), Bound::Excluded);
         let mut visited = 0;
-        // Held to the end, so that a scan sees whole commits only and no checkpoint replaces the tables.
+        // Held to the end, so that a scan sees whole commits only and no checkpoint replaces the
+        // tables.
         let tables = self.tables.read();
         let index = self.index()?;
         tables
@@ -272,8 +276,9 @@ impl Engine {
             .inspect_err(|error| self.report_index_error(error))
     }
 
-    /// Calls `visit` for each key that starts with `prefix`, in key order, with its undecoded slot. The lock
-    /// is released after each page of entries, so concurrent changes may or may not be seen.
+    /// Calls `visit` for each key that starts with `prefix`, in key order, with its undecoded slot.
+    /// The lock is released after each page of entries, so concurrent changes may or may not be
+    /// seen.
     pub(crate) fn for_each_slot(
         &self,
         prefix: &[u8],
@@ -285,11 +290,12 @@ impl Engine {
         .try_for_each(|pair| pair.and_then(|(key, slot)| visit(key, slot)))
     }
 
-    /// Appends `batch` to the log, applies it to the memtable and returns the end position of the log.
+    /// Appends `batch` to the log, applies it to the memtable and returns the end position of the
+    /// log.
     ///
     /// # Errors
-    /// `Invalid` if a key or value is too long for a record, `NoSpace` and other errors of the disk. After an
-    /// error nothing has changed.
+    /// `Invalid` if a key or value is too long for a record, `NoSpace` and other errors of the
+    /// disk. After an error nothing has changed.
     pub(crate) fn apply(&self, batch: WriteBatch) -> Result<LogPosition> {
         self.apply_for(ProjectNumber::HOME, batch)
     }
@@ -306,8 +312,8 @@ impl Engine {
         self.admit(&batch)?;
         let mut payloads = self.payloads_for(project, &batch, true)?;
         match self.raise_format(&payloads) {
-            // The format cannot be raised on a full disk. Retry without compression, because this batch may
-            // free space.
+            // The format cannot be raised on a full disk. Retry without compression, because this
+            // batch may free space.
             Err(error) if error.kind().is_full() => {
                 payloads = self.payloads_for(project, &batch, false)?;
                 self.raise_format(&payloads)?;
@@ -316,8 +322,8 @@ impl Engine {
         }
         let mut log = self.appender.lock()?;
         let headers = self.reserve.with_reserve(|| log.append_batch(&payloads))?;
-        // Possession records accompany the chunks of an upload. Like those, they are promised to nobody
-        // before the commit, so responses need not wait for them.
+        // Possession records accompany the chunks of an upload. Like those, they are promised to
+        // nobody before the commit, so responses need not wait for them.
         if !only_adds_possession(&batch) {
             log.mark_visible();
         }
@@ -340,7 +346,8 @@ impl Engine {
         Ok(end)
     }
 
-    /// Sets the slots of appended records in the memtable, and releases the lock on the end of the log.
+    /// Sets the slots of appended records in the memtable, and releases the lock on the end of the
+    /// log.
     pub(crate) fn apply_slots(
         &self,
         log: LogEndGuard<'_>,
@@ -355,9 +362,10 @@ impl Engine {
         self.after_append(log, is_full);
     }
 
-    /// Raises the store's format version if `payloads` need it, so that older versions of Larder refuse to
-    /// open the store. This must be durable before the first such record is appended, because an older
-    /// version's garbage collection would delete chunks referenced only by those records.
+    /// Raises the store's format version if `payloads` need it, so that older versions of Larder
+    /// refuse to open the store. This must be durable before the first such record is appended,
+    /// because an older version's garbage collection would delete chunks referenced only by those
+    /// records.
     ///
     /// # Errors
     /// `NoSpace` and other disk errors.
@@ -432,8 +440,8 @@ impl Engine {
             .collect())
     }
 
-    /// Releases the lock on the end of the log and requests a checkpoint if one is due. `is_full` is true if
-    /// the memtable has reached its limit.
+    /// Releases the lock on the end of the log and requests a checkpoint if one is due. `is_full`
+    /// is true if the memtable has reached its limit.
     pub(crate) fn after_append(&self, log: LogEndGuard<'_>, is_full: bool) {
         let end = log.end();
         log.release();

@@ -1,5 +1,5 @@
-//! The change feeds of the projects, read directly from the log. A cursor is a position in the log; the bytes
-//! of later cursors compare greater.
+//! The change feeds of the projects, read directly from the log. A cursor is a position in the log;
+//! the bytes of later cursors compare greater.
 //!
 //! | offset | bytes | what |
 //! |---|---|---|
@@ -14,12 +14,12 @@ use super::record_reader::RecordReader;
 use crate::catalog::{CatalogChange, Cursor};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result};
 
-/// The maximum number of segments that a reader scans. At 256 MiB each, that many segments hold about 250,000
-/// chunks, and skipping each chunk costs a disk access. Clients would time out on a longer scan and restart
-/// it every time, and a full listing is faster anyway.
+/// The maximum number of segments that a reader scans. At 256 MiB each, that many segments hold
+/// about 250,000 chunks, and skipping each chunk costs a disk access. Clients would time out on a
+/// longer scan and restart it every time, and a full listing is faster anyway.
 const MAX_SCANNED_SEGMENTS: u32 = 256;
-/// The maximum number of segments whose metadata is fetched from the backup for a scan. The metadata can be
-/// as large as the whole segment.
+/// The maximum number of segments whose metadata is fetched from the backup for a scan. The
+/// metadata can be as large as the whole segment.
 const MAX_FETCHED_SEGMENTS: usize = 16;
 
 /// The state of one read of the feed.
@@ -43,12 +43,12 @@ impl Engine {
         )
     }
 
-    /// Returns up to `limit` feed entries of `project` after the cursor `after`, and the cursor following the
-    /// last one.
+    /// Returns up to `limit` feed entries of `project` after the cursor `after`, and the cursor
+    /// following the last one.
     ///
     /// # Errors
-    /// `Conflict` if part of the log after the cursor is gone and may have contained entries, or if finding
-    /// the entries would take too long; `Invalid` if `after` is malformed.
+    /// `Conflict` if part of the log after the cursor is gone and may have contained entries, or if
+    /// finding the entries would take too long; `Invalid` if `after` is malformed.
     pub(crate) fn changes_for(
         &self,
         project: ProjectNumber,
@@ -56,7 +56,8 @@ impl Engine {
         limit: usize,
     ) -> Result<(Vec<CatalogChange>, Cursor)> {
         let visible_end = self.appender.committed_end();
-        // `end` takes the log lock, so this also waits until the last batch has been added to `feeds`.
+        // `end` takes the log lock, so this also waits until the last batch has been added to
+        // `feeds`.
         let end = self.appender.end();
         let (position, skip) = decode_cursor(&after.0)?;
         if position > end {
@@ -96,9 +97,9 @@ impl Engine {
         Ok((reader.changes, encode_cursor(reader.position, reader.skip)))
     }
 
-    /// Returns true if the log can be scanned from `at` up to `end` or the start of the feed index, whichever
-    /// comes first. The range must not be too long, and all its segments must still exist, because compacting
-    /// a segment discards its feed entries.
+    /// Returns true if the log can be scanned from `at` up to `end` or the start of the feed index,
+    /// whichever comes first. The range must not be too long, and all its segments must still
+    /// exist, because compacting a segment discards its feed entries.
     fn can_scan(&self, at: LogPosition, end: LogPosition) -> bool {
         let from = at.segment();
         let to = self.feeds.complete_from().min(end).segment();
@@ -110,8 +111,8 @@ impl Engine {
                 <= MAX_FETCHED_SEGMENTS
     }
 
-    /// Returns the position of the next record with entries for `reader`, or `end` if there is none. Returns
-    /// `None` if the feed index does not know, in which case the log must be scanned.
+    /// Returns the position of the next record with entries for `reader`, or `end` if there is
+    /// none. Returns `None` if the feed index does not know, in which case the log must be scanned.
     fn next_record_with_changes(
         &self,
         reader: &FeedReader,
@@ -153,8 +154,8 @@ impl Engine {
             reader.skip = 0;
             records.skip(&header);
             reader.position = records.position();
-            // Once the limit is reached, do not skip ahead, because the cursor must not depend on concurrent
-            // writes.
+            // Once the limit is reached, do not skip ahead, because the cursor must not depend on
+            // concurrent writes.
             if reader.changes.len() < reader.limit
                 && let Some(next) = self.next_record_with_changes(reader, end)
             {

@@ -1,5 +1,5 @@
-//! An in-memory index of the log positions of each project's recent changes. It lets a feed reader skip
-//! chunks and other projects' changes.
+//! An in-memory index of the log positions of each project's recent changes. It lets a feed reader
+//! skip chunks and other projects' changes.
 //!
 //! The index is empty at startup, and readers with older cursors scan the log instead.
 
@@ -38,16 +38,16 @@ impl FeedIndex {
         self.0.lock().complete_from
     }
 
-    /// Adds the positions of records with changes for `project`. The caller must have held the log lock since
-    /// appending them.
+    /// Adds the positions of records with changes for `project`. The caller must have held the log
+    /// lock since appending them.
     pub(crate) fn add(&self, project: ProjectNumber, positions: impl Iterator<Item = LogPosition>) {
         let mut records = self.0.lock();
         positions.for_each(|position| records.add(project, position));
     }
 
     /// Returns the position of the first record with changes for `project` at or after `from`, or
-    /// [`LogPosition::MAX`] if there is none. Returns `None` if `from` predates the index, so the log must be
-    /// scanned.
+    /// [`LogPosition::MAX`] if there is none. Returns `None` if `from` predates the index, so the
+    /// log must be scanned.
     pub(crate) fn next(&self, project: ProjectNumber, from: LogPosition) -> Option<LogPosition> {
         let records = self.0.lock();
         if from < records.complete_from {

@@ -1,8 +1,8 @@
 //! The index: a projection of the log in a log-structured merge tree, which can always be rebuilt.
 //!
-//! Each write adds sorted tables to the tree, and merges turn them into fewer and larger ones. A write is
-//! durable when it returns. After a crash or a power cut, the index is as of one of its writes. Every block
-//! has a checksum, which is verified when it is read.
+//! Each write adds sorted tables to the tree, and merges turn them into fewer and larger ones. A
+//! write is durable when it returns. After a crash or a power cut, the index is as of one of its
+//! writes. Every block has a checksum, which is verified when it is read.
 //!
 //! See `docs/decisions/0349-the-index-is-an-lsm-tree.md`.
 
@@ -30,29 +30,29 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The directory that holds the indexes, each in a numbered subdirectory. There is the current index and,
-/// during a rebuild, its successor.
+/// The directory that holds the indexes, each in a numbered subdirectory. There is the current
+/// index and, during a rebuild, its successor.
 pub(crate) const FOLDER: &str = "index";
-/// The file whose presence shows that a directory contains a tree. Source: `CURRENT_VERSION_FILE` of
-/// lsm-tree.
+/// The file whose presence shows that a directory contains a tree. Source: `CURRENT_VERSION_FILE`
+/// of lsm-tree.
 const CURRENT_FILE: &str = "current";
-/// The key of the position in the log up to which the index is complete. It sorts before all keys of the
-/// catalog and of chunks.
+/// The key of the position in the log up to which the index is complete. It sorts before all keys
+/// of the catalog and of chunks.
 const COMPLETE_TO_KEY: &[u8] = b"\0position";
 /// The folder of the tables. Source: `TABLES_FOLDER` of lsm-tree.
 const TABLES_FOLDER: &str = "tables";
 /// The target size of a merged table in bytes. It bounds the duration of a merge.
 const TABLE_BYTES: u64 = 16 << 20;
-/// The typical amount of existing data that one merge step rewrites. Each level is ten times the size of the
-/// one above, so a table overlaps about ten tables of the next level.
+/// The typical amount of existing data that one merge step rewrites. Each level is ten times the
+/// size of the one above, so a table overlaps about ten tables of the next level.
 const MERGE_STEP_BYTES: u64 = 16 * TABLE_BYTES;
 /// The maximum number of merge steps after a checkpoint.
 const MAX_MERGE_STEPS: usize = 8;
-/// The number of unmerged runs at which a write first performs a merge step. A run is the set of tables that
-/// one write has added.
+/// The number of unmerged runs at which a write first performs a merge step. A run is the set of
+/// tables that one write has added.
 const RUNS_BEFORE_MERGE: usize = 32;
-/// The number of unmerged runs at which they are merged with each other, if there is no space to merge them
-/// into the lower levels.
+/// The number of unmerged runs at which they are merged with each other, if there is no space to
+/// merge them into the lower levels.
 const RUNS_BEFORE_MERGE_ON_FULL_DISK: usize = 8;
 /// The maximum number of unmerged runs. lsm-tree stores the count in one byte.
 const MAX_RUNS: usize = 250;
@@ -68,8 +68,8 @@ pub(crate) struct Index {
     folder: PathBuf,
     /// Held during a write or a merge.
     write_lock: Mutex<()>,
-    /// If true, the directory is deleted on drop. It cannot be deleted earlier, because readers may still
-    /// need to open its files.
+    /// If true, the directory is deleted on drop. It cannot be deleted earlier, because readers may
+    /// still need to open its files.
     is_obsolete: AtomicBool,
 }
 
@@ -103,8 +103,8 @@ impl Index {
     /// Opens the index in `folder`, or creates it.
     ///
     /// # Errors
-    /// `Corrupt` if files are missing or damaged: the index must be deleted and rebuilt. `NoSpace` if the
-    /// disk is full.
+    /// `Corrupt` if files are missing or damaged: the index must be deleted and rebuilt. `NoSpace`
+    /// if the disk is full.
     pub(crate) fn open(folder: &Path, cache_bytes: u64) -> Result<Self> {
         let sequence_counter = SequenceNumberCounter::default();
         let config = Config::new(
@@ -114,8 +114,8 @@ impl Index {
         )
         .use_cache(Arc::new(Cache::with_capacity_bytes(cache_bytes)))
         .use_descriptor_table(Some(Arc::new(DescriptorTable::new(MAX_OPEN_FILES))))
-        // With partitioning, a lookup reads one 4 KiB block of the filter and of the block index instead
-        // of 100 KiB or more.
+        // With partitioning, a lookup reads one 4 KiB block of the filter and of the block index
+        // instead of 100 KiB or more.
         .filter_block_partitioning_policy(PartitioningPolicy::all(true))
         .index_block_partitioning_policy(PartitioningPolicy::all(true));
         let tree = catch_lsm(|| config.open())?;
@@ -175,7 +175,8 @@ impl Index {
         })
     }
 
-    /// Iterates in key order over the current pairs from `start` to the last key that starts with `prefix`.
+    /// Iterates in key order over the current pairs from `start` to the last key that starts with
+    /// `prefix`.
     pub(crate) fn range(
         &self,
         start: Bound<&[u8]>,
@@ -198,11 +199,12 @@ impl Index {
         })
     }
 
-    /// Writes the edits in `table`. If `complete_to` is given, atomically records that the index is complete
-    /// up to that log position.
+    /// Writes the edits in `table`. If `complete_to` is given, atomically records that the index is
+    /// complete up to that log position.
     ///
     /// # Errors
-    /// `NoSpace` if the disk is full; `Corrupt` if the index failed. The index is unchanged on error.
+    /// `NoSpace` if the disk is full; `Corrupt` if the index failed. The index is unchanged on
+    /// error.
     pub(crate) fn write(&self, table: &Memtable, complete_to: Option<LogPosition>) -> Result<()> {
         if table.is_empty() && complete_to.is_none() {
             return Ok(());
@@ -233,9 +235,9 @@ impl Index {
         written
     }
 
-    /// Merges tables to speed up reads and reclaim the space of deleted entries. Stops after the current step
-    /// if `should_continue` returns false. If the disk has too little space for the output, the tables are
-    /// left unchanged.
+    /// Merges tables to speed up reads and reclaim the space of deleted entries. Stops after the
+    /// current step if `should_continue` returns false. If the disk has too little space for the
+    /// output, the tables are left unchanged.
     ///
     /// # Errors
     /// `Corrupt` if the index failed.
@@ -249,8 +251,8 @@ impl Index {
         Ok(())
     }
 
-    /// Runs one merge step, or returns immediately if there is nothing worth merging. The output is written
-    /// before the old tables are deleted, and may use up to half of the free disk space.
+    /// Runs one merge step, or returns immediately if there is nothing worth merging. The output is
+    /// written before the old tables are deleted, and may use up to half of the free disk space.
     fn merge_step(&self) -> Result<()> {
         let (free, _) = catch_lsm(|| Ok(free_bytes(&self.folder)?))?;
         self.merge_within(free / 2)
@@ -284,7 +286,8 @@ impl Index {
         catch_lsm(|| Ok(self.tree.l0_run_count()))
     }
 
-    /// Runs a change to the tree, excluding other changes. After an error, deletes the unfinished tables.
+    /// Runs a change to the tree, excluding other changes. After an error, deletes the unfinished
+    /// tables.
     fn mutate(&self, mutate: impl FnOnce() -> lsm_tree::Result<()>) -> Result<()> {
         let _guard = self.write_lock.lock();
         let first = self.tree.next_table_id();
@@ -314,8 +317,8 @@ impl Index {
     pub(crate) fn verify(&self) -> Result<()> {
         catch_lsm(|| {
             let version = self.tree.current_version();
-            // The file holds the version number of the table list (8 bytes) and its checksum (16 bytes).
-            // Source: lsm-tree, persist_version.
+            // The file holds the version number of the table list (8 bytes) and its checksum (16
+            // bytes). Source: lsm-tree, persist_version.
             let current = std::fs::read(self.folder.join(CURRENT_FILE))?;
             let checksum = current
                 .get(8..24)
@@ -381,8 +384,8 @@ impl Drop for Index {
     }
 }
 
-/// Returns the smallest key greater than all keys that start with `prefix`, or `None` if there is no such
-/// key.
+/// Returns the smallest key greater than all keys that start with `prefix`, or `None` if there is
+/// no such key.
 fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     let mut end = prefix[..=last].to_vec();
@@ -404,9 +407,9 @@ fn read_all(file: &File) -> std::io::Result<Vec<u8>> {
     file.read_exact_at(&mut content, 0).map(|()| content)
 }
 
-/// Prepares `disk` to receive another index's files. Keeps only the newest index directory, and within it
-/// only the files that `is_kept` accepts. Returns the names of the tables directory, the index directory and
-/// its parent.
+/// Prepares `disk` to receive another index's files. Keeps only the newest index directory, and
+/// within it only the files that `is_kept` accepts. Returns the names of the tables directory, the
+/// index directory and its parent.
 pub(crate) fn keep_only(disk: &Disk, is_kept: impl Fn(&str) -> bool) -> Result<[String; 3]> {
     let root = disk.path(FOLDER);
     let newest = format!(
@@ -486,8 +489,8 @@ const TRANSIENT_ERRNOS: [i32; 6] = [
     libc::ENFILE,
 ];
 
-/// Calls into lsm-tree, which may panic on damaged data. Converts panics and errors to `Corrupt`, except for
-/// the errors listed in [`TRANSIENT_ERRNOS`].
+/// Calls into lsm-tree, which may panic on damaged data. Converts panics and errors to `Corrupt`,
+/// except for the errors listed in [`TRANSIENT_ERRNOS`].
 fn catch_lsm<T>(calls: impl FnOnce() -> lsm_tree::Result<T>) -> Result<T> {
     match catch_unwind(AssertUnwindSafe(calls)) {
         Ok(Err(lsm_tree::Error::Io(e)))

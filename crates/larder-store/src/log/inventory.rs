@@ -9,7 +9,8 @@ use std::path::Path;
 /// The sizes of a store's chunks and of everything around them.
 #[derive(Debug, Default)]
 pub struct Inventory {
-    /// The id prefix and the record size of each chunk, sorted by prefix. Claimed chunks have size 0.
+    /// The id prefix and the record size of each chunk, sorted by prefix. Claimed chunks have
+    /// size 0.
     chunks: Vec<(u64, u32)>,
     /// Length of the log in bytes, including offloaded parts.
     pub log_bytes: u64,
@@ -47,8 +48,8 @@ impl Inventory {
         Ok(inventory)
     }
 
-    /// Returns the bytes that a chunk takes in the log, after compression. Returns 0 if the chunk has been
-    /// claimed before or is not stored.
+    /// Returns the bytes that a chunk takes in the log, after compression. Returns 0 if the chunk
+    /// has been claimed before or is not stored.
     pub fn claim(&mut self, id: &ChunkId) -> u64 {
         match self
             .chunks
@@ -60,8 +61,8 @@ impl Inventory {
     }
 }
 
-/// Returns the disk usage of a directory in bytes, as `du -x` does. Skips files that cannot be read, because
-/// they come and go while the store is in use.
+/// Returns the disk usage of a directory in bytes, as `du -x` does. Skips files that cannot be
+/// read, because they come and go while the store is in use.
 fn disk_usage(root: &Path) -> Result<u64> {
     let device = root.metadata().map(|metadata| metadata.dev()).ok();
     let mut bytes = 0;

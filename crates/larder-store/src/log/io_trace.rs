@@ -1,8 +1,8 @@
 //! Records a store's file operations and injects faults, for tests.
 //!
-//! A recording contains every write, sync, rename and deletion in order. From it, a test can construct the
-//! states in which a power loss might leave the disk: everything that was synced, plus any subset of the rest
-//! in any order.
+//! A recording contains every write, sync, rename and deletion in order. From it, a test can
+//! construct the states in which a power loss might leave the disk: everything that was synced,
+//! plus any subset of the rest in any order.
 
 use parking_lot::Mutex;
 use std::io;
@@ -69,8 +69,8 @@ impl IoTrace {
         }))
     }
 
-    /// Lets the next `successes` operations of this type succeed, and makes the following `failures`
-    /// operations fail with `errno`.
+    /// Lets the next `successes` operations of this type succeed, and makes the following
+    /// `failures` operations fail with `errno`.
     pub fn fail(&self, operation: IoOperation, successes: u64, failures: u64, errno: i32) {
         self.0.lock().faults.push(Fault {
             operation,

@@ -43,8 +43,8 @@ impl Kv for LogKv {
 
     fn wait_durable(&self, position: u64) -> Result<()> {
         match position {
-            // Position 0 belongs to a commit that changed nothing. Such a commit still promises that
-            // everything before it is durable, so sync the whole log.
+            // Position 0 belongs to a commit that changed nothing. Such a commit still promises
+            // that everything before it is durable, so sync the whole log.
             0 => ChunkStore::sync(&*self.0),
             position => self.0.engine.appender.wait_durable(LogPosition(position)),
         }

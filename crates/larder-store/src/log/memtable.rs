@@ -1,5 +1,5 @@
-//! The memtables, which hold committed changes that are not in the index yet. Writes go to the active table
-//! while a checkpoint flushes the frozen table. Reads check both before the index.
+//! The memtables, which hold committed changes that are not in the index yet. Writes go to the
+//! active table while a checkpoint flushes the frozen table. Reads check both before the index.
 
 use super::format::position::LogPosition;
 use crate::kv::KeyValue;
@@ -9,8 +9,8 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// The memory that an edit takes besides its key and slot: its place in the tree, and the overhead of the
-/// allocator.
+/// The memory that an edit takes besides its key and slot: its place in the tree, and the overhead
+/// of the allocator.
 const OVERHEAD_BYTES: usize = 68;
 
 /// A key and its slot; without a slot, the key is deleted.
@@ -18,8 +18,8 @@ const OVERHEAD_BYTES: usize = 68;
 struct Edit {
     /// The numeric prefix of the key. See [`key_prefix`].
     prefix: u64,
-    /// The key length (2 bytes), followed by the key and the slot. Key and slot share one allocation, because
-    /// a memtable has hundreds of thousands of edits.
+    /// The key length (2 bytes), followed by the key and the slot. Key and slot share one
+    /// allocation, because a memtable has hundreds of thousands of edits.
     bytes: Box<[u8]>,
 }
 
@@ -51,10 +51,11 @@ impl Edit {
     }
 }
 
-/// Returns an order-preserving numeric prefix of `key`: a smaller key has a smaller or equal prefix.
+/// Returns an order-preserving numeric prefix of `key`: a smaller key has a smaller or equal
+/// prefix.
 ///
-/// The 8-byte id after a key's kind byte often starts with zeros. The prefix stores only the count of those
-/// zeros, so that most node and chunk keys, and many names, get distinct prefixes.
+/// The 8-byte id after a key's kind byte often starts with zeros. The prefix stores only the count
+/// of those zeros, so that most node and chunk keys, and many names, get distinct prefixes.
 fn key_prefix(key: &[u8]) -> u64 {
     let mut start = [0; 16];
     let len = key.len().min(start.len());
@@ -64,8 +65,8 @@ fn key_prefix(key: &[u8]) -> u64 {
     if start[0] < 0x80 {
         return kind | id_prefix(rest);
     }
-    // In the keys of projects other than `home`, the project number comes before the id. The prefix has room
-    // for only 16 bits of it, so all higher project numbers share one prefix.
+    // In the keys of projects other than `home`, the project number comes before the id. The prefix
+    // has room for only 16 bits of it, so all higher project numbers share one prefix.
     let number = ((rest >> 96) as u64).min(0xffff);
     let id = if number < 0xffff {
         id_prefix(rest << 32) >> 16
@@ -82,8 +83,8 @@ fn id_prefix(rest: u128) -> u64 {
     (id_len << 52) | ((rest << (8 * zeros)) >> 76) as u64
 }
 
-/// A key with its numeric prefix. The prefix is compared first because it is stored inline in the tree,
-/// whereas reading the key costs a cache miss.
+/// A key with its numeric prefix. The prefix is compared first because it is stored inline in the
+/// tree, whereas reading the key costs a cache miss.
 trait PrefixedKey {
     fn prefix(&self) -> u64;
     fn key(&self) -> &[u8];
@@ -165,8 +166,8 @@ impl Eq for Edit {}
 #[derive(Debug, Default)]
 pub(crate) struct Memtable {
     edits: BTreeSet<Edit>,
-    /// A bitmap of the key kinds (first bytes) in this table. Most kinds have no edits, so lookups for them
-    /// skip the search.
+    /// A bitmap of the key kinds (first bytes) in this table. Most kinds have no edits, so lookups
+    /// for them skip the search.
     kinds: [u64; 4],
     bytes: usize,
     reappended_bytes: usize,
@@ -187,14 +188,14 @@ impl Memtable {
         self.bytes
     }
 
-    /// Counts an edit that was appended to the log again. It is not stored here, because the index has it
-    /// already.
+    /// Counts an edit that was appended to the log again. It is not stored here, because the index
+    /// has it already.
     pub(crate) fn count_reappended(&mut self, key: &[u8], value: &[u8]) {
         self.reappended_bytes += OVERHEAD_BYTES + key.len() + value.len();
     }
 
-    /// Returns an estimated upper bound on the memory, in bytes, needed to replay the log written since this
-    /// table was started.
+    /// Returns an estimated upper bound on the memory, in bytes, needed to replay the log written
+    /// since this table was started.
     pub(crate) fn replay_bytes(&self) -> usize {
         self.bytes + self.reappended_bytes
     }
@@ -251,16 +252,16 @@ impl Memtables {
         std::iter::once(&self.active).chain(self.frozen.as_deref())
     }
 
-    /// Returns the slot of `key`, `Some(None)` if the key was deleted, or `None` if the tables do not have
-    /// it.
+    /// Returns the slot of `key`, `Some(None)` if the key was deleted, or `None` if the tables do
+    /// not have it.
     pub(crate) fn find(&self, key: &[u8]) -> Option<Option<&[u8]>> {
         self.active
             .find(key)
             .or_else(|| self.frozen.as_ref()?.find(key))
     }
 
-    /// Merges the tables with `index`, which yields the pairs of the index from `start` on in key order.
-    /// Calls `visit` for each existing pair until it returns false.
+    /// Merges the tables with `index`, which yields the pairs of the index from `start` on in key
+    /// order. Calls `visit` for each existing pair until it returns false.
     pub(crate) fn merge<E>(
         &self,
         start: Bound<&[u8]>,

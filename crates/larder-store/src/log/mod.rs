@@ -10,8 +10,8 @@
 //! - `reserve`: disk space that is released when the disk is full
 //! - `staging/`: files being written, which are cleaned up by the code that creates them
 //!
-//! A write is appended to the log and then applied to a memtable. A checkpoint flushes the memtable to the
-//! index.
+//! A write is appended to the log and then applied to a memtable. A checkpoint flushes the memtable
+//! to the index.
 //!
 //! See `docs/design/store.md` and `docs/decisions/0100-the-log-is-the-source-of-truth.md`.
 
@@ -72,12 +72,13 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
-/// The maximum number of garbage collections that one write waits for. It is two because a collection may
-/// already be running, and space that was released after it began is only freed by the next one.
+/// The maximum number of garbage collections that one write waits for. It is two because a
+/// collection may already be running, and space that was released after it began is only freed by
+/// the next one.
 const MAX_GC_WAITS: usize = 2;
 
-/// A store in a data directory. It is a chunk store, and [`LogStore::kv`] provides the key-value index for a
-/// catalog.
+/// A store in a data directory. It is a chunk store, and [`LogStore::kv`] provides the key-value
+/// index for a catalog.
 pub struct LogStore {
     engine: Arc<Engine>,
     checkpointer: Mutex<Option<JoinHandle<()>>>,
@@ -93,9 +94,10 @@ impl LogStore {
     /// Opens or creates the store in `folder`.
     ///
     /// # Errors
-    /// `Conflict` if another process has the store open (the message includes its process id); `Unsupported`
-    /// if it was written by an incompatible version of Larder; `Denied` if the encryption key is wrong;
-    /// `Corrupt` if segments are missing and the index cannot make up for them; disk errors.
+    /// `Conflict` if another process has the store open (the message includes its process id);
+    /// `Unsupported` if it was written by an incompatible version of Larder; `Denied` if the
+    /// encryption key is wrong; `Corrupt` if segments are missing and the index cannot make up for
+    /// them; disk errors.
     pub fn open(folder: &Path, settings: LogSettings, deps: &LogDeps) -> Result<Arc<Self>> {
         Self::open_with(Disk::new(folder.to_owned(), deps.trace.clone()), |disk| {
             if backup::has_backup(folder)
@@ -115,16 +117,17 @@ impl LogStore {
         })
     }
 
-    /// Opens or creates a store with a backup. Without `tail`, this needs no network unless the index is
-    /// lost.
+    /// Opens or creates a store with a backup. Without `tail`, this needs no network unless the
+    /// index is lost.
     ///
-    /// With `tail`, this server becomes the primary: it claims the backup, fetches whatever the directory
-    /// lacks, and stores a backup manifest. From then on, a commit is durable only once it is in the WAL
-    /// tail.
+    /// With `tail`, this server becomes the primary: it claims the backup, fetches whatever the
+    /// directory lacks, and stores a backup manifest. From then on, a commit is durable only once
+    /// it is in the WAL tail.
     ///
     /// # Errors
-    /// Same as [`LogStore::open`]; `Unavailable` if a restore is unfinished or there is a newer primary;
-    /// `Exists` if the failover would overwrite a drive; any error from [`LogBackup`] or [`TailStore`].
+    /// Same as [`LogStore::open`]; `Unavailable` if a restore is unfinished or there is a newer
+    /// primary; `Exists` if the failover would overwrite a drive; any error from [`LogBackup`] or
+    /// [`TailStore`].
     pub fn open_with_backup(
         folder: &Path,
         settings: LogSettings,
@@ -138,11 +141,12 @@ impl LogStore {
         })
     }
 
-    /// Opens the store in `folder` without writing to it, so `folder` may be a snapshot or a failing disk.
+    /// Opens the store in `folder` without writing to it, so `folder` may be a snapshot or a
+    /// failing disk.
     ///
-    /// The index is rebuilt in the empty folder `scratch`. Changes go there too, and are meant to be thrown
-    /// away with it. Damaged and missing segments are skipped, and [`LogStore::check_complete`] reports them.
-    /// Offloaded data is not fetched.
+    /// The index is rebuilt in the empty folder `scratch`. Changes go there too, and are meant to
+    /// be thrown away with it. Damaged and missing segments are skipped, and
+    /// [`LogStore::check_complete`] reports them. Offloaded data is not fetched.
     ///
     /// # Errors
     /// Same as [`LogStore::open`], except for missing segments.
@@ -169,8 +173,8 @@ impl LogStore {
         open: impl FnOnce(&Disk) -> Result<(Arc<Engine>, Option<LogBackup>)>,
     ) -> Result<Arc<Self>> {
         let opened = disk.lock_root().and_then(|lock| Ok((lock, open(&disk)?)));
-        // Add the directory's path only to errors from opening. Later errors are also sent to clients, which
-        // must not see the path.
+        // Add the directory's path only to errors from opening. Later errors are also sent to
+        // clients, which must not see the path.
         let folder = disk.base().unwrap_or(disk.root());
         let (lock, (engine, backup)) = opened.map_err(|error| error.context(folder.display()))?;
         let thread = {
@@ -193,8 +197,8 @@ impl LogStore {
         self.backup.as_ref()
     }
 
-    /// Waits until all commits so far are in the WAL tail. A response sent afterward reveals nothing that
-    /// could be lost in a failover. Returns immediately if there is no WAL tail.
+    /// Waits until all commits so far are in the WAL tail. A response sent afterward reveals
+    /// nothing that could be lost in a failover. Returns immediately if there is no WAL tail.
     ///
     /// # Errors
     /// `Unavailable` if another server has become primary or the WAL tail is unreachable.
@@ -224,8 +228,8 @@ impl LogStore {
     }
 
     /// Requests a background checkpoint if there are changes to flush and
-    /// [`LogSettings::checkpoint_interval_ns`] has passed since this method last requested one. The caller
-    /// supplies the time and should call this periodically.
+    /// [`LogSettings::checkpoint_interval_ns`] has passed since this method last requested one. The
+    /// caller supplies the time and should call this periodically.
     pub fn checkpoint_if_due(&self, now: Timestamp) {
         self.engine.checkpoint_if_due(now);
     }
@@ -235,15 +239,15 @@ impl LogStore {
         self.engine.checkpoint()
     }
 
-    /// Runs garbage collection: deletes every chunk that is neither reported by `mark` nor leased, then
-    /// compacts sparse segments. Reads and writes continue concurrently.
+    /// Runs garbage collection: deletes every chunk that is neither reported by `mark` nor leased,
+    /// then compacts sparse segments. Reads and writes continue concurrently.
     ///
-    /// `mark` reports the live chunks and returns the number of manifest pages it could not read. If there
-    /// are any, no chunks are deleted, because an unread page could reference any of them.
+    /// `mark` reports the live chunks and returns the number of manifest pages it could not read.
+    /// If there are any, no chunks are deleted, because an unread page could reference any of them.
     ///
     /// # Errors
-    /// Any error from [`LogStore::check_complete`] or `mark`, in which case nothing was deleted. After a disk
-    /// error, the work done so far is kept.
+    /// Any error from [`LogStore::check_complete`] or `mark`, in which case nothing was deleted.
+    /// After a disk error, the work done so far is kept.
     pub fn collect(
         &self,
         mark: impl FnOnce(MarkFn<'_>) -> Result<u64>,
@@ -252,13 +256,13 @@ impl LogStore {
         gc::collect(&Maintenance::begin_deleting(&self.engine)?, mark, throttle)
     }
 
-    /// Runs `write`, which needs `len` bytes. If the disk is full, waits for garbage collection and retries,
-    /// as long as a collection might help.
+    /// Runs `write`, which needs `len` bytes. If the disk is full, waits for garbage collection and
+    /// retries, as long as a collection might help.
     fn retry_after_gc<T>(&self, len: u64, mut write: impl FnMut() -> Result<T>) -> Result<T> {
         let shortage = self.leases().shortage();
         for _ in 0..MAX_GC_WAITS {
-            // Read the count before the attempt, so that a collection that finishes between the attempt and
-            // the wait is not missed.
+            // Read the count before the attempt, so that a collection that finishes between the
+            // attempt and the wait is not missed.
             let finished_collections = shortage.finished_collections();
             match write() {
                 Err(error)
@@ -270,8 +274,8 @@ impl LogStore {
         write()
     }
 
-    /// Returns how many more bytes of chunks fit. The limit is the drive's capacity if it can offload, and
-    /// the free disk space otherwise.
+    /// Returns how many more bytes of chunks fit. The limit is the drive's capacity if it can
+    /// offload, and the free disk space otherwise.
     fn free_bytes(&self) -> Result<u64> {
         let drive_bytes = self
             .backup
@@ -287,8 +291,8 @@ impl LogStore {
         self.engine.log_bytes()
     }
 
-    /// Returns up to `max_count` of the most recently written chunks that are not leased. Scans the whole
-    /// chunk index.
+    /// Returns up to `max_count` of the most recently written chunks that are not leased. Scans the
+    /// whole chunk index.
     pub fn newest_chunks(&self, max_count: usize) -> Result<Vec<ChunkId>> {
         let mut found = Vec::new();
         self.engine.for_each_slot(&[slot::CHUNK], |key, value| {
@@ -307,9 +311,10 @@ impl LogStore {
         Ok(found.into_iter().map(|(_, id)| id).collect())
     }
 
-    /// Evicts cached chunks that the server also has. Deletes the least recently used chunks that are neither
-    /// reported by `mark` nor leased, and compacts, until `target` is reached or nothing more can be deleted.
-    /// Stops between segments if `should_continue` returns false. Reads and writes continue concurrently.
+    /// Evicts cached chunks that the server also has. Deletes the least recently used chunks that
+    /// are neither reported by `mark` nor leased, and compacts, until `target` is reached or
+    /// nothing more can be deleted. Stops between segments if `should_continue` returns false.
+    /// Reads and writes continue concurrently.
     ///
     /// # Errors
     /// Same as [`LogStore::collect`].
@@ -329,8 +334,8 @@ impl LogStore {
         )
     }
 
-    /// Deletes the chunks in `chunks` that `mark` does not report and no lease protects, and compacts where
-    /// that frees space.
+    /// Deletes the chunks in `chunks` that `mark` does not report and no lease protects, and
+    /// compacts where that frees space.
     ///
     /// # Errors
     /// Returns the same errors as [`LogStore::collect`].
@@ -350,18 +355,19 @@ impl LogStore {
         )
     }
 
-    /// Checks that the index reflects every record that was ever in the log. Garbage collection must not rely
-    /// on an incomplete index.
+    /// Checks that the index reflects every record that was ever in the log. Garbage collection
+    /// must not rely on an incomplete index.
     ///
     /// # Errors
-    /// `Corrupt` if the index was built from a log with damaged records; the message says what to do.
+    /// `Corrupt` if the index was built from a log with damaged records; the message says what to
+    /// do.
     pub fn check_complete(&self) -> Result<()> {
         self.engine.check_complete()
     }
 
-    /// Reads and verifies every record. A damaged chunk is quarantined: reading it returns `Corrupt`, and
-    /// putting it again repairs it. The metadata in damaged records is recovered from the index and appended
-    /// again.
+    /// Reads and verifies every record. A damaged chunk is quarantined: reading it returns
+    /// `Corrupt`, and putting it again repairs it. The metadata in damaged records is recovered
+    /// from the index and appended again.
     ///
     /// # Errors
     /// Index errors. Disk read errors are counted as damage instead.
@@ -373,24 +379,24 @@ impl LogStore {
         })
     }
 
-    /// Builds a new index from the log, with the same content as the old one. Reads and writes continue
-    /// meanwhile.
+    /// Builds a new index from the log, with the same content as the old one. Reads and writes
+    /// continue meanwhile.
     ///
     /// # Errors
-    /// `Corrupt` if the log has damaged records or lacks segments, because the current index may still have
-    /// their content; and errors of the disk. After an error the old index stays in use.
+    /// `Corrupt` if the log has damaged records or lacks segments, because the current index may
+    /// still have their content; and errors of the disk. After an error the old index stays in use.
     pub fn rebuild(&self) -> Result<()> {
         Maintenance::begin(&self.engine).rebuild(false)
     }
 
-    /// Builds a new index from the readable part of the log, plus whatever the old index has of the rest.
-    /// Everything else is accepted as lost, and the index counts as complete from then on.
+    /// Builds a new index from the readable part of the log, plus whatever the old index has of the
+    /// rest. Everything else is accepted as lost, and the index counts as complete from then on.
     pub fn rebuild_accepting_loss(&self) -> Result<()> {
         Maintenance::begin(&self.engine).rebuild(true)
     }
 
-    /// Describes the missing segments of the log, if any. The store could be opened without them because its
-    /// index is complete, but their chunks are unreadable.
+    /// Describes the missing segments of the log, if any. The store could be opened without them
+    /// because its index is complete, but their chunks are unreadable.
     pub fn missing_segments(&self) -> Option<String> {
         self.engine.segments.describe_missing()
     }
@@ -411,8 +417,8 @@ impl LogStore {
         stats::stats(&self.engine)
     }
 
-    /// Returns the size of each chunk and of the data directory. Reads the whole index, and needs 16 bytes of
-    /// memory per chunk.
+    /// Returns the size of each chunk and of the data directory. Reads the whole index, and needs
+    /// 16 bytes of memory per chunk.
     pub fn inventory(&self) -> Result<Inventory> {
         Inventory::read(&self.engine, self.offloaded_bytes()?)
     }
@@ -431,8 +437,8 @@ impl LogStore {
         Ok(self.engine.log_bytes()?.saturating_sub(local_bytes))
     }
 
-    /// Returns a hash of the index content. Stores with equal content have equal hashes, regardless of the
-    /// history of their indexes.
+    /// Returns a hash of the index content. Stores with equal content have equal hashes, regardless
+    /// of the history of their indexes.
     pub fn digest(&self) -> Result<[u8; 32]> {
         stats::digest(&self.engine)
     }
@@ -442,8 +448,8 @@ impl LogStore {
         self.engine.appender.sync_stats()
     }
 
-    /// Returns true if the log was deleted or moved while in use. Another process may now have a store at the
-    /// same path.
+    /// Returns true if the log was deleted or moved while in use. Another process may now have a
+    /// store at the same path.
     pub fn was_deleted(&self) -> bool {
         self.engine.appender.check_in_place().is_err()
     }
@@ -453,8 +459,8 @@ impl LogStore {
         self.engine.rebuilt
     }
 
-    /// Makes everything durable and closes the store, so that the next start has nothing to replay. Dropping
-    /// the store does the same, but only logs errors.
+    /// Makes everything durable and closes the store, so that the next start has nothing to replay.
+    /// Dropping the store does the same, but only logs errors.
     ///
     /// # Errors
     /// Disk errors; `Internal` if the checkpointer panicked.
@@ -624,7 +630,8 @@ impl ChunkStore for LogStore {
     }
 }
 
-/// Recovers the store in `disk`, which the caller has locked, and persists the index if it was rebuilt.
+/// Recovers the store in `disk`, which the caller has locked, and persists the index if it was
+/// rebuilt.
 fn open_engine(
     disk: Disk,
     settings: LogSettings,

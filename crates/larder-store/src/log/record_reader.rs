@@ -1,4 +1,5 @@
-//! Reads the records of a segment in order. Used by recovery, rebuild, compaction, scrub and the change feed.
+//! Reads the records of a segment in order. Used by recovery, rebuild, compaction, scrub and the
+//! change feed.
 
 use super::disk::DiskFile;
 use super::format::position::LogPosition;
@@ -12,8 +13,8 @@ use std::sync::Arc;
 const MAX_WINDOW_BYTES: usize = 256 << 10;
 /// The read-ahead after a chunk body was skipped, because another body is likely to follow.
 const MIN_WINDOW_BYTES: usize = 4 << 10;
-/// The size of a disk block. Disks lose whole blocks, so after an unreadable block, reading resumes at the
-/// next one.
+/// The size of a disk block. Disks lose whole blocks, so after an unreadable block, reading resumes
+/// at the next one.
 const BLOCK_BYTES: usize = 4 << 10;
 /// The maximum length of an unreadable range. If more cannot be read, the whole disk is failing.
 const MAX_UNREADABLE_BYTES: usize = 256 << 10;
@@ -30,9 +31,9 @@ pub(crate) struct RecordReader {
 }
 
 impl RecordReader {
-    /// Opens a reader at `span.start`, which must be the position of a record or lie in the segment header.
-    /// Reading stops at the end of the segment or at `span.end`, the end of the log, after which the current
-    /// segment may have zero padding.
+    /// Opens a reader at `span.start`, which must be the position of a record or lie in the segment
+    /// header. Reading stops at the end of the segment or at `span.end`, the end of the log, after
+    /// which the current segment may have zero padding.
     ///
     /// # Errors
     /// `NotFound` if the segment does not exist; other disk errors.
@@ -66,8 +67,8 @@ impl RecordReader {
         u64::from(self.position.offset()) >= self.len
     }
 
-    /// Returns true if there are only zeros from `from` to the end of the segment. Returns false on a read
-    /// error.
+    /// Returns true if there are only zeros from `from` to the end of the segment. Returns false on
+    /// a read error.
     pub(crate) fn only_zeros_follow(&mut self, from: LogPosition) -> bool {
         let mut position = u64::from(from.offset());
         // Start with a small read, because there is usually a record header at `from`.
@@ -85,7 +86,8 @@ impl RecordReader {
         false
     }
 
-    /// Returns the header at the current position, or `None` if it is not valid or its payload is cut off.
+    /// Returns the header at the current position, or `None` if it is not valid or its payload is
+    /// cut off.
     pub(crate) fn header(&mut self) -> Result<Option<Header>> {
         let position = self.position;
         let format = self.format;
@@ -103,9 +105,9 @@ impl RecordReader {
         Ok(is_payload_valid(header, &bytes).then_some(bytes))
     }
 
-    /// Returns true if all remaining records have valid headers, and the records selected by `needs_payload`
-    /// also have valid payloads. Unreadable data counts as damaged. With `end_offset`, the records must
-    /// extend to that offset, and later records are ignored.
+    /// Returns true if all remaining records have valid headers, and the records selected by
+    /// `needs_payload` also have valid payloads. Unreadable data counts as damaged. With
+    /// `end_offset`, the records must extend to that offset, and later records are ignored.
     pub(crate) fn is_intact(
         &mut self,
         end_offset: Option<u32>,
@@ -137,8 +139,8 @@ impl RecordReader {
         self.position = position;
     }
 
-    /// Moves to the next valid header, or to the end of the segment. Skips blocks that cannot be read.
-    /// Returns true if everything could be read.
+    /// Moves to the next valid header, or to the end of the segment. Skips blocks that cannot be
+    /// read. Returns true if everything could be read.
     ///
     /// # Errors
     /// Returns the error of the disk if a long range cannot be read.
@@ -206,7 +208,8 @@ impl RecordReader {
             };
             let read = self.file.read_at(offset, len.max(self.read_ahead_bytes));
             self.window = match read {
-                // Retry without read-ahead, in case the unreadable part lies beyond the wanted bytes.
+                // Retry without read-ahead, in case the unreadable part lies beyond the wanted
+                // bytes.
                 Err(_) if self.read_ahead_bytes > len => self.file.read_at(offset, len)?,
                 outcome => outcome?,
             };
@@ -218,8 +221,8 @@ impl RecordReader {
     }
 }
 
-/// Returns true if `payload` has the length and checksum in `header`. A COMMIT has no payload; its checksum
-/// covers the checksums of its META records.
+/// Returns true if `payload` has the length and checksum in `header`. A COMMIT has no payload; its
+/// checksum covers the checksums of its META records.
 pub(crate) fn is_payload_valid(header: &Header, payload: &[u8]) -> bool {
     let crc_matches =
         || header.kind == RecordKind::Commit || crc32c::crc32c(payload) == header.payload_crc;

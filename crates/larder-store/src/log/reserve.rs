@@ -1,9 +1,9 @@
 //! Reserves disk space so that a store on a full disk can still be opened, cleaned up and closed.
 //!
-//! Chunks are rejected while some space is still free. Other applications can still fill the disk completely,
-//! so a file named `reserve` holds additional space. Catalog writes and garbage collection may use half of
-//! it, which lets users delete files and reclaim the space. The other half is for opening the store and for
-//! checkpoints.
+//! Chunks are rejected while some space is still free. Other applications can still fill the disk
+//! completely, so a file named `reserve` holds additional space. Catalog writes and garbage
+//! collection may use half of it, which lets users delete files and reclaim the space. The other
+//! half is for opening the store and for checkpoints.
 
 use super::disk::Disk;
 use super::format::position::LogPosition;
@@ -17,7 +17,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 const FILE_NAME: &str = "reserve";
 /// The space kept free is capped at the file system size divided by this.
 const DISK_DIVISOR: u64 = 8;
-/// How many times free space is measured for catalog writes while the log grows by the reserve size.
+/// How many times free space is measured for catalog writes while the log grows by the reserve
+/// size.
 const CATALOG_CHECKS_PER_RESERVE: u64 = 32;
 /// How many times free space is measured for chunk writes while they add up to the reserve size.
 const CHUNK_CHECKS_PER_RESERVE: u64 = 8;
@@ -36,26 +37,27 @@ pub(crate) enum SpaceCheck {
 /// The reserved space of a store.
 pub(crate) struct Reserve {
     disk: Arc<Disk>,
-    /// The reserve size: the space that catalog writes and checkpoints need. It determines the size of the
-    /// file.
+    /// The reserve size: the space that catalog writes and checkpoints need. It determines the size
+    /// of the file.
     reserve_bytes: u64,
     /// The free space that must remain after a chunk is written.
     min_free_bytes: u64,
     /// Bytes that may be appended before the free space is measured again.
     bytes_until_check: AtomicU64,
-    /// The last measurement of [`Reserve::usable_bytes`]: the end of the log and the space in bytes.
+    /// The last measurement of [`Reserve::usable_bytes`]: the end of the log and the space in
+    /// bytes.
     last_measurement: Mutex<Option<(LogPosition, u64)>>,
 }
 
 impl Reserve {
-    /// Computes the size of the reserve. Deletes the reserve file if too little space is free to open the
-    /// store.
+    /// Computes the size of the reserve. Deletes the reserve file if too little space is free to
+    /// open the store.
     pub(crate) fn open(disk: Arc<Disk>, settings: &LogSettings) -> Result<Self> {
         let (free, size) = disk.free_bytes()?;
         let max_bytes = size / DISK_DIVISOR;
         let reserve_bytes = settings.reserve_bytes.min(max_bytes);
-        // Compaction moves the live records of a segment before it deletes the segment. Without this space, a
-        // full disk whose segments are all half full would stay full.
+        // Compaction moves the live records of a segment before it deletes the segment. Without
+        // this space, a full disk whose segments are all half full would stay full.
         let min_free_bytes = reserve_bytes
             .max(settings.segment_bytes.into())
             .min(max_bytes);
@@ -98,8 +100,8 @@ impl Reserve {
         Ok(SpaceCheck::Measured)
     }
 
-    /// Returns the error for a chunk that did not fit although [`Reserve::check`] accepted it, because
-    /// another program took the space. The next check measures the free space again.
+    /// Returns the error for a chunk that did not fit although [`Reserve::check`] accepted it,
+    /// because another program took the space. The next check measures the free space again.
     pub(crate) fn on_disk_full(&self, error: Error) -> Error {
         self.bytes_until_check.store(0, Ordering::Relaxed);
         match self.disk.free_bytes() {
@@ -117,7 +119,8 @@ impl Reserve {
             .saturating_sub(self.min_free_bytes))
     }
 
-    /// Returns how many bytes have to be freed before [`Reserve::check`] accepts `len` more bytes of chunks.
+    /// Returns how many bytes have to be freed before [`Reserve::check`] accepts `len` more bytes
+    /// of chunks.
     pub(crate) fn shortfall(&self, len: u64) -> Result<u64> {
         // Freed space first fills the reserve file, if that is too short.
         let needed = self.min_free_bytes + self.reserve_bytes / FILE_DIVISOR + len;
@@ -130,14 +133,15 @@ impl Reserve {
         Ok(self.disk.free_bytes()?.0 + releasable)
     }
 
-    /// Returns the space in bytes that catalog writes must leave for garbage collection, which is half the
-    /// size of the reserve file.
+    /// Returns the space in bytes that catalog writes must leave for garbage collection, which is
+    /// half the size of the reserve file.
     pub(crate) fn gc_reserve_bytes(&self) -> u64 {
         self.reserve_bytes / FILE_DIVISOR / 2
     }
 
-    /// Returns the approximate space in bytes that is either free or occupied by the reserve file. `end` is
-    /// the current end of the log, which is used to estimate the space consumed since the last measurement.
+    /// Returns the approximate space in bytes that is either free or occupied by the reserve file.
+    /// `end` is the current end of the log, which is used to estimate the space consumed since the
+    /// last measurement.
     pub(crate) fn usable_bytes(&self, end: LogPosition) -> Result<u64> {
         let mut last_measurement = self.last_measurement.lock();
         if let Some((at, usable_bytes)) = *last_measurement {
@@ -195,8 +199,8 @@ impl Reserve {
         existed
     }
 
-    /// Restores the file to its full size if there is enough space. If the file was deleted for a checkpoint
-    /// and the disk is still full, reserves whatever space is left.
+    /// Restores the file to its full size if there is enough space. If the file was deleted for a
+    /// checkpoint and the disk is still full, reserves whatever space is left.
     pub(crate) fn replenish(&self) {
         self.invalidate_measurement();
         let Ok((free, _)) = self.disk.free_bytes() else {
@@ -220,8 +224,8 @@ impl Reserve {
             rustix::fs::fallocate(file, flags, 0, wanted).map_err(Into::into)
         });
         if let Err(error) = allocated {
-            // Some file systems do not support fallocate(2). Delete the empty file so that it is not mistaken
-            // for a reserve.
+            // Some file systems do not support fallocate(2). Delete the empty file so that it is
+            // not mistaken for a reserve.
             tracing::debug!(%error, "cannot allocate the reserve");
             self.release();
         }

@@ -1,5 +1,5 @@
-//! A store's settings, and the dependencies that the application must provide. Servers use the defaults, and
-//! devices use `larder_sync::evictor::log_settings`.
+//! A store's settings, and the dependencies that the application must provide. Servers use the
+//! defaults, and devices use `larder_sync::evictor::log_settings`.
 
 use super::io_trace::IoTrace;
 use std::sync::Arc;
@@ -7,34 +7,40 @@ use std::sync::Arc;
 /// The settings that a user can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogSettings {
-    /// Maximum length of a segment in bytes. On a small file system the limit is at most a sixteenth of its
-    /// size, so that there is space to compact a segment even when little is free.
+    /// Maximum length of a segment in bytes. On a small file system the limit is at most a
+    /// sixteenth of its size, so that there is space to compact a segment even when little is free.
     pub segment_bytes: u32,
-    /// Memory size of the memtable that triggers a checkpoint, in bytes. A second memtable of this size takes
-    /// writes during the checkpoint.
+    /// Memory size of the memtable that triggers a checkpoint, in bytes. A second memtable of this
+    /// size takes writes during the checkpoint.
     pub memtable_bytes: usize,
-    /// The log growth in bytes that triggers a checkpoint. It bounds how much has to be replayed at startup.
+    /// The log growth in bytes that triggers a checkpoint. It bounds how much has to be replayed at
+    /// startup.
     pub checkpoint_log_bytes: u64,
-    /// Time after which a checkpoint is due, in nanoseconds. See [`super::LogStore::checkpoint_if_due`].
+    /// Time after which a checkpoint is due, in nanoseconds. See
+    /// [`super::LogStore::checkpoint_if_due`].
     pub checkpoint_interval_ns: i64,
     /// Maximum size of the block cache of the index in bytes.
     pub index_cache_bytes: u64,
-    /// The free disk space in bytes below which chunks are rejected, leaving room for deletions and garbage
-    /// collection. The effective value is at least one segment and at most an eighth of the file system.
+    /// The free disk space in bytes below which chunks are rejected, leaving room for deletions and
+    /// garbage collection. The effective value is at least one segment and at most an eighth of the
+    /// file system.
     pub reserve_bytes: u64,
-    /// True if the store is a cache: a server also has its content, except for unsent local changes.
+    /// True if the store is a cache: a server also has its content, except for unsent local
+    /// changes.
     pub is_cache: bool,
 }
 
-/// On a small file system, the segment size is limited to the size of the file system divided by this, but
-/// never to less than [`MIN_SEGMENT_BYTES`].
+/// On a small file system, the segment size is limited to the size of the file system divided by
+/// this, but never to less than [`MIN_SEGMENT_BYTES`].
 const SEGMENT_DISK_DIVISOR: u64 = 16;
-/// The minimum segment size on a small file system. Shorter segments would cost too many open files.
+/// The minimum segment size on a small file system. Shorter segments would cost too many open
+/// files.
 const MIN_SEGMENT_BYTES: u64 = 4 << 20;
-/// A segment and the reserve are each limited to the size of the file system divided by this, so that a disk
-/// that is 90% full still accepts files.
+/// A segment and the reserve are each limited to the size of the file system divided by this, so
+/// that a disk that is 90% full still accepts files.
 const HEADROOM_DISK_DIVISOR: u64 = 64;
-/// The limit from [`HEADROOM_DISK_DIVISOR`] is never less than this, because checkpoints need space too.
+/// The limit from [`HEADROOM_DISK_DIVISOR`] is never less than this, because checkpoints need space
+/// too.
 const MIN_HEADROOM_BYTES: u64 = 20 << 20;
 
 impl LogSettings {
@@ -81,12 +87,13 @@ impl Default for LogSettings {
 /// Dependencies that the application provides to a store.
 #[derive(Clone)]
 pub struct LogDeps {
-    /// The machine's boot id (`/proc/sys/kernel/random/boot_id` on Linux). Unsynced writes cannot be lost
-    /// within one boot. If this is empty, every startup recovers as if power had been lost.
+    /// The machine's boot id (`/proc/sys/kernel/random/boot_id` on Linux). Unsynced writes cannot
+    /// be lost within one boot. If this is empty, every startup recovers as if power had been lost.
     pub boot_id: String,
     /// Fills the buffer with random bytes.
     pub random: fn(&mut [u8]),
-    /// The key for encryption at rest, if any. It is set when the store is created and cannot be changed.
+    /// The key for encryption at rest, if any. It is set when the store is created and cannot be
+    /// changed.
     pub key: Option<[u8; 32]>,
     /// Records file operations and injects faults, for tests.
     pub trace: Option<Arc<IoTrace>>,

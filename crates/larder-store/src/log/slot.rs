@@ -63,7 +63,8 @@ impl RecordLocation {
         self.encode(LOCATION)
     }
 
-    /// Encodes the slot of a long value, which is the only edit of the META record at this location.
+    /// Encodes the slot of a long value, which is the only edit of the META record at this
+    /// location.
     pub(crate) fn pointer_slot(&self) -> Vec<u8> {
         self.encode(POINTER)
     }

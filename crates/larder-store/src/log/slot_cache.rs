@@ -1,5 +1,5 @@
-//! Caches slots read from the index. An index lookup takes a few microseconds, and each file request makes
-//! several, mostly for the same folders.
+//! Caches slots read from the index. An index lookup takes a few microseconds, and each file
+//! request makes several, mostly for the same folders.
 
 use larder_core::Result;
 use parking_lot::RwLock;
@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 /// The cache capacity in bytes, enough for about 40,000 files.
 const CAPACITY_BYTES: u64 = 16 << 20;
-/// The per-entry memory overhead beyond the key and slot. Source: the documentation of `quick_cache`, plus
-/// the overhead of two allocations.
+/// The per-entry memory overhead beyond the key and slot. Source: the documentation of
+/// `quick_cache`, plus the overhead of two allocations.
 const OVERHEAD_BYTES: usize = 128;
 /// The typical size of an entry in bytes.
 const TYPICAL_ENTRY_BYTES: u64 = 256;
@@ -25,15 +25,15 @@ impl SlotCache {
         Self(RwLock::new(empty()))
     }
 
-    /// Returns the slot of `key`, calling `read` on a cache miss. Absent keys are not cached, because uploads
-    /// look up every chunk and most chunks are new.
+    /// Returns the slot of `key`, calling `read` on a cache miss. Absent keys are not cached,
+    /// because uploads look up every chunk and most chunks are new.
     pub(crate) fn get(
         &self,
         key: &[u8],
         read: impl FnOnce() -> Result<Option<Vec<u8>>>,
     ) -> Result<Option<Vec<u8>>> {
-        // Take the cache before calling `read`. If the index changes during `read`, the stale slot then goes
-        // into a cache that is no longer used.
+        // Take the cache before calling `read`. If the index changes during `read`, the stale slot
+        // then goes into a cache that is no longer used.
         let slots = self.0.read().clone();
         if let Some(slot) = slots.get(key) {
             return Ok(Some(slot));
@@ -45,8 +45,8 @@ impl SlotCache {
         Ok(slot)
     }
 
-    /// Empties the cache. Call this after every index write, while readers can still find the changes in a
-    /// memtable.
+    /// Empties the cache. Call this after every index write, while readers can still find the
+    /// changes in a memtable.
     pub(crate) fn clear(&self) {
         *self.0.write() = empty();
     }
@@ -74,7 +74,8 @@ mod tests {
     use super::*;
     use std::cell::Cell;
 
-    /// Looks up `key` while the index holds `slot`. Returns the result, and whether the index was read.
+    /// Looks up `key` while the index holds `slot`. Returns the result, and whether the index was
+    /// read.
     fn lookup(cache: &SlotCache, key: &[u8], slot: Option<u8>) -> (Option<u8>, bool) {
         let was_read = Cell::new(false);
         let read = || {

@@ -1,5 +1,5 @@
-//! Statistics about an open store and its maintenance. Computing them scans the whole index, so client
-//! requests should not depend on them.
+//! Statistics about an open store and its maintenance. Computing them scans the whole index, so
+//! client requests should not depend on them.
 
 use super::appender::SyncStats;
 use super::engine::Engine;
@@ -54,11 +54,11 @@ pub struct GcStats {
     pub segment_bytes: u64,
     /// Bytes of live records that were moved out of them.
     pub moved_bytes: u64,
-    /// Number of manifest pages that could not be read. If there are any, no chunks are deleted, because an
-    /// unreadable page could list any chunk.
+    /// Number of manifest pages that could not be read. If there are any, no chunks are deleted,
+    /// because an unreadable page could list any chunk.
     pub unreadable_pages: u64,
-    /// The additional free space in bytes needed for compaction to continue, or 0 if it is not blocked on
-    /// space. Set only by garbage collection, not by eviction.
+    /// The additional free space in bytes needed for compaction to continue, or 0 if it is not
+    /// blocked on space. Set only by garbage collection, not by eviction.
     pub shortfall_bytes: u64,
 }
 
@@ -78,22 +78,23 @@ pub struct ScrubStats {
     pub bytes: u64,
     /// Number of bytes skipped, because they are only in the backup.
     pub offloaded_bytes: u64,
-    /// Chunks that are damaged or unreadable, including those found by earlier scrubs. A chunk is repaired by
-    /// putting it again, or by a later scrub that can read it.
+    /// Chunks that are damaged or unreadable, including those found by earlier scrubs. A chunk is
+    /// repaired by putting it again, or by a later scrub that can read it.
     pub damaged: Vec<ChunkId>,
-    /// Number of chunks that could not be checked because of a problem with this machine rather than the
-    /// data, such as too many open files.
+    /// Number of chunks that could not be checked because of a problem with this machine rather
+    /// than the data, such as too many open files.
     pub unreadable: u64,
-    /// Number of damaged headers and META records. Damaged chunk bodies are listed in `damaged` instead.
+    /// Number of damaged headers and META records. Damaged chunk bodies are listed in `damaged`
+    /// instead.
     pub damaged_records: u64,
-    /// Number of index entries that only damaged records contained, and that were appended again from the
-    /// index.
+    /// Number of index entries that only damaged records contained, and that were appended again
+    /// from the index.
     pub recovered: u64,
-    /// The number of index entries that existed only in damaged records and could not be recovered. If
-    /// recovery failed entirely, this is at least the number of damaged records.
+    /// The number of index entries that existed only in damaged records and could not be recovered.
+    /// If recovery failed entirely, this is at least the number of damaged records.
     pub lost: u64,
-    /// A description of the missing segments, or `None` if nothing was lost with them. Their chunks count as
-    /// damaged, and their metadata is treated like the metadata of damaged records.
+    /// A description of the missing segments, or `None` if nothing was lost with them. Their chunks
+    /// count as damaged, and their metadata is treated like the metadata of damaged records.
     pub missing_segments: Option<String>,
 }
 
@@ -144,8 +145,8 @@ pub(crate) fn stats(engine: &Engine) -> Result<StoreStats> {
     Ok(stats)
 }
 
-/// Returns a hash of the index content. Stores with equal content have equal hashes, regardless of the
-/// history of their indexes.
+/// Returns a hash of the index content. Stores with equal content have equal hashes, regardless of
+/// the history of their indexes.
 pub(crate) fn digest(engine: &Engine) -> Result<[u8; 32]> {
     let mut hasher = blake3::Hasher::new();
     engine.for_each_slot(&[], |key, slot| {

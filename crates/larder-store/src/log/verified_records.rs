@@ -1,14 +1,15 @@
-//! Remembers which chunk records have been written or verified against their ids since the store was opened.
+//! Remembers which chunk records have been written or verified against their ids since the store
+//! was opened.
 //!
-//! When a chunk is served from the page cache, verifying it with BLAKE3 takes a third of the total time,
-//! whereas CRC32C takes only a tenth. A record that was already verified or written is therefore checked only
-//! against its CRC32C, which still detects later damage.
+//! When a chunk is served from the page cache, verifying it with BLAKE3 takes a third of the total
+//! time, whereas CRC32C takes only a tenth. A record that was already verified or written is
+//! therefore checked only against its CRC32C, which still detects later damage.
 
 use super::format::position::LogPosition;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// The number of slots (512 KiB). A new position overwrites whatever is in its slot. This retains nearly all
-/// records for 4 GiB of chunks, and two thirds of them for 16 GiB.
+/// The number of slots (512 KiB). A new position overwrites whatever is in its slot. This retains
+/// nearly all records for 4 GiB of chunks, and two thirds of them for 16 GiB.
 const SLOTS: usize = 1 << 16;
 
 /// A direct-mapped table of record positions.
@@ -31,9 +32,9 @@ impl VerifiedRecords {
         self.slot(position).load(Ordering::Relaxed) == position.0
     }
 
-    /// Returns the slot of `position` by Fibonacci hashing. The segment number is mixed in, because records
-    /// of equal length have the same offsets in every segment. Source: Knuth, The Art of Computer Programming
-    /// 3, § 6.4.
+    /// Returns the slot of `position` by Fibonacci hashing. The segment number is mixed in, because
+    /// records of equal length have the same offsets in every segment. Source: Knuth, The Art of
+    /// Computer Programming 3, § 6.4.
     fn slot(&self, position: LogPosition) -> &AtomicU64 {
         let hash = (position.0 ^ position.0 >> 16).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         &self.0[(hash >> (u64::BITS - SLOTS.trailing_zeros())) as usize]

@@ -1,4 +1,5 @@
-//! The in-memory backend: for tests, and the simplest reference implementation of the storage traits.
+//! The in-memory backend: for tests, and the simplest reference implementation of the storage
+//! traits.
 
 mod projects;
 

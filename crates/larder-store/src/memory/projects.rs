@@ -1,5 +1,5 @@
-//! An in-memory project store. It is built on `Projects`, like the on-disk store, so tests are subject to the
-//! same rules.
+//! An in-memory project store. It is built on `Projects`, like the on-disk store, so tests are
+//! subject to the same rules.
 
 use super::{MemoryChunks, MemoryKv};
 use crate::catalog::Catalog;
@@ -10,8 +10,8 @@ use crate::projects::{ProjectStore, Projects};
 use larder_core::{ProjectNumber, Result, Timestamp};
 use std::sync::Arc;
 
-/// A server's projects, in memory. The caller supplies the catalog of `home`, so that tests can inject errors
-/// into it. All other projects share a separate index.
+/// A server's projects, in memory. The caller supplies the catalog of `home`, so that tests can
+/// inject errors into it. All other projects share a separate index.
 pub struct MemoryProjects {
     home: Arc<dyn Catalog>,
     kv: Arc<MemoryKv>,
@@ -24,7 +24,8 @@ impl MemoryProjects {
         let kv = Arc::new(MemoryKv::default());
         let chunks = Arc::new(MemoryChunks::default());
         let leases = chunks.leases().clone();
-        // This catalog only supplies the shared index and the owner of the other projects' root folders.
+        // This catalog only supplies the shared index and the owner of the other projects' root
+        // folders.
         let placeholder = KvCatalog::open(kv.clone(), Timestamp(0), (0, 0));
         let others = placeholder
             .and_then(|placeholder| Projects::open(Arc::new(placeholder), chunks, leases));

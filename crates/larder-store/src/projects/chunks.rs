@@ -1,5 +1,5 @@
-//! One project's view of a server's chunks. The `possession` module records which project possesses which
-//! chunk, and explains the order in which `put` must write those records and the chunks.
+//! One project's view of a server's chunks. The `possession` module records which project possesses
+//! which chunk, and explains the order in which `put` must write those records and the chunks.
 
 use super::possession::Possession;
 use crate::chunks::{ChunkStore, FetchCallback, Lease, MAX_POSSESS_CHUNKS, PutOutcome};
@@ -8,9 +8,9 @@ use larder_core::{ChunkId, Error, ProjectNumber, Result};
 use std::collections::HashSet;
 use std::sync::Arc;
 
-/// A chunk store that reports chunks possessed only by other projects as missing. `get` still returns any
-/// chunk, because readers only learn chunk ids from files they may read. That does not hold in a project with
-/// device-hosted content, where reads are checked too
+/// A chunk store that reports chunks possessed only by other projects as missing. `get` still
+/// returns any chunk, because readers only learn chunk ids from files they may read. That does not
+/// hold in a project with device-hosted content, where reads are checked too
 /// ([`ProjectStore::enable_read_checks`](super::ProjectStore::enable_read_checks)).
 pub(super) struct ProjectChunks<C> {
     pub(super) project: ProjectNumber,
@@ -22,8 +22,8 @@ impl<C: ChunkStore> ProjectChunks<C> {
         self.possession.chunks()
     }
 
-    /// Records that the project possesses a chunk of `len` bytes, which `lease` protects. Waits for space as
-    /// [`ChunkStore::put`] does.
+    /// Records that the project possesses a chunk of `len` bytes, which `lease` protects. Waits for
+    /// space as [`ChunkStore::put`] does.
     fn record_possession(&self, lease: &Lease, id: &ChunkId, len: usize) -> Result<()> {
         let record_possession = || self.possession.add(self.project, std::slice::from_ref(id));
         match record_possession() {

@@ -27,13 +27,14 @@ use std::sync::Arc;
 
 /// The catalogs and chunks of all projects of a server.
 pub trait ProjectStore: Send + Sync {
-    /// Returns a project's catalog, which is opened once and shared by all callers. If the project has no
-    /// root folder, one is created with the time `at`, so callers must first check that the project exists.
+    /// Returns a project's catalog, which is opened once and shared by all callers. If the project
+    /// has no root folder, one is created with the time `at`, so callers must first check that the
+    /// project exists.
     fn catalog(&self, project: ProjectNumber, at: Timestamp) -> Result<Arc<dyn Catalog>>;
 
     /// Returns this project's view of the chunk store, in which [`ChunkStore::missing`] and
-    /// [`ChunkStore::lengths`] see only the chunks that the project possesses. A project possesses the chunks
-    /// stored through this view and those added with [`ChunkStore::possess`].
+    /// [`ChunkStore::lengths`] see only the chunks that the project possesses. A project possesses
+    /// the chunks stored through this view and those added with [`ChunkStore::possess`].
     fn chunks(&self, project: ProjectNumber) -> Arc<dyn ChunkStore>;
 
     /// Returns the cache for chunks fetched from host devices.
@@ -41,21 +42,21 @@ pub trait ProjectStore: Send + Sync {
         Arc::default()
     }
 
-    /// From now on, restricts reads through [`ProjectStore::chunks`] to the chunks that this project
-    /// possesses. Call this before the catalog references device-hosted content, because such content can
-    /// list another project's chunks, which this project's members must not read.
+    /// From now on, restricts reads through [`ProjectStore::chunks`] to the chunks that this
+    /// project possesses. Call this before the catalog references device-hosted content, because
+    /// such content can list another project's chunks, which this project's members must not read.
     fn enable_read_checks(&self, _project: ProjectNumber) {}
 
-    /// Checks that the log has not lost any records. Call this before permanently deleting a project, because
-    /// a lost record may have restored a project that now appears deleted.
+    /// Checks that the log has not lost any records. Call this before permanently deleting a
+    /// project, because a lost record may have restored a project that now appears deleted.
     ///
     /// # Errors
     /// `Corrupt` if a record was lost. The message explains how to recover.
     fn check_complete(&self) -> Result<()>;
 
-    /// Deletes up to `limit` keys from the catalog of a permanently deleted project, and returns how many
-    /// were deleted. A result of 0 means that none are left. Garbage collection then deletes the chunks that
-    /// no other project uses.
+    /// Deletes up to `limit` keys from the catalog of a permanently deleted project, and returns
+    /// how many were deleted. A result of 0 means that none are left. Garbage collection then
+    /// deletes the chunks that no other project uses.
     ///
     /// # Errors
     /// `Denied` for `home`; index errors.
@@ -81,8 +82,8 @@ pub struct Projects<C> {
 }
 
 impl<C: ChunkStore + 'static> Projects<C> {
-    /// Opens all projects, given the catalog of `home`, whose index holds the keys of every project. `leases`
-    /// must be the leases of `chunks`.
+    /// Opens all projects, given the catalog of `home`, whose index holds the keys of every
+    /// project. `leases` must be the leases of `chunks`.
     pub fn open(home: Arc<KvCatalog>, chunks: Arc<C>, leases: Leases) -> Result<Self> {
         let possession = Arc::new(Possession::open(home.kv().clone(), chunks, leases)?);
         if HostedContent::any_exists(&*home)? {
@@ -98,8 +99,8 @@ impl<C: ChunkStore + 'static> Projects<C> {
         })
     }
 
-    /// Marks the chunks of all projects for garbage collection, like [`KvCatalog::mark`]. Also recreates any
-    /// possession records that were lost to damage.
+    /// Marks the chunks of all projects for garbage collection, like [`KvCatalog::mark`]. Also
+    /// recreates any possession records that were lost to damage.
     ///
     /// # Errors
     /// Same as [`KvCatalog::mark`].
@@ -125,10 +126,10 @@ impl<C: ChunkStore + 'static> Projects<C> {
         Ok(unreadable)
     }
 
-    /// Deletes the records of the device-hosted contents in `unreferenced` that were also unreferenced in the
-    /// previous collection. Two collections are required because a device reports content before committing
-    /// it. A commit made after the catalog was scanned is detected by a change in
-    /// [`HostedContent::last_referenced_at`].
+    /// Deletes the records of the device-hosted contents in `unreferenced` that were also
+    /// unreferenced in the previous collection. Two collections are required because a device
+    /// reports content before committing it. A commit made after the catalog was scanned is
+    /// detected by a change in [`HostedContent::last_referenced_at`].
     fn delete_unreferenced_hosted(
         &self,
         unreferenced: HashMap<HostedKey, Timestamp>,
@@ -183,14 +184,14 @@ impl<C: ChunkStore + 'static> Projects<C> {
         Ok(())
     }
 
-    /// Releases the older cached chunks of device-hosted content, so that the next garbage collection deletes
-    /// them.
+    /// Releases the older cached chunks of device-hosted content, so that the next garbage
+    /// collection deletes them.
     pub fn evict_hosted(&self) {
         self.hosted_cache.evict();
     }
 
-    /// Returns true if a project possesses a chunk. The result is meaningful only if the chunk is stored or
-    /// quarantined.
+    /// Returns true if a project possesses a chunk. The result is meaningful only if the chunk is
+    /// stored or quarantined.
     pub fn possesses(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {
         self.possession.possesses(project, id)
     }
@@ -210,8 +211,8 @@ impl<C: ChunkStore + 'static> Projects<C> {
             .sum())
     }
 
-    /// Recounts the nodes and bytes of every project, like [`KvCatalog::recount`], and returns the projects
-    /// whose counts were wrong. `at` is the current time.
+    /// Recounts the nodes and bytes of every project, like [`KvCatalog::recount`], and returns the
+    /// projects whose counts were wrong. `at` is the current time.
     pub fn recount(&self, at: Timestamp) -> Result<Vec<(ProjectNumber, CorrectedCounts)>> {
         let home = self.home.recount()?;
         let mut corrected = Vec::from_iter(home.map(|counts| (ProjectNumber::HOME, counts)));
@@ -276,13 +277,14 @@ impl<C: ChunkStore + 'static> ProjectStore for Projects<C> {
         if project == ProjectNumber::HOME {
             return Err(Error::denied("the project `home` cannot be deleted"));
         }
-        // Taking this lock waits for any running recount, which would otherwise write the totals back.
+        // Taking this lock waits for any running recount, which would otherwise write the totals
+        // back.
         self.deleting.lock().insert(project);
         self.open.lock().remove(&project);
         let kv = ProjectKv::new(self.home.kv().clone(), project);
         let totals = KvCatalog::TOTALS_KEY;
-        // Delete the totals first. Without them, the remaining keys are not mistaken for a project after a
-        // restart.
+        // Delete the totals first. Without them, the remaining keys are not mistaken for a project
+        // after a restart.
         let mut keys: BTreeSet<Vec<u8>> = kv
             .get(totals)?
             .map(|_| totals.to_vec())

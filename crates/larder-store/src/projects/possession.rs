@@ -1,17 +1,19 @@
-//! Records which projects possess a chunk, meaning that they stored it or copied a file containing it.
+//! Records which projects possess a chunk, meaning that they stored it or copied a file containing
+//! it.
 //!
-//! A project may reference only chunks that it possesses. Otherwise a member could read other projects' files
-//! by naming their chunks, or probe which content those projects have.
+//! A project may reference only chunks that it possesses. Otherwise a member could read other
+//! projects' files by naming their chunks, or probe which content those projects have.
 //!
 //! | key | value |
 //! |---|---|
 //! | `z` chunk:32 project:4 | empty; the project possesses the chunk |
 //!
-//! A chunk without keys belongs to `home`, so a single-project server needs no keys. A project must always
-//! find the chunks of its own files, even during concurrent changes. These rules ensure that:
+//! A chunk without keys belongs to `home`, so a single-project server needs no keys. A project must
+//! always find the chunks of its own files, even during concurrent changes. These rules ensure
+//! that:
 //!
-//! - A project other than `home` adds its key before it stores a chunk. If the chunk is already stored and
-//!   has no keys yet, a key for `home` is added too.
+//! - A project other than `home` adds its key before it stores a chunk. If the chunk is already
+//!   stored and has no keys yet, a key for `home` is added too.
 //! - `home` stores a chunk first, and then adds its key if the chunk has other keys.
 //! - The keys of a deleted chunk are removed only if no lease protects the chunk.
 //!
@@ -64,13 +66,14 @@ impl<C: ChunkStore> Possession<C> {
         self.read_checked_projects.write().insert(project);
     }
 
-    /// Returns true if the catalog of `project` may refer to chunks that the project does not possess.
+    /// Returns true if the catalog of `project` may refer to chunks that the project does not
+    /// possess.
     pub(super) fn checks_reads(&self, project: ProjectNumber) -> bool {
         self.read_checked_projects.read().contains(&project)
     }
 
-    /// Returns true if `project` may read chunk `id`, provided that the chunk is stored. Only projects whose
-    /// files list chunks that they may not possess need this check.
+    /// Returns true if `project` may read chunk `id`, provided that the chunk is stored. Only
+    /// projects whose files list chunks that they may not possess need this check.
     pub(super) fn may_read(&self, project: ProjectNumber, id: &ChunkId) -> Result<bool> {
         Ok(!self.checks_reads(project) || self.possesses(project, id)?)
     }
@@ -85,7 +88,8 @@ impl<C: ChunkStore> Possession<C> {
         self.kv.wait_durable(position)
     }
 
-    /// Returns true if `project` possesses every stored chunk, because there are no keys. Reads only a flag.
+    /// Returns true if `project` possesses every stored chunk, because there are no keys. Reads
+    /// only a flag.
     pub(super) fn possesses_all(&self, project: ProjectNumber) -> bool {
         project == HOME && !self.has_keys.load(Ordering::Acquire)
     }
@@ -100,8 +104,8 @@ impl<C: ChunkStore> Possession<C> {
         }
     }
 
-    /// Records that `project` possesses these chunks. Each chunk must be leased or referenced by some
-    /// project.
+    /// Records that `project` possesses these chunks. Each chunk must be leased or referenced by
+    /// some project.
     ///
     /// # Errors
     /// `NoSpace` and other index errors.
@@ -109,8 +113,9 @@ impl<C: ChunkStore> Possession<C> {
         if self.possesses_all(project) {
             return Ok(());
         }
-        // Set the flag before checking which chunks are stored. A writer for `home` reads the flag after it
-        // has stored a chunk, so either that writer learns that there are keys, or its chunk is found here.
+        // Set the flag before checking which chunks are stored. A writer for `home` reads the flag
+        // after it has stored a chunk, so either that writer learns that there are keys, or its
+        // chunk is found here.
         self.has_keys.store(true, Ordering::Release);
         let _guard = self.write_lock.lock();
         let mut added = BTreeSet::new();
@@ -138,8 +143,8 @@ impl<C: ChunkStore> Possession<C> {
         )
     }
 
-    /// Adds any missing keys for chunks that `project` references. Keys are missing only if the log was
-    /// damaged.
+    /// Adds any missing keys for chunks that `project` references. Keys are missing only if the log
+    /// was damaged.
     ///
     /// # Errors
     /// `NoSpace` and other index errors.
@@ -179,13 +184,14 @@ impl<C: ChunkStore> Possession<C> {
         Ok(())
     }
 
-    /// Deletes the keys of those chunks in `ids` that are not stored, unless a writer is about to store them.
+    /// Deletes the keys of those chunks in `ids` that are not stored, unless a writer is about to
+    /// store them.
     fn forget_missing(&self, ids: &[ChunkId]) -> Result<()> {
         let _guard = self.write_lock.lock();
         let mut edits = Vec::new();
         for id in ids {
-            // Check the lease first. A writer stores a chunk before its lease ends, so in this order at least
-            // one of the checks sees a concurrent write.
+            // Check the lease first. A writer stores a chunk before its lease ends, so in this
+            // order at least one of the checks sees a concurrent write.
             if !self.leases.protects(id) && !self.is_stored(id)? {
                 let keys = self.kv.scan(&key_prefix(id), None, usize::MAX)?;
                 edits.extend(keys.into_iter().map(|(key, _)| (key, None)));
@@ -194,7 +200,8 @@ impl<C: ChunkStore> Possession<C> {
         self.apply(edits)
     }
 
-    /// Returns the lowest-numbered project with a key for chunk `id`, which is `home` if `home` has one.
+    /// Returns the lowest-numbered project with a key for chunk `id`, which is `home` if `home` has
+    /// one.
     fn first_possessor(&self, id: &ChunkId) -> Result<Option<ProjectNumber>> {
         let found = self.kv.scan(&key_prefix(id), None, 1)?;
         found
@@ -203,8 +210,8 @@ impl<C: ChunkStore> Possession<C> {
             .transpose()
     }
 
-    /// Returns true if chunk `id` is stored or quarantined. Quarantined chunks count because storing one
-    /// again repairs it for all projects.
+    /// Returns true if chunk `id` is stored or quarantined. Quarantined chunks count because
+    /// storing one again repairs it for all projects.
     fn is_stored(&self, id: &ChunkId) -> Result<bool> {
         if self.chunks.missing(std::slice::from_ref(id))?.is_empty() {
             return Ok(true);

@@ -1,5 +1,5 @@
-//! Repairs possession records by comparing the chunks that a project's files reference with the chunks it
-//! possesses.
+//! Repairs possession records by comparing the chunks that a project's files reference with the
+//! chunks it possesses.
 
 use super::possession::Possession;
 use crate::chunks::ChunkStore;
@@ -36,13 +36,13 @@ impl<'a, C: ChunkStore> PossessionRepair<'a, C> {
         self.ids.push(*id);
     }
 
-    /// Checks that the project possesses the chunks in the current batch, and adds any missing possession
-    /// records.
+    /// Checks that the project possesses the chunks in the current batch, and adds any missing
+    /// possession records.
     pub(super) fn flush(&mut self) {
         self.ids.sort_unstable();
         self.ids.dedup();
-        // Only log the error, because this garbage collection must continue on a full disk. The next one will
-        // record the chunks.
+        // Only log the error, because this garbage collection must continue on a full disk. The
+        // next one will record the chunks.
         if let Err(error) = self.possession.repair(self.project, &self.ids) {
             tracing::warn!(project = %self.project, %error, "recording a project's chunks failed");
         }

@@ -178,7 +178,8 @@ impl Home {
     }
 }
 
-/// Runs the suite on a project that shares its store with a populated `home`, which must not change.
+/// Runs the suite on a project that shares its store with a populated `home`, which must not
+/// change.
 fn check_project_catalog<K: Kv + Clone + 'static>(mut make_kv: impl FnMut() -> K) {
     let mut home: Option<Home> = None;
     conformance::catalog(|| {
@@ -205,8 +206,8 @@ fn log_project_catalog() {
     });
 }
 
-/// Returns the chunk store of `project`. Another project stores a chunk first, which forces a possession
-/// lookup for every chunk.
+/// Returns the chunk store of `project`. Another project stores a chunk first, which forces a
+/// possession lookup for every chunk.
 fn project_chunks<C: ChunkStore + 'static>(
     projects: &Projects<C>,
     project: ProjectNumber,

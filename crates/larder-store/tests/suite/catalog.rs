@@ -1,4 +1,5 @@
-//! Tests the catalog's guarantees on the in-memory index. The conformance suite covers every backend.
+//! Tests the catalog's guarantees on the in-memory index. The conformance suite covers every
+//! backend.
 
 mod change_tokens;
 mod large;
@@ -29,7 +30,8 @@ impl Fixture {
         Fixture(catalog, std::cell::Cell::new(0))
     }
 
-    /// Opens a second catalog on the same index, as after a restart. Also returns a counter of its reads.
+    /// Opens a second catalog on the same index, as after a restart. Also returns a counter of its
+    /// reads.
     fn reopen(&self) -> (KvCatalog, Arc<AtomicUsize>) {
         let index = SharedKv::new(self.0.kv());
         let reads = index.reads.clone();
@@ -485,8 +487,8 @@ fn creating_folders_needs_the_same_lookups_at_any_depth() {
         })
         .expect("node was created");
     let lookups = reads.load(Ordering::Relaxed) - before;
-    // Expect one read per ancestor folder, plus one for each outer folder's name. Names inside a new folder
-    // need no lookup.
+    // Expect one read per ancestor folder, plus one for each outer folder's name. Names inside a
+    // new folder need no lookup.
     assert!(lookups < 1000 + 2 * FOLDERS, "{lookups} lookups");
 }
 

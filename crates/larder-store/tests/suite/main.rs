@@ -1,4 +1,5 @@
-//! Tests the store through its public API: the log, the catalog, and the guarantees of every backend.
+//! Tests the store through its public API: the log, the catalog, and the guarantees of every
+//! backend.
 
 mod backends;
 mod backup;

@@ -1,5 +1,5 @@
-//! Compares the log's index against a plain map over random histories of changes, checkpoints, rebuilds,
-//! crashes and garbage collections.
+//! Compares the log's index against a plain map over random histories of changes, checkpoints,
+//! rebuilds, crashes and garbage collections.
 
 use crate::log::fixture::copy_dir;
 use larder_store::kv::{Kv, WriteBatch};
@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 const SETTINGS: LogSettings = LogSettings {
     segment_bytes: 16 << 10,
-    // Checkpoint only when the history says so, because the files are copied while the store is open.
+    // Checkpoint only when the history says so, because the files are copied while the store is
+    // open.
     memtable_bytes: 1 << 30,
     checkpoint_log_bytes: 1 << 40,
     checkpoint_interval_ns: i64::MAX,
@@ -40,7 +41,8 @@ enum Step {
 }
 
 fn key() -> impl Strategy<Value = Vec<u8>> {
-    // Few keys, some of them prefixes of others, so that steps of a history often use the same keys.
+    // Few keys, some of them prefixes of others, so that steps of a history often use the same
+    // keys.
     let characters = prop_oneof![Just(b'a'), Just(b'b'), Just(0), Just(255)];
     prop::collection::vec(characters, 0..4).prop_map(|rest| [&b"n"[..], &rest].concat())
 }

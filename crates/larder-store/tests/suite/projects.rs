@@ -1,5 +1,5 @@
-//! Tests that projects sharing a store are isolated: none sees the data of the others, or loses data because
-//! of them.
+//! Tests that projects sharing a store are isolated: none sees the data of the others, or loses
+//! data because of them.
 
 mod feeds;
 mod format;

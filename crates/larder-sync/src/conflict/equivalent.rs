@@ -1,5 +1,5 @@
-//! Finds the server's equivalent of a locally created node: an identical file, or a folder to merge with.
-//! Outbox stage: claimed → rewritten.
+//! Finds the server's equivalent of a locally created node: an identical file, or a folder to merge
+//! with. Outbox stage: claimed → rewritten.
 
 use super::local;
 use super::server_state::ServerState;
@@ -7,8 +7,8 @@ use crate::outbox::MirrorStore;
 use larder_core::{DAY_NS, Node, NodeId, NodeWithXattrs, QueuedEntry, Result, existing};
 use larder_store::catalog::{Location, OutboxStep, PAGE_SIZE, entries, paginate};
 
-/// A file counts as new if it was last changed within this time (one day) of its creation. Applications
-/// rename a new file as soon as it is complete.
+/// A file counts as new if it was last changed within this time (one day) of its creation.
+/// Applications rename a new file as soon as it is complete.
 const MAX_NEW_AGE_NS: i64 = DAY_NS;
 
 /// The node or name for which to search the outbox.
@@ -18,9 +18,9 @@ enum TouchedItem<'a> {
     Name(&'a Location),
 }
 
-/// Returns the server's folder at `at` if the new folder `created` can be merged into it. This requires that
-/// no name occurs in both folders, and that `created` has not been renamed, moved or removed since it was
-/// created.
+/// Returns the server's folder at `at` if the new folder `created` can be merged into it. This
+/// requires that no name occurs in both folders, and that `created` has not been renamed, moved or
+/// removed since it was created.
 pub(super) fn mergeable_folder(
     store: &MirrorStore,
     at: &Location,
@@ -48,8 +48,8 @@ pub(super) fn mergeable_folder(
         OutboxStep::Unlink { node, .. } | OutboxStep::Undelete { node, .. } => *node == id,
         _ => false,
     };
-    // If the server's folder is known locally, it was moved or deleted here, and the name now belongs to a
-    // different folder.
+    // If the server's folder is known locally, it was moved or deleted here, and the name now
+    // belongs to a different folder.
     if store.catalog().node(theirs.node.id).is_ok()
         || is_any_queued(store, TouchedItem::Name(at), None, moves_or_removes_folder)?
     {
@@ -63,8 +63,8 @@ pub(super) fn mergeable_folder(
     Ok(Some(theirs.clone()))
 }
 
-/// Returns true if the server's file at `at` is identical to `file`, and neither has any other local changes.
-/// Also applies to symlinks and special files.
+/// Returns true if the server's file at `at` is identical to `file`, and neither has any other
+/// local changes. Also applies to symlinks and special files.
 pub(super) fn is_same_file(
     store: &MirrorStore,
     at: &Location,
@@ -79,8 +79,8 @@ pub(super) fn is_same_file(
     let Some(server_id) = remote.identical_node_at(at, created, &file.xattrs) else {
         return Ok(false);
     };
-    // Another client may have moved the server's file to this name. If that file has pending local changes,
-    // the two files will not stay identical.
+    // Another client may have moved the server's file to this name. If that file has pending local
+    // changes, the two files will not stay identical.
     if store.pending_step_count(server_id, None)? > 0 {
         return Ok(false);
     }
@@ -96,9 +96,10 @@ pub(super) fn is_same_file(
     )?)
 }
 
-/// Returns true if the target of a rejected rename is an identical file on the server, and neither file has
-/// any other local changes. The renamed file must be new and have no other hard links, because share links
-/// and favorites refer to a file by id, and hard links must keep referring to the same file.
+/// Returns true if the target of a rejected rename is an identical file on the server, and neither
+/// file has any other local changes. The renamed file must be new and have no other hard links,
+/// because share links and favorites refer to a file by id, and hard links must keep referring to
+/// the same file.
 pub(super) fn is_rename_onto_identical(
     store: &MirrorStore,
     renamed: &OutboxStep,
@@ -121,7 +122,8 @@ pub(super) fn is_rename_onto_identical(
     let Some(server_id) = server_id else {
         return Ok(false);
     };
-    // One pending step on the server's file is allowed if it is the rename itself, replacing that file.
+    // One pending step on the server's file is allowed if it is the rename itself, replacing that
+    // file.
     let own_step_count = u32::from(over.as_ref().is_some_and(|over| over.0 == server_id));
     if !local::local_node(store.catalog(), *id)?.is_some_and(|file| is_new(&file))
         || store.pending_step_count(server_id, None)? > own_step_count
@@ -137,17 +139,17 @@ pub(super) fn is_rename_onto_identical(
     )?)
 }
 
-/// Returns true if an entry other than `rejected` will create the node on the server. The rejected entry may
-/// create the node too, but the server did not apply it.
+/// Returns true if an entry other than `rejected` will create the node on the server. The rejected
+/// entry may create the node too, but the server did not apply it.
 pub(super) fn is_created_later(store: &MirrorStore, id: NodeId, rejected: u64) -> Result<bool> {
     let creates =
         |step: &OutboxStep| matches!(step, OutboxStep::Create { node, .. } if node.node.id == id);
     is_any_queued(store, TouchedItem::Node(id), Some(rejected), creates)
 }
 
-/// Returns true if an entry other than `except` has a step matching `matches_step`, which must only match
-/// steps that touch the item. The caller's own step also touches the item, so a match requires at least two
-/// such steps.
+/// Returns true if an entry other than `except` has a step matching `matches_step`, which must only
+/// match steps that touch the item. The caller's own step also touches the item, so a match
+/// requires at least two such steps.
 fn is_any_queued(
     store: &MirrorStore,
     touching: TouchedItem<'_>,

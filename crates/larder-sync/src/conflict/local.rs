@@ -1,5 +1,5 @@
-//! Looks up nodes and names in the local catalog, and picks names for conflict copies. Outbox stage: claimed
-//! → rewritten.
+//! Looks up nodes and names in the local catalog, and picks names for conflict copies. Outbox
+//! stage: claimed → rewritten.
 
 use crate::mirror::none_if_gone;
 use larder_core::{Error, Name, Node, NodeId, NodeWithXattrs, Result, existing};
@@ -28,7 +28,8 @@ pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location
     {
         return Ok(location);
     }
-    // Older releases did not record the name. This is rare enough that searching the tree is acceptable.
+    // Older releases did not record the name. This is rare enough that searching the tree is
+    // acceptable.
     let mut folders = vec![NodeId::ROOT];
     while let Some(folder) = folders.pop() {
         for entry in entries(catalog, folder) {
@@ -42,8 +43,8 @@ pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location
     Ok((NodeId::ROOT, Name::new(node.id.to_string())?))
 }
 
-/// Returns an unused name of the form `name (label).ext`, in the same folder as a name that is taken. The
-/// label tells the user why the new name was needed.
+/// Returns an unused name of the form `name (label).ext`, in the same folder as a name that is
+/// taken. The label tells the user why the new name was needed.
 pub(super) fn unused_sibling_name(
     catalog: &dyn Catalog,
     (parent, name): &Location,
@@ -73,7 +74,8 @@ pub(super) fn local_entry(catalog: &dyn Catalog, at: &Location) -> Result<Option
     none_if_gone(catalog.lookup(at.0, &at.1))
 }
 
-/// Returns a node with as many of its extended attributes as fit in one step. The rewrite sends the rest.
+/// Returns a node with as many of its extended attributes as fit in one step. The rewrite sends the
+/// rest.
 pub(super) fn with_xattrs(catalog: &dyn Catalog, node: Node) -> Result<NodeWithXattrs> {
     let mut xattrs = Vec::new();
     let mut bytes = 0;
@@ -88,7 +90,8 @@ pub(super) fn with_xattrs(catalog: &dyn Catalog, node: Node) -> Result<NodeWithX
     Ok(NodeWithXattrs::new(node, xattrs))
 }
 
-/// Returns the path components of a folder, as far as its current or former ancestors are known locally.
+/// Returns the path components of a folder, as far as its current or former ancestors are known
+/// locally.
 pub(super) fn last_known_path(catalog: &dyn Catalog, folder: NodeId) -> Result<Vec<Name>> {
     let mut names = Vec::new();
     let mut current = folder;

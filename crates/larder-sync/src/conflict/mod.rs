@@ -1,13 +1,13 @@
-//! Conflict resolution: rewrites a change that the server rejected because another client got there first. No
-//! written data is lost. Outbox stage: claimed (taken for sending) → rewritten.
+//! Conflict resolution: rewrites a change that the server rejected because another client got there
+//! first. No written data is lost. Outbox stage: claimed (taken for sending) → rewritten.
 //!
-//! - `resolve` rewrites a rejected entry, and `rename` handles its renames. [`ConflictPolicy`] chooses
-//!   between two versions of a file, and `records` records conflicts for the user.
-//! - `relocate` finds a new location for a node whose intended location is unavailable, `local` picks a name
-//!   for it, and `equivalent` finds an equivalent node on the server. `server_state` holds the state that the
-//!   server returned with the rejection.
-//! - `recover` moves nodes that have no valid location into a recovery folder, and `restored_server` finds the
-//!   files that belong there because the server has lost them.
+//! - `resolve` rewrites a rejected entry, and `rename` handles its renames. [`ConflictPolicy`]
+//!   chooses between two versions of a file, and `records` records conflicts for the user.
+//! - `relocate` finds a new location for a node whose intended location is unavailable, `local`
+//!   picks a name for it, and `equivalent` finds an equivalent node on the server. `server_state`
+//!   holds the state that the server returned with the rejection.
+//! - `recover` moves nodes that have no valid location into a recovery folder, and
+//!   `restored_server` finds the files that belong there because the server has lost them.
 //! - `settle` applies the user's decision to a conflict in which both sides were kept.
 //!
 //! See `docs/design/sync.md`.

@@ -1,6 +1,6 @@
-//! Conflict records, which tell the user about conflicts. A record is written in the same commit that
-//! rewrites the rejected entry, and is deleted by `settle`. Mounts write these records too, so their format
-//! is defined in `larder_drive::conflict`.
+//! Conflict records, which tell the user about conflicts. A record is written in the same commit
+//! that rewrites the rejected entry, and is deleted by `settle`. Mounts write these records too, so
+//! their format is defined in `larder_drive::conflict`.
 
 use super::local;
 use crate::mirror::Mirror;
@@ -9,10 +9,11 @@ use larder_drive::conflict::Conflict;
 use larder_store::catalog::{Catalog, Op, RawTable, records};
 use std::collections::HashSet;
 
-/// Maximum number of conflict records. Further conflicts are visible only through the names of their conflict
-/// copies.
+/// Maximum number of conflict records. Further conflicts are visible only through the names of
+/// their conflict copies.
 const MAX_RECORDS: usize = 10_000;
-/// Once the limit is reached, records for deleted nodes are pruned once per this many new conflicts.
+/// Once the limit is reached, records for deleted nodes are pruned once per this many new
+/// conflicts.
 const PRUNE_INTERVAL: usize = 1000;
 
 impl Mirror {
@@ -28,9 +29,9 @@ impl Mirror {
             .collect()
     }
 
-    /// Returns the operations that record `conflict`. If there are too many records, the operations also
-    /// prune records where one side no longer exists. If there are still too many, the conflict is not
-    /// recorded.
+    /// Returns the operations that record `conflict`. If there are too many records, the operations
+    /// also prune records where one side no longer exists. If there are still too many, the
+    /// conflict is not recorded.
     pub(super) fn record_conflict_ops(&self, conflict: &Conflict) -> Result<Vec<Op>> {
         // A conflict copy that gets yet another name keeps its record.
         let key = conflict.ours.0.to_be_bytes();
@@ -38,7 +39,8 @@ impl Mirror {
             return Ok(Vec::new());
         }
         let mut cached_count = self.conflict_count.lock();
-        // The count is cached, because many files may be in conflict at once and counting reads every record.
+        // The count is cached, because many files may be in conflict at once and counting reads
+        // every record.
         let count = cached_count.map_or_else(|| self.conflict_keys().map(|keys| keys.len()), Ok)?;
         let mut ops = Vec::new();
         if count >= MAX_RECORDS && count.is_multiple_of(PRUNE_INTERVAL) {

@@ -1,6 +1,6 @@
-//! The last resort for changes that the server will not accept anywhere else. They go into a top-level
-//! recovery folder, named after the device and the date, where nodes keep their old paths. Outbox stage:
-//! claimed → rewritten.
+//! The last resort for changes that the server will not accept anywhere else. They go into a
+//! top-level recovery folder, named after the device and the date, where nodes keep their old
+//! paths. Outbox stage: claimed → rewritten.
 
 use super::local;
 use super::resolve::ResolveOptions;
@@ -17,8 +17,8 @@ use larder_store::catalog::{DirEntry, Location, NewNode, Op, OutboxStep};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
 
-/// Maximum number of ancestor folders to recreate under the recovery folder. If the old path is deeper, the
-/// folders nearest to the recovered node are kept.
+/// Maximum number of ancestor folders to recreate under the recovery folder. If the old path is
+/// deeper, the folders nearest to the recovered node are kept.
 const MAX_PATH_DEPTH: usize = 64;
 
 /// A rewritten entry that creates its nodes in the recovery folder.
@@ -34,8 +34,8 @@ struct Recovery {
 }
 
 impl Mirror {
-    /// Rewrites an entry to create its nodes under the folder `options.recovery_folder`, and redirects later
-    /// entries there. Returns `None` if the entry was already recovered.
+    /// Rewrites an entry to create its nodes under the folder `options.recovery_folder`, and
+    /// redirects later entries there. Returns `None` if the entry was already recovered.
     pub(super) fn recover(
         &self,
         entry: &QueuedEntry,
@@ -43,8 +43,8 @@ impl Mirror {
         options: &ResolveOptions<'_>,
     ) -> Result<Option<Rewrite>> {
         let mut recovery = Recovery::new(Name::new(options.recovery_folder)?);
-        // If the server uses a new node's id for a different node, the new node needs a fresh id wherever it
-        // is located.
+        // If the server uses a new node's id for a different node, the new node needs a fresh id
+        // wherever it is located.
         let is_id_taken = |node: &Node| remote.exists(node.id) && !remote.is_same_node(node);
         let has_taken_ids = entry
             .steps
@@ -146,9 +146,9 @@ impl Mirror {
         }))
     }
 
-    /// Builds the rewrite, to be passed to [`Mirror::rewrite`], for an entry whose content this device has
-    /// partly lost. `entry` holds the surviving content, which goes to the recovery folder. The file itself
-    /// reverts to the server's content.
+    /// Builds the rewrite, to be passed to [`Mirror::rewrite`], for an entry whose content this
+    /// device has partly lost. `entry` holds the surviving content, which goes to the recovery
+    /// folder. The file itself reverts to the server's content.
     pub fn recover_salvaged(
         &self,
         entry: &QueuedEntry,
@@ -159,8 +159,8 @@ impl Mirror {
         Ok(rewrite.unwrap_or_else(|| Rewrite::new(entry, entry.steps.clone())))
     }
 
-    /// Copies `files`, which are in `folder`, to the same path under `recovery_folder`, and returns the number
-    /// of new copies. A file is skipped if its copy is already among the `unsent` nodes.
+    /// Copies `files`, which are in `folder`, to the same path under `recovery_folder`, and returns
+    /// the number of new copies. A file is skipped if its copy is already among the `unsent` nodes.
     pub(super) fn recover_copies(
         &self,
         folder: NodeId,
@@ -226,12 +226,14 @@ impl Mirror {
         Ok(recovery.conflicts.len())
     }
 
-    /// Returns the number of files and folders moved to the recovery folder since the mirror was opened.
+    /// Returns the number of files and folders moved to the recovery folder since the mirror was
+    /// opened.
     pub fn recovered_count(&self) -> u64 {
         self.recovered_total.load(Ordering::Relaxed)
     }
 
-    /// Returns the local path of the node that an entry writes, or else of the node in its first step.
+    /// Returns the local path of the node that an entry writes, or else of the node in its first
+    /// step.
     pub fn entry_path(&self, entry: &QueuedEntry) -> Result<Option<String>> {
         let is_written = |step: &&OutboxStep| {
             matches!(step, OutboxStep::Create { .. } | OutboxStep::Content { .. })
@@ -296,8 +298,9 @@ impl Mirror {
         Ok(())
     }
 
-    /// Recreates a folder next to the old one under a new id, because the server uses the old id for a
-    /// different node. The folder's contents move to the new folder, both locally and in later entries.
+    /// Recreates a folder next to the old one under a new id, because the server uses the old id
+    /// for a different node. The folder's contents move to the new folder, both locally and in
+    /// later entries.
     fn renumber_folder(
         &self,
         created: &Node,
@@ -310,8 +313,8 @@ impl Mirror {
             to = local::unused_sibling_name(self.local(), &to, options.label)?;
         }
         let id = self.allocate_id()?;
-        // Use the folder's current attributes, because later attribute changes refer to the old id and are
-        // dropped.
+        // Use the folder's current attributes, because later attribute changes refer to the old id
+        // and are dropped.
         let node = local::local_node(self.local(), created.id)?
             .filter(Node::is_folder)
             .unwrap_or_else(|| created.clone());
@@ -321,8 +324,8 @@ impl Mirror {
         Ok(id)
     }
 
-    /// Recreates, under the recovery folder, a folder that the server does not have. Its contents move there,
-    /// both locally and in later entries.
+    /// Recreates, under the recovery folder, a folder that the server does not have. Its contents
+    /// move there, both locally and in later entries.
     fn recover_folder(
         &self,
         original: NodeWithXattrs,
@@ -331,8 +334,8 @@ impl Mirror {
         recovery: &mut Recovery,
     ) -> Result<NodeId> {
         let old_id = original.node.id;
-        // If the server has this folder, its contents must stay in it. A different node that merely has the
-        // same id does not count.
+        // If the server has this folder, its contents must stay in it. A different node that merely
+        // has the same id does not count.
         let is_gone = !remote.exists(old_id) || !remote.is_same_node(&original.node);
         let mut names = local::last_known_path(self.local(), at.0)?;
         names.push(at.1.clone());
@@ -369,8 +372,9 @@ impl Mirror {
         Ok(id)
     }
 
-    /// Returns the folder with this path below the recovery folder, and creates missing folders on the way.
-    /// A new folder gets the owner and mode of the folder that it stands for, or else of its parent.
+    /// Returns the folder with this path below the recovery folder, and creates missing folders on
+    /// the way. A new folder gets the owner and mode of the folder that it stands for, or else of
+    /// its parent.
     fn ensure_folder(&self, names: &[Name], recovery: &mut Recovery) -> Result<NodeId> {
         let recovery_folder = recovery.recovery_folder.clone();
         let names = names
@@ -412,8 +416,8 @@ impl Mirror {
         Ok(parent)
     }
 
-    /// Returns true if a name lies below `recovery_folder`, given the local tree and the nodes that `steps`
-    /// create.
+    /// Returns true if a name lies below `recovery_folder`, given the local tree and the nodes that
+    /// `steps` create.
     fn is_below(
         &self,
         at: &Location,
@@ -502,7 +506,8 @@ impl Recovery {
             ..original.node
         };
         self.used_names.insert(at.clone(), id);
-        // Omit extended attributes. The server may reject one, and that must not hold up the content.
+        // Omit extended attributes. The server may reject one, and that must not hold up the
+        // content.
         if let Some((_, acl)) = original.xattrs.iter().find(|(name, _)| name == acl::ACCESS) {
             node.mode =
                 Acl::decode(acl).map_or(node.mode & 0o700, |acl| acl.mode_for_copy(node.mode));
@@ -559,7 +564,8 @@ fn placeholder(id: NodeId) -> Node {
     }
 }
 
-/// Returns an empty folder with the owner and mode of `original`, except that the owner can always change it.
+/// Returns an empty folder with the owner and mode of `original`, except that the owner can always
+/// change it.
 fn folder_like(original: &Node, id: NodeId) -> Node {
     let Node { uid, gid, mode, .. } = *original;
     Node {

@@ -1,6 +1,6 @@
-//! Finds a location on the server for a node whose own location is unavailable. If its parent folders were
-//! deleted, they are restored. If another node took its name, it gets a new name in the same folder. Outbox
-//! stage: claimed → rewritten.
+//! Finds a location on the server for a node whose own location is unavailable. If its parent
+//! folders were deleted, they are restored. If another node took its name, it gets a new name in
+//! the same folder. Outbox stage: claimed → rewritten.
 
 use super::local;
 use super::resolve::Replacement;
@@ -9,13 +9,14 @@ use larder_core::{Node, NodeId, Result};
 use larder_drive::conflict::ConflictSubject;
 use larder_store::catalog::{Location, OutboxStep};
 
-/// Maximum number of nested folders that one entry restores. Deeper nodes go to the recovery folder.
+/// Maximum number of nested folders that one entry restores. Deeper nodes go to the recovery
+/// folder.
 const MAX_RESTORED_DEPTH: usize = 100;
 
 impl Replacement<'_> {
-    /// Returns the location for a node that belongs at `at`: either `at` itself, or a new name next to the
-    /// node that occupies it. Restores the parent folder if it was deleted, and returns `None` if that folder
-    /// is unknown locally.
+    /// Returns the location for a node that belongs at `at`: either `at` itself, or a new name next
+    /// to the node that occupies it. Restores the parent folder if it was deleted, and returns
+    /// `None` if that folder is unknown locally.
     pub(super) fn find_location(
         &mut self,
         node: NodeId,
@@ -34,8 +35,8 @@ impl Replacement<'_> {
         Ok(Some(to))
     }
 
-    /// Restores a folder and any ancestors that may have been deleted, topmost first. Restoring an existing
-    /// folder is a no-op. Returns false if one of the folders is unknown locally.
+    /// Restores a folder and any ancestors that may have been deleted, topmost first. Restoring an
+    /// existing folder is a no-op. Returns false if one of the folders is unknown locally.
     fn restore_folders(&mut self, folder: NodeId, remote: &mut ServerState) -> Result<bool> {
         let mut chain = Vec::new();
         let mut current = folder;

@@ -1,9 +1,9 @@
-//! Resolves a rename that was rejected because another client took the new name or changed the file being
-//! replaced. Outbox stage: claimed → rewritten.
+//! Resolves a rename that was rejected because another client took the new name or changed the file
+//! being replaced. Outbox stage: claimed → rewritten.
 //!
-//! Many applications create a file under a temporary name and then rename it. The outbox normally collapses
-//! this into a single create, but not if the server may already have the temporary name, or if the file
-//! replaces another file. Identical files therefore have to be detected here too.
+//! Many applications create a file under a temporary name and then rename it. The outbox normally
+//! collapses this into a single create, but not if the server may already have the temporary name,
+//! or if the file replaces another file. Identical files therefore have to be detected here too.
 
 use super::equivalent;
 use super::resolve::Replacement;
@@ -12,7 +12,8 @@ use larder_core::{ManifestRoot, Node, NodeId, Result};
 use larder_store::catalog::{OutboxStep, Removal};
 
 impl Replacement<'_> {
-    /// Resolves an [`OutboxStep::Rename`]. Drops it if the server no longer has the node under its old name.
+    /// Resolves an [`OutboxStep::Rename`]. Drops it if the server no longer has the node under its
+    /// old name.
     pub(super) fn resolve_rename(
         &mut self,
         step: &OutboxStep,
@@ -47,8 +48,8 @@ impl Replacement<'_> {
         let parent_exists = remote.exists(to.0);
         match over {
             None if occupant.is_none() && parent_exists => {
-                // The name is free, so the move itself must be impossible, such as moving a folder into
-                // itself.
+                // The name is free, so the move itself must be impossible, such as moving a folder
+                // into itself.
             }
             Some(over) if is_expected(over) && remote.nodes.get(&over.0).is_some_and(is_file) => {}
             Some(_) if occupant.is_none() && parent_exists => {

@@ -1,16 +1,17 @@
-//! Rewrites an entry that the server rejected because another client got there first. Outbox stage: claimed →
-//! rewritten.
+//! Rewrites an entry that the server rejected because another client got there first. Outbox stage:
+//! claimed → rewritten.
 //!
 //! No written data is lost:
 //!
-//! - If both sides changed a file, the losing content is kept as a conflict copy or in the history, depending
-//!   on the [`ConflictPolicy`].
+//! - If both sides changed a file, the losing content is kept as a conflict copy or in the history,
+//!   depending on the [`ConflictPolicy`].
 //! - If both sides used the same name, the local node is renamed.
-//! - A node deleted on the server is restored, along with its folders, if it got new content or another hard
-//!   link locally.
-//! - If the local change was only a deletion, a move or an attribute change, the server's state wins.
-//! - Everything else goes to a top-level recovery folder ([`Mirror::recover`]), so that no entry is rejected
-//!   forever.
+//! - A node deleted on the server is restored, along with its folders, if it got new content or
+//!   another hard link locally.
+//! - If the local change was only a deletion, a move or an attribute change, the server's state
+//!   wins.
+//! - Everything else goes to a top-level recovery folder ([`Mirror::recover`]), so that no entry is
+//!   rejected forever.
 
 use super::server_state::ServerState;
 use super::{equivalent, local};
@@ -47,10 +48,11 @@ pub struct ResolveOptions<'a> {
 pub enum RetryStage {
     /// Keep retrying: the server may accept it later.
     Retry,
-    /// Stop retrying: drop the steps that write no content, and put the others into the recovery folder.
+    /// Stop retrying: drop the steps that write no content, and put the others into the recovery
+    /// folder.
     GiveUp,
-    /// The entry keeps being rejected even after rewrites. Move it to the recovery folder, whether or not
-    /// another rewrite is possible.
+    /// The entry keeps being rejected even after rewrites. Move it to the recovery folder, whether
+    /// or not another rewrite is possible.
     Recover,
 }
 
@@ -97,8 +99,8 @@ impl From<LocalContent> for OutboxStep {
 }
 
 impl Mirror {
-    /// Returns the rewrite of a rejected entry, to be passed to [`Mirror::rewrite`]. Returns `None` if the
-    /// entry may succeed later as it is.
+    /// Returns the rewrite of a rejected entry, to be passed to [`Mirror::rewrite`]. Returns `None`
+    /// if the entry may succeed later as it is.
     pub fn resolve(
         &self,
         entry: &QueuedEntry,
@@ -177,8 +179,8 @@ impl Mirror {
         }))
     }
 
-    /// Rewrites an entry that refers to a chunk that neither side has, by dropping the steps that restore the
-    /// server's winning content. Returns `None` if the entry has no such steps.
+    /// Rewrites an entry that refers to a chunk that neither side has, by dropping the steps that
+    /// restore the server's winning content. Returns `None` if the entry has no such steps.
     pub fn without_server_content(&self, entry: &QueuedEntry) -> Option<Rewrite> {
         let was_on_server = |id: NodeId, content: &ManifestRoot| {
             entry.steps.iter().any(|step| match step {
@@ -209,8 +211,8 @@ impl Mirror {
         has_dropped_steps.then(|| Rewrite::new(entry, steps))
     }
 
-    /// Returns true if the entry depends on an earlier change of this device that the server has not
-    /// received. Then there is no conflict, and the entry must wait unchanged.
+    /// Returns true if the entry depends on an earlier change of this device that the server has
+    /// not received. Then there is no conflict, and the entry must wait unchanged.
     pub(crate) fn is_blocked(&self, entry: &QueuedEntry) -> Result<bool> {
         // Usually the entry is the first in the outbox.
         let mut waiting = DeferredEntries::default();
@@ -231,9 +233,9 @@ impl Mirror {
 
     /// Converts between undelete and create steps after a failure.
     ///
-    /// An undelete that failed because the server has purged the node becomes a create. Nodes are converted
-    /// one at a time, deepest first, because the deepest are purged first. Conversely, a create that failed
-    /// because the server still has the deleted node becomes an undelete.
+    /// An undelete that failed because the server has purged the node becomes a create. Nodes are
+    /// converted one at a time, deepest first, because the deepest are purged first. Conversely, a
+    /// create that failed because the server still has the deleted node becomes an undelete.
     fn create_or_undelete(
         &self,
         steps: &mut Vec<OutboxStep>,
@@ -297,12 +299,13 @@ impl Mirror {
         };
         let mut written = HashSet::new();
         for mut step in steps {
-            // A second content step for the same file was added by an earlier resolution, to restore the
-            // server's content. Skip it, because that content may be stale by now.
+            // A second content step for the same file was added by an earlier resolution, to
+            // restore the server's content. Skip it, because that content may be stale by now.
             if matches!(&step, OutboxStep::Content { node, .. } if !written.insert(*node)) {
                 continue;
             }
-            // The remaining steps may have conflicts of their own, which the next response will show.
+            // The remaining steps may have conflicts of their own, which the next response will
+            // show.
             if replacement.moved.is_some() || replacement.redirected.is_some() {
                 replacement.steps.push(step);
                 continue;
@@ -388,8 +391,8 @@ impl Mirror {
                     .steps
                     .extend(at.map(|at| OutboxStep::Link { node, at }));
             }
-            // Another client deleted the file without knowing about this link, so restore the file under this
-            // name.
+            // Another client deleted the file without knowing about this link, so restore the file
+            // under this name.
             OutboxStep::Link { node, at } if !remote.exists(node) => {
                 self.resolve_step(OutboxStep::Undelete { node, to: at }, remote, replacement)?;
             }
@@ -424,9 +427,9 @@ impl Mirror {
         Ok(())
     }
 
-    /// Resolves a content change. Depending on the server's state, this restores the file, does nothing
-    /// because the content is identical, picks a winner and keeps the loser as a version, or creates a
-    /// conflict copy.
+    /// Resolves a content change. Depending on the server's state, this restores the file, does
+    /// nothing because the content is identical, picks a winner and keeps the loser as a version,
+    /// or creates a conflict copy.
     fn resolve_content(
         &self,
         written: LocalContent,
@@ -498,8 +501,9 @@ impl Mirror {
         Ok(())
     }
 
-    /// Creates a conflict copy next to the server's file. The copy goes into the folder that contains the
-    /// file on the server, because the server may not have the file's local parent folder yet.
+    /// Creates a conflict copy next to the server's file. The copy goes into the folder that
+    /// contains the file on the server, because the server may not have the file's local parent
+    /// folder yet.
     fn create_conflict_copy(
         &self,
         written: LocalContent,

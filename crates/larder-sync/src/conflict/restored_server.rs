@@ -1,9 +1,10 @@
-//! Saves cached files that a server has lost because it was restored from a backup. Outbox stage: start →
-//! open.
+//! Saves cached files that a server has lost because it was restored from a backup. Outbox stage:
+//! start → open.
 //!
-//! The mirror is about to return to the server's older state, and its cache may hold the last copy of newer
-//! files. Every cached file that the server lacks is therefore copied to the recovery folder first. A copy
-//! shares the chunks of its original, and the outbox protects those chunks until they are uploaded.
+//! The mirror is about to return to the server's older state, and its cache may hold the last copy
+//! of newer files. Every cached file that the server lacks is therefore copied to the recovery
+//! folder first. A copy shares the chunks of its original, and the outbox protects those chunks
+//! until they are uploaded.
 //!
 //! See `docs/decisions/0770-recover-cached-files-after-a-restore.md`.
 
@@ -16,11 +17,12 @@ use larder_store::Lease;
 use larder_store::catalog::{DirEntry, HostedContent, OutboxStep, PAGE_SIZE};
 use std::collections::{HashMap, HashSet};
 
-/// The number of cached files that are compared with the server together. Each may be in a different folder.
+/// The number of cached files that are compared with the server together. Each may be in a
+/// different folder.
 const BATCH_FILES: usize = MAX_TREE_FOLDERS;
 
-/// Copies the cached files that the server lacks to the recovery folder. If the call is interrupted, repeating
-/// it copies only the remaining files.
+/// Copies the cached files that the server lacks to the recovery folder. If the call is
+/// interrupted, repeating it copies only the remaining files.
 ///
 /// # Errors
 /// Any error from the server or the store.
@@ -135,8 +137,8 @@ impl Scan<'_> {
 
     /// Recovers the files in the batch that the server has lost.
     ///
-    /// A partly cached file is recovered if the server has the rest, as it does when this device has appended
-    /// to an older file without reading it.
+    /// A partly cached file is recovered if the server has the rest, as it does when this device
+    /// has appended to an older file without reading it.
     fn recover_batch(&mut self) -> Result<()> {
         let SyncDeps { mirror, drive, .. } = self.deps;
         let mut batch = std::mem::take(&mut self.batch);
@@ -171,7 +173,8 @@ impl Scan<'_> {
                 let target = self.recovery_folder.clone();
                 self.recovered +=
                     mirror.recover_copies(folder, &complete, target, &self.unsent, drive.now())?;
-                // Record the new copies, so that a second search of this folder does not duplicate them.
+                // Record the new copies, so that a second search of this folder does not duplicate
+                // them.
                 self.read_outbox()?;
             }
         }
@@ -200,8 +203,8 @@ impl Scan<'_> {
         }
     }
 
-    /// Returns true if the cache holds any of a file's content. Files that this device publishes do not
-    /// count, because they are published again from their originals.
+    /// Returns true if the cache holds any of a file's content. Files that this device publishes do
+    /// not count, because they are published again from their originals.
     fn is_cached(&self, node: &Node) -> Result<bool> {
         let Some(root) = node.manifest_root().filter(|_| !node.draft) else {
             return Ok(false);
@@ -211,8 +214,9 @@ impl Scan<'_> {
             && HostedContent::read(self.deps.mirror.local(), root)?.is_none())
     }
 
-    /// Removes the files whose content the server lists in the same folder. A folder that is damaged on the
-    /// server counts as empty, so that its files are saved and the search can continue.
+    /// Removes the files whose content the server lists in the same folder. A folder that is
+    /// damaged on the server counts as empty, so that its files are saved and the search can
+    /// continue.
     fn drop_files_on_server(&self, batch: &mut [CachedFiles]) -> Result<()> {
         let (mut first_pages, later_pages): (Vec<_>, Vec<_>) =
             batch.iter_mut().partition(|cached| cached.after.is_none());
@@ -259,7 +263,8 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Fetches the page of names that follow `after`. Returns `None` if `folder` is missing or damaged.
+    /// Fetches the page of names that follow `after`. Returns `None` if `folder` is missing or
+    /// damaged.
     fn fetch_page(&self, folder: NodeId, after: Option<&Name>) -> Result<Option<FolderPage>> {
         match self.deps.mirror.fetch_page(folder, after) {
             Err(error) if error.kind() == ErrorKind::Corrupt => Ok(None),
@@ -267,7 +272,8 @@ impl Scan<'_> {
         }
     }
 
-    /// Returns the chunks of a file that are not cached, and adds all of the file's chunks to `lease`.
+    /// Returns the chunks of a file that are not cached, and adds all of the file's chunks to
+    /// `lease`.
     fn uncached_chunks(&self, node: &Node, lease: &Lease) -> Result<Vec<ChunkId>> {
         let Some(root) = node.manifest_root() else {
             return Ok(Vec::new());

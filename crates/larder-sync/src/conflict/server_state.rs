@@ -1,6 +1,6 @@
-//! The server's state of everything that a rejected entry touches. A node missing from this state counts as
-//! deleted, so `resolve` adds the nodes that earlier steps of the entry create. Used to rewrite a claimed
-//! entry after the server rejects it.
+//! The server's state of everything that a rejected entry touches. A node missing from this state
+//! counts as deleted, so `resolve` adds the nodes that earlier steps of the entry create. Used to
+//! rewrite a claimed entry after the server rejects it.
 
 use larder_core::{ManifestRoot, Node, NodeId, NodeWithXattrs};
 use larder_device_proto::RemoteChange;
@@ -61,7 +61,8 @@ impl ServerState {
         self.nodes.get(&id).is_some_and(Option::is_some)
     }
 
-    /// Returns true if the server already has `created`: a node with the same id, kind and creation time.
+    /// Returns true if the server already has `created`: a node with the same id, kind and creation
+    /// time.
     pub(super) fn is_same_node(&self, created: &Node) -> bool {
         let server_node = self.nodes.get(&created.id).and_then(Option::as_ref);
         server_node.is_some_and(|server_node| {
@@ -73,15 +74,16 @@ impl ServerState {
         self.names.get(location).copied().flatten()
     }
 
-    /// Returns the extended attributes of the server's node, which are empty unless the node arrived in a
-    /// `RemoteChange::Name`.
+    /// Returns the extended attributes of the server's node, which are empty unless the node
+    /// arrived in a `RemoteChange::Name`.
     pub(super) fn xattrs_of(&self, id: NodeId) -> &[(Vec<u8>, Vec<u8>)] {
         self.xattrs.get(&id).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Returns the server's node at `location` if it has the same kind, content and mode as `created`, and
-    /// has all of `xattrs`. A node that lacks one of them is not identical, because attributes that were set
-    /// locally, or inherited from the folder's default ACL, must still reach the server.
+    /// Returns the server's node at `location` if it has the same kind, content and mode as
+    /// `created`, and has all of `xattrs`. A node that lacks one of them is not identical, because
+    /// attributes that were set locally, or inherited from the folder's default ACL, must still
+    /// reach the server.
     pub(super) fn identical_node_at(
         &self,
         location: &Location,

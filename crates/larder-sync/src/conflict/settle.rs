@@ -1,5 +1,5 @@
-//! Applies the user's decision to a conflict, on behalf of `larder conflicts`. The result is an ordinary
-//! local change, which the outbox sends to the server. Outbox stage: start → open.
+//! Applies the user's decision to a conflict, on behalf of `larder conflicts`. The result is an
+//! ordinary local change, which the outbox sends to the server. Outbox stage: start → open.
 
 use super::records::recorded_conflicts;
 use larder_core::{DrivePath, Error, ErrorKind, NodeContent, NodeId, Result};
@@ -33,8 +33,8 @@ pub struct ConflictPaths {
 }
 
 impl ConflictPaths {
-    /// Looks up the paths of both sides of `conflict`. Returns `None` if one side has been deleted since the
-    /// conflict was recorded.
+    /// Looks up the paths of both sides of `conflict`. Returns `None` if one side has been deleted
+    /// since the conflict was recorded.
     fn find(drive: &Drive, conflict: Conflict) -> Option<Self> {
         let path = |id: NodeId| drive.path_of(id).ok();
         let theirs = path(conflict.theirs)?;
@@ -63,8 +63,9 @@ pub fn conflicts_below(drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPa
 /// Resolves the conflict that has `path` as one of its sides, on behalf of `actor`.
 ///
 /// # Errors
-/// `NotFound` if there is no such conflict. `Invalid` if `path` has several conflict copies. `Unsupported` if
-/// a side is not a file, unless both are kept. Errors from the commit are passed through.
+/// `NotFound` if there is no such conflict. `Invalid` if `path` has several conflict copies.
+/// `Unsupported` if a side is not a file, unless both are kept. Errors from the commit are passed
+/// through.
 pub fn resolve_conflict(
     drive: &Drive,
     actor: &Actor,
@@ -96,8 +97,8 @@ pub fn resolve_conflict(
     Ok(paths)
 }
 
-/// Builds the commit that resolves a conflict. The discarded side remains in the history, as a version or a
-/// deleted file, so `larder restore` can recover it.
+/// Builds the commit that resolves a conflict. The discarded side remains in the history, as a
+/// version or a deleted file, so `larder restore` can recover it.
 fn resolution_commit(
     drive: &Drive,
     paths: &ConflictPaths,

@@ -1,8 +1,8 @@
-//! Preserves both versions of a conflicting file, and records the conflict in a small file until the user
-//! resolves it.
+//! Preserves both versions of a conflicting file, and records the conflict in a small file until
+//! the user resolves it.
 //!
-//! `larder_policy::folder_sync` decides which version keeps the path. The other version becomes a conflict
-//! copy, a file in the trash, or a version in the server's history.
+//! `larder_policy::folder_sync` decides which version keeps the path. The other version becomes a
+//! conflict copy, a file in the trash, or a version in the server's history.
 
 use super::journal::JournalRecord;
 use super::root::{LocalRoot, MARKER_FILE, TRASH};
@@ -36,8 +36,8 @@ const LISTING_TTL_NS: i64 = 30 * DAY_NS;
 pub struct FolderConflict {
     /// The path of the file, with `%` and any byte that is not valid UTF-8 escaped as `%XX`.
     pub path: String,
-    /// The path of the losing content within the folder, escaped in the same way. Empty if that content is in
-    /// the server's history.
+    /// The path of the losing content within the folder, escaped in the same way. Empty if that
+    /// content is in the server's history.
     pub copy: String,
     /// When the conflict was found.
     #[serde(rename = "at")]
@@ -64,8 +64,9 @@ impl FolderConflict {
         [&self.path, &self.copy].map(|text| unescape_bytes(text).unwrap_or_default())
     }
 
-    /// Replaces the file in `folder` with its conflict copy. The previous content moves to the trash
-    /// subfolder named `run`. The replacement is atomic if the file system can exchange names.
+    /// Replaces the file in `folder` with its conflict copy. The previous content moves to the
+    /// trash subfolder named `run`. The replacement is atomic if the file system can exchange
+    /// names.
     ///
     /// # Errors
     /// `NotFound` if either file is missing or was modified concurrently, or any local I/O error.
@@ -76,10 +77,12 @@ impl FolderConflict {
             let target = root.entry(&path)?;
             let copy = root.entry(&copy)?;
             let expected = target.stat()?.change_token;
-            // The copy may itself be in the trash, under the name that the file would normally get there.
+            // The copy may itself be in the trash, under the name that the file would normally get
+            // there.
             let old = root.trash_entry(&path)?;
             copy.replace(&target, &old, &expected).inspect_err(|_| {
-                // After a concurrent change, the copy is left under the trash name, so move it back.
+                // After a concurrent change, the copy is left under the trash name, so move it
+                // back.
                 if copy.stat().is_err() {
                     let _ = old.rename(&copy);
                 }
@@ -88,7 +91,8 @@ impl FolderConflict {
         replace().map_err(|e| LocalRoot::io_error(&path, e))
     }
 
-    /// Moves the conflict copy to the trash subfolder named `run`, unless it is already in the trash.
+    /// Moves the conflict copy to the trash subfolder named `run`, unless it is already in the
+    /// trash.
     pub fn discard_copy(&self, folder: &Path, run: String) -> Result<()> {
         let [_, copy] = self.paths();
         if is_below(&copy, TRASH.as_bytes()) {
@@ -101,8 +105,8 @@ impl FolderConflict {
         discarded.map_err(|e| LocalRoot::io_error(&copy, e))
     }
 
-    /// Durably saves the conflict record in `folder`, which is the [`CONFLICTS_DIR`] in the synced folder's
-    /// data directory.
+    /// Durably saves the conflict record in `folder`, which is the [`CONFLICTS_DIR`] in the synced
+    /// folder's data directory.
     pub(super) fn save(&self, folder: &Path) -> Result<()> {
         let json = serde_json::to_vec(self).expect("plain values always serialize");
         let disk = Disk::new(folder.to_owned(), None);
@@ -124,10 +128,11 @@ impl FolderConflict {
     }
 }
 
-/// Returns the conflicts of the local `folder`, sorted by path. `data` is the data directory that holds the
-/// folder's sync state.
+/// Returns the conflicts of the local `folder`, sorted by path. `data` is the data directory that
+/// holds the folder's sync state.
 ///
-/// Records are deleted once either version has been removed, except while the folder itself is unavailable.
+/// Records are deleted once either version has been removed, except while the folder itself is
+/// unavailable.
 pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<FolderConflict> {
     // If the disk is not mounted, every file appears to be missing.
     let has_marker = folder.join(MARKER_FILE).exists();
@@ -164,8 +169,8 @@ pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<Folde
     conflicts
 }
 
-/// Appends a number to the name of a conflict copy. If the result is too long, the part before the label is
-/// truncated.
+/// Appends a number to the name of a conflict copy. If the result is too long, the part before the
+/// label is truncated.
 fn numbered_copy_path(path: &[u8], number: u32) -> TreePath {
     let name = name(path);
     let suffix = format!(" {number}");
@@ -213,8 +218,8 @@ impl Round<'_> {
         FolderConflict::new(&path, &copy, (self.now)()).save(self.conflicts_dir)
     }
 
-    /// Returns an unused path for a conflict copy, preferring `to`. Unlike a file's conflict copy, a folder's
-    /// is not named after its content, so an earlier copy may already have that name.
+    /// Returns an unused path for a conflict copy, preferring `to`. Unlike a file's conflict copy,
+    /// a folder's is not named after its content, so an earlier copy may already have that name.
     fn unused_copy_path(&self, row: &Row, to: &TreePath) -> TreePath {
         if !row.content(Side::Local).is_some_and(ItemContent::is_folder) {
             return to.clone();
@@ -247,15 +252,15 @@ impl Round<'_> {
             }
             _ => JournalRecord::Forgotten(path.clone()),
         };
-        // A previous item with the copy's name is gone locally, and this run may delete it on the server. If
-        // the run is then interrupted, the next run must not mistake the copy for that item and delete it
-        // too.
+        // A previous item with the copy's name is gone locally, and this run may delete it on the
+        // server. If the run is then interrupted, the next run must not mistake the copy for that
+        // item and delete it too.
         let replaced = self
             .rows
             .range(below(to))
             .chain(self.rows.get_key_value(to));
-        // If the server's file is about to replace a local folder, forget the folder's contents now. Once a
-        // file occupies the path, no scan would notice that they are gone.
+        // If the server's file is about to replace a local folder, forget the folder's contents
+        // now. Once a file occupies the path, no scan would notice that they are gone.
         let is_file = !row
             .content(Side::Remote)
             .is_some_and(ItemContent::is_folder);
@@ -275,8 +280,8 @@ impl Round<'_> {
                 self.create_new(to, |copy| source.rename(copy)),
                 row.content(Side::Local),
             ) {
-                // The name contains the content hash, so an interrupted run must already have made an
-                // identical copy.
+                // The name contains the content hash, so an interrupted run must already have made
+                // an identical copy.
                 (Err(e), Some(ItemContent::File(_) | ItemContent::Symlink(_)))
                     if e.kind() == ErrorKind::Exists =>
                 {

@@ -1,6 +1,6 @@
-//! Reads local files, compares them with the server's versions, and uploads their chunks. A file that changes
-//! while being read is skipped and read again in a later round. Once the chunks are on the server, `send`
-//! commits the files.
+//! Reads local files, compares them with the server's versions, and uploads their chunks. A file
+//! that changes while being read is skipped and read again in a later round. Once the chunks are on
+//! the server, `send` commits the files.
 
 use super::entry::EntryStat;
 use super::root::LocalRoot;
@@ -41,12 +41,13 @@ impl ComparedFile<'_> {
             .min(found.blocks().saturating_mul(BLOCK_BYTES)))
     }
 
-    /// Chunks the file, passes its chunks and manifest pages to `keep`, and returns the manifest root. If the
-    /// file's content is identical to the version that `known_chunks` describes, the root is identical too,
-    /// even if the server chose different chunk boundaries.
+    /// Chunks the file, passes its chunks and manifest pages to `keep`, and returns the manifest
+    /// root. If the file's content is identical to the version that `known_chunks` describes, the
+    /// root is identical too, even if the server chose different chunk boundaries.
     ///
     /// # Errors
-    /// `Conflict` if the file changed before or during the read, or any error from `keep` or local I/O.
+    /// `Conflict` if the file changed before or during the read, or any error from `keep` or local
+    /// I/O.
     pub(super) fn read(
         &self,
         known_chunks: &KnownChunks,
@@ -73,8 +74,8 @@ impl ComparedFile<'_> {
     }
 }
 
-/// Returns the chunks of the server's version of a file. The result is empty if the item is not a file, or if
-/// the server no longer has its manifest.
+/// Returns the chunks of the server's version of a file. The result is empty if the item is not a
+/// file, or if the server no longer has its manifest.
 pub(super) fn known_chunks(origin: &dyn Origin, remote: Option<&Item>) -> Result<KnownChunks> {
     let Some(Item {
         id,
@@ -90,15 +91,18 @@ pub(super) fn known_chunks(origin: &dyn Origin, remote: Option<&Item>) -> Result
     }
 }
 
-/// A batch of chunks waiting to be uploaded. Only the chunks that the server reports as missing are sent.
+/// A batch of chunks waiting to be uploaded. Only the chunks that the server reports as missing are
+/// sent.
 ///
-/// A full batch is sent by another thread, so that reading a large file overlaps with several requests.
+/// A full batch is sent by another thread, so that reading a large file overlaps with several
+/// requests.
 pub(super) struct ChunkBatch<'scope, 'env> {
     scope: &'scope Scope<'scope, 'env>,
     origin: &'env dyn Origin,
     pending: Vec<(ChunkId, Bytes)>,
     pending_bytes: usize,
-    /// The threads that are sending full batches, oldest first. Each returns the number of bytes sent.
+    /// The threads that are sending full batches, oldest first. Each returns the number of bytes
+    /// sent.
     in_flight: VecDeque<ScopedJoinHandle<'scope, Result<u64>>>,
     /// The number of instances that share [`MAX_THREADS`] sending threads.
     active: &'env AtomicUsize,
@@ -136,22 +140,22 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
         }
     }
 
-    /// Reads a file, queues the chunks that the server may be missing, and returns the manifest root.
-    /// `remote` is the server's version of the file.
+    /// Reads a file, queues the chunks that the server may be missing, and returns the manifest
+    /// root. `remote` is the server's version of the file.
     ///
     /// # Errors
-    /// As for [`ComparedFile::read`]. Also `NoSpace` if a large file would exceed a quota, or any error from
-    /// the server.
+    /// As for [`ComparedFile::read`]. Also `NoSpace` if a large file would exceed a quota, or any
+    /// error from the server.
     pub(super) fn add_file(
         &mut self,
         file: &ComparedFile<'_>,
         remote: Option<&Item>,
     ) -> Result<ManifestRoot> {
         let known = known_chunks(self.origin, remote)?;
-        // For a large file, it is worth making extra requests up front, to check the quota and whether the
-        // server has the chunks of its own version. It may not have them, because they can be hosted on
-        // another device. Small files skip both checks, and their chunks are checked with the rest of the
-        // batch.
+        // For a large file, it is worth making extra requests up front, to check the quota and
+        // whether the server has the chunks of its own version. It may not have them, because they
+        // can be hosted on another device. Small files skip both checks, and their chunks are
+        // checked with the rest of the batch.
         let is_large = file.change_token.size_bytes > MAX_UPLOAD_BYTES as u64;
         if is_large {
             self.check_quota(file, remote)?;
@@ -269,8 +273,9 @@ pub(super) fn missing(origin: &dyn Origin, mut ids: Vec<ChunkId>) -> Result<Hash
     Ok(missing.into_iter().collect())
 }
 
-/// Returns a lower bound on how much the server's file will grow. `stored_bytes` is the local file's disk
-/// usage. The local file may store zeros where the server's has holes, and those remain holes.
+/// Returns a lower bound on how much the server's file will grow. `stored_bytes` is the local
+/// file's disk usage. The local file may store zeros where the server's has holes, and those remain
+/// holes.
 fn min_growth_bytes(stored_bytes: u64, remote: Option<&ItemContent>) -> u64 {
     stored_bytes.saturating_sub(remote.map_or(0, ItemContent::size_bytes))
 }

@@ -19,8 +19,8 @@ use std::os::unix::ffi::OsStrExt;
 const STATX_MASK: StatxFlags = StatxFlags::BASIC_STATS
     .union(StatxFlags::BTIME)
     .union(StatxFlags::MNT_ID);
-/// The fcntl(2) command that selects the signal that the kernel sends for events on an open file. From
-/// `fcntl.h`.
+/// The fcntl(2) command that selects the signal that the kernel sends for events on an open file.
+/// From `fcntl.h`.
 const F_SETSIG: libc::c_int = 10;
 /// The prefix of the user namespace for extended attributes.
 const USER_XATTRS: &[u8] = b"user.";
@@ -116,8 +116,8 @@ impl LocalEntry {
         EntryStat::read_at(&self.folder, &self.name)
     }
 
-    /// Builds an item from the entry's metadata, without reading file content. Returns `None` for special
-    /// files.
+    /// Builds an item from the entry's metadata, without reading file content. Returns `None` for
+    /// special files.
     pub(super) fn item(&self, stat: &EntryStat, with_xattrs: bool) -> Result<Option<Item>> {
         let EntryStat {
             kind,
@@ -162,17 +162,17 @@ impl LocalEntry {
         Ok(fs::openat(&self.folder, &self.name[..], flags, Mode::empty())?.into())
     }
 
-    /// Returns true if any process has the file open for writing. Detection works only for the file's owner,
-    /// and not on every file system.
+    /// Returns true if any process has the file open for writing. Detection works only for the
+    /// file's owner, and not on every file system.
     pub(super) fn has_writer(&self) -> bool {
         let Ok(file) = self.open() else { return false };
-        // The kernel refuses a read lease while there is a writer. The lease is released when `file` is
-        // dropped.
+        // The kernel refuses a read lease while there is a writer. The lease is released when
+        // `file` is dropped.
         //
         // SAFETY: both calls take only integers, and the file stays open for their duration.
         let has_failed = unsafe {
-            // If another process opens the file meanwhile, the kernel sends a signal. The default signal
-            // would kill this process.
+            // If another process opens the file meanwhile, the kernel sends a signal. The default
+            // signal would kill this process.
             libc::fcntl(file.as_raw_fd(), F_SETSIG, libc::SIGURG);
             libc::fcntl(file.as_raw_fd(), libc::F_SETLEASE, libc::F_RDLCK) != 0
         };
@@ -239,9 +239,9 @@ impl LocalEntry {
         )
     }
 
-    /// Renames the item to `to`, a spelling that the file system considers equal to its current name, such as
-    /// one that differs only in case. The rename goes through an intermediate name. If it is interrupted, the
-    /// next run finds the item under that name.
+    /// Renames the item to `to`, a spelling that the file system considers equal to its current
+    /// name, such as one that differs only in case. The rename goes through an intermediate name.
+    /// If it is interrupted, the next run finds the item under that name.
     pub(super) fn respell(&self, to: &LocalEntry) -> Result<()> {
         let name = [&to.name[..], b" (renamed)"].concat();
         let temporary = LocalEntry {
@@ -254,9 +254,9 @@ impl LocalEntry {
             .or_else(|error| temporary.rename(self).and(Err(error)))
     }
 
-    /// Renames the item to `to` if it matches `expected`. Otherwise the rename is undone and this fails with
-    /// `NotFound`. The check happens after the rename, because an application may save a different file here
-    /// at any moment.
+    /// Renames the item to `to` if it matches `expected`. Otherwise the rename is undone and this
+    /// fails with `NotFound`. The check happens after the rename, because an application may save a
+    /// different file here at any moment.
     pub(super) fn rename_if_unchanged(
         &self,
         to: &LocalEntry,
@@ -270,9 +270,9 @@ impl LocalEntry {
         Err(ErrorKind::NotFound.into())
     }
 
-    /// Atomically replaces `to` with this item, provided that `to` matches `expected`. The replaced item
-    /// moves to the unused name `old`. On a mismatch, this fails like [`LocalEntry::rename_if_unchanged`] and
-    /// leaves the new item at `old`.
+    /// Atomically replaces `to` with this item, provided that `to` matches `expected`. The replaced
+    /// item moves to the unused name `old`. On a mismatch, this fails like
+    /// [`LocalEntry::rename_if_unchanged`] and leaves the new item at `old`.
     pub(super) fn replace(
         &self,
         to: &LocalEntry,
@@ -299,8 +299,9 @@ impl LocalEntry {
         }
     }
 
-    /// Returns true if this entry matches `expected`, which was recorded under another name. Only size and
-    /// mtime are compared, because on some file systems a rename changes all other attributes.
+    /// Returns true if this entry matches `expected`, which was recorded under another name. Only
+    /// size and mtime are compared, because on some file systems a rename changes all other
+    /// attributes.
     fn matches_after_move(&self, expected: &ChangeToken) -> bool {
         let expected = (expected.size_bytes, expected.mtime);
         self.stat().is_ok_and(|found| {
@@ -318,8 +319,8 @@ impl LocalEntry {
         )
     }
 
-    /// Sets the mtime of a symlink, or the permissions of a folder. A folder's owner always keeps full
-    /// access.
+    /// Sets the mtime of a symlink, or the permissions of a folder. A folder's owner always keeps
+    /// full access.
     pub(super) fn set_attributes(&self, attributes: &Attributes) -> Result<()> {
         if self.stat()?.kind == FileType::Directory {
             let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;

@@ -1,10 +1,10 @@
-//! Excludes paths from sync if they match the top-level `.larderignore` or the user's exclude list, and
-//! optionally if the device's selective sync rules hide them.
+//! Excludes paths from sync if they match the top-level `.larderignore` or the user's exclude list,
+//! and optionally if the device's selective sync rules hide them.
 //!
 //! Excluded paths are never deleted. Each side keeps whatever it has.
 //!
-//! If the folder is the root of a disk, it contains the desktop's trash. The trash is always excluded, so
-//! that trashing a file deletes it on the server.
+//! If the folder is the root of a disk, it contains the desktop's trash. The trash is always
+//! excluded, so that trashing a file deletes it on the server.
 
 use super::journal::{Journal, JournalRecord};
 use super::pair::{FolderDeps, FolderSettings};
@@ -43,7 +43,8 @@ impl Filter {
     /// Returns the current filter of a pair.
     ///
     /// # Errors
-    /// Same as [`check_patterns`]; `Invalid` if the rules hide the whole folder; errors from the server.
+    /// Same as [`check_patterns`]; `Invalid` if the rules hide the whole folder; errors from the
+    /// server.
     pub(super) fn load(deps: &FolderDeps, settings: &FolderSettings) -> Result<Self> {
         let mut filter = Self::read(&deps.local, &settings.excluded)?;
         let text = if settings.is_selective {
@@ -63,8 +64,8 @@ impl Filter {
         Ok(filter)
     }
 
-    /// Reads the patterns in `.larderignore`, followed by the user's `excluded` patterns. Later patterns take
-    /// precedence.
+    /// Reads the patterns in `.larderignore`, followed by the user's `excluded` patterns. Later
+    /// patterns take precedence.
     ///
     /// # Errors
     /// Same as [`check_patterns`].
@@ -90,8 +91,8 @@ impl Filter {
             || self.is_deselected(path, is_folder)
     }
 
-    /// Returns true if the device's rules hide `path`. They never hide the ignore file, which also applies to
-    /// the selected folders.
+    /// Returns true if the device's rules hide `path`. They never hide the ignore file, which also
+    /// applies to the selected folders.
     fn is_deselected(&self, path: &[u8], is_folder: bool) -> bool {
         let Some((rules, folder)) = &self.selection else {
             return false;
@@ -116,8 +117,8 @@ impl Filter {
         self.excludes(path, is_folder) || ancestors(path).any(|folder| self.excludes(folder, true))
     }
 
-    /// Drops the common state of newly excluded items, so that they do not look deleted if they are included
-    /// again later. Returns the number of items dropped.
+    /// Drops the common state of newly excluded items, so that they do not look deleted if they are
+    /// included again later. Returns the number of items dropped.
     pub(super) fn forget_excluded(&self, journal: &mut Journal) -> Result<usize> {
         if journal.pair().patterns_hash == self.hash {
             return Ok(0);
@@ -139,19 +140,20 @@ pub(super) fn is_ignore_file(path: &[u8]) -> bool {
     path == IGNORE_FILE.as_bytes()
 }
 
-/// Validates an ignore file downloaded to the temporary path `path`, before it is moved into position. An
-/// invalid file would stop every later run from starting, and thus from downloading a fix.
+/// Validates an ignore file downloaded to the temporary path `path`, before it is moved into
+/// position. An invalid file would stop every later run from starting, and thus from downloading a
+/// fix.
 ///
 /// # Errors
-/// `Invalid` for a bad pattern, invalid UTF-8 or a symlink. `TooLarge` for more than 1 MiB. Any local I/O
-/// error.
+/// `Invalid` for a bad pattern, invalid UTF-8 or a symlink. `TooLarge` for more than 1 MiB. Any
+/// local I/O error.
 pub(super) fn check_patterns(path: &Path) -> Result<()> {
     compile(&read_ignore_file(path)?, "").map(drop)
 }
 
-/// Reads the file at `path`, treating a missing file as empty. Symlinks are not followed, because another
-/// user could have pointed one at a private file, and error messages about the content are reported to the
-/// server.
+/// Reads the file at `path`, treating a missing file as empty. Symlinks are not followed, because
+/// another user could have pointed one at a private file, and error messages about the content are
+/// reported to the server.
 fn read_ignore_file(path: &Path) -> Result<String> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     match fs::open(path, flags, Mode::empty()) {
@@ -195,8 +197,8 @@ fn compile(ignore_file_text: &str, excluded: &str) -> Result<Gitignore> {
         ("--exclude-from", excluded),
     ] {
         for (line, number) in text.lines().zip(1..) {
-            // Do not quote the line. It may be private, and errors from scheduled runs are sent to the
-            // server.
+            // Do not quote the line. It may be private, and errors from scheduled runs are sent to
+            // the server.
             let added = builder.add_line(None, line);
             added.map_err(|_| {
                 Error::invalid(format!("{file} has an invalid pattern in line {number}"))
@@ -208,11 +210,13 @@ fn compile(ignore_file_text: &str, excluded: &str) -> Result<Gitignore> {
         .map_err(|_| Error::invalid("too many patterns"))
 }
 
-/// Makes sure that the ignore file is updated before anything else, since it affects all other paths.
+/// Makes sure that the ignore file is updated before anything else, since it affects all other
+/// paths.
 ///
-/// If the plan changes the local ignore file, this drops all other actions and returns true. If that change
-/// already failed in this run, the plan is left as it is. The exception is a device with no ignore file of
-/// its own, which then does nothing else, because it would upload files that the server's patterns exclude.
+/// If the plan changes the local ignore file, this drops all other actions and returns true. If
+/// that change already failed in this run, the plan is left as it is. The exception is a device
+/// with no ignore file of its own, which then does nothing else, because it would upload files that
+/// the server's patterns exclude.
 pub(super) fn sync_ignore_file_first(
     plan: &mut SyncPlan,
     rows: &Rows,

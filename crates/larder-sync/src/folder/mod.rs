@@ -1,17 +1,18 @@
 //! Two-way sync between an ordinary local folder and a folder in a project on the server.
 //!
-//! - `run` compares both folders with the last common state, lets [`larder_policy::folder_sync`] plan the
-//!   actions, and repeats until none are left. `preview` is a dry run. `pair` verifies that the two folders
-//!   are the same ones as last time.
-//! - `scan` finds local changes, `remote` finds server changes, and `filter` applies exclude patterns.
-//! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and `summary`
-//!   collects statistics.
-//! - `writer` modifies the server's folder, `root` and `entry` modify the local folder, and `content` reads
-//!   files. `times` syncs folder mtimes, and `trash` removes old trashed files.
-//! - `journal` stores the last common state, and `conflicts` records files changed on both sides. `names`
-//!   handles name collisions on case-insensitive or normalizing file systems.
-//! - `tree` lists published folders, and `upload` copies files to the server once, for `larder copy`.
-//!   `originals` verifies and deletes the local files of a move.
+//! - `run` compares both folders with the last common state, lets [`larder_policy::folder_sync`]
+//!   plan the actions, and repeats until none are left. `preview` is a dry run. `pair` verifies
+//!   that the two folders are the same ones as last time.
+//! - `scan` finds local changes, `remote` finds server changes, and `filter` applies exclude
+//!   patterns.
+//! - `round` holds the state of one comparison. `steps`, `send` and `receive` execute the plan, and
+//!   `summary` collects statistics.
+//! - `writer` modifies the server's folder, `root` and `entry` modify the local folder, and
+//!   `content` reads files. `times` syncs folder mtimes, and `trash` removes old trashed files.
+//! - `journal` stores the last common state, and `conflicts` records files changed on both sides.
+//!   `names` handles name collisions on case-insensitive or normalizing file systems.
+//! - `tree` lists published folders, and `upload` copies files to the server once, for
+//!   `larder copy`. `originals` verifies and deletes the local files of a move.
 //!
 //! See `docs/design/folder-sync.md` and `docs/decisions/0290-folder-sync-runs-in-rounds.md`.
 

@@ -1,5 +1,5 @@
-//! Chooses names for new local items. If a name collides with another on a case-insensitive or normalizing
-//! file system, the new item gets an alias, by which later runs recognize it.
+//! Chooses names for new local items. If a name collides with another on a case-insensitive or
+//! normalizing file system, the new item gets an alias, by which later runs recognize it.
 
 use super::entry::LocalEntry;
 use super::journal::JournalRecord;
@@ -11,8 +11,8 @@ use larder_policy::folder_sync::path::{name, parent};
 use std::io::ErrorKind::AlreadyExists;
 
 impl Round<'_> {
-    /// Checks that the name of an item about to be downloaded is not occupied by something that is not
-    /// synced, such as a FIFO.
+    /// Checks that the name of an item about to be downloaded is not occupied by something that is
+    /// not synced, such as a FIFO.
     ///
     /// # Errors
     /// `Exists` if the name is taken.
@@ -27,8 +27,8 @@ impl Round<'_> {
         {
             return Ok(());
         }
-        // On a case-insensitive file system, this may be a differently spelled item. The new item then gets
-        // an alias.
+        // On a case-insensitive file system, this may be a differently spelled item. The new item
+        // then gets an alias.
         let listing = self.root.names(parent(path));
         let is_taken =
             listing.is_ok_and(|(_, names)| names.iter().any(|other| other == name(path)));
@@ -39,11 +39,12 @@ impl Round<'_> {
         }
     }
 
-    /// Creates a local item at `path` by calling `create`, which must fail with `AlreadyExists` if the name
-    /// is taken. Returns the new entry.
+    /// Creates a local item at `path` by calling `create`, which must fail with `AlreadyExists` if
+    /// the name is taken. Returns the new entry.
     ///
     /// # Errors
-    /// `Exists` if an item that has not been compared yet is in the way, or any journal or local I/O error.
+    /// `Exists` if an item that has not been compared yet is in the way, or any journal or local
+    /// I/O error.
     pub(super) fn create_new(
         &self,
         path: &[u8],
@@ -73,8 +74,8 @@ impl Round<'_> {
             if is_taken(&entry.name) || entry.stat().is_ok() {
                 continue;
             }
-            // Record the alias first. Otherwise, after an interruption, the item would look like a new file
-            // from the user.
+            // Record the alias first. Otherwise, after an interruption, the item would look like a
+            // new file from the user.
             self.set_alias(path, Some(entry.name.clone()))?;
             match create(&entry) {
                 Err(e) if e.kind() == AlreadyExists => {}

@@ -1,4 +1,5 @@
-//! Deletes the originals of uploaded files, after comparing them with the bytes that the server returns.
+//! Deletes the originals of uploaded files, after comparing them with the bytes that the server
+//! returns.
 //!
 //! See `docs/decisions/0760-move-reads-back-before-deleting.md`.
 
@@ -12,7 +13,8 @@ use rustix::fs::{self, Access, AtFlags};
 use std::io;
 use std::os::unix::fs::FileExt;
 
-/// Magic numbers of NFS, CIFS and SMB2, which deny a lease even if the file has no writer. See statfs(2).
+/// Magic numbers of NFS, CIFS and SMB2, which deny a lease even if the file has no writer. See
+/// statfs(2).
 const NETWORK_FILE_SYSTEMS: [u32; 3] = [0x6969, 0xff53_4d42, 0xfe53_4d42];
 
 /// A local file or symlink, and its copy on the server.
@@ -30,8 +32,9 @@ pub(super) struct Original<'a> {
 /// Reads committed files back from the server, and returns for each whether it equals its original.
 /// `advance` receives the number of bytes compared.
 ///
-/// [`Origin::file_chunks`] returns only chunks that the server stores itself, so device-hosted content does
-/// not pass. Shown folders are an exception, but they are read-only, so a move never gets this far.
+/// [`Origin::file_chunks`] returns only chunks that the server stores itself, so device-hosted
+/// content does not pass. Shown folders are an exception, but they are read-only, so a move never
+/// gets this far.
 ///
 /// # Errors
 /// Errors from the server that affect all files.
@@ -44,8 +47,8 @@ pub(super) fn read_back(
     if let Ok(is_equal) = compare(origin, root, originals, advance) {
         return Ok(is_equal);
     }
-    // The server aborts its response at a damaged chunk, which looks like a lost connection. If the server
-    // still responds, find the files that are affected.
+    // The server aborts its response at a damaged chunk, which looks like a lost connection. If the
+    // server still responds, find the files that are affected.
     origin.project()?;
     if originals.len() <= 1 {
         return Ok(vec![false; originals.len()]);
@@ -122,7 +125,8 @@ pub(super) fn check_deletable(entry: &LocalEntry) -> Result<()> {
 /// Deletes `originals[index]`, unless it has changed since it was read.
 ///
 /// # Errors
-/// `Conflict` if it has changed, `Locked` if it is open for writing, and `Denied` if it cannot be deleted.
+/// `Conflict` if it has changed, `Locked` if it is open for writing, and `Denied` if it cannot be
+/// deleted.
 pub(super) fn delete(root: &LocalRoot, originals: &mut [Original<'_>], index: usize) -> Result<()> {
     let Original { absolute, stat, .. } = originals[index];
     let failed = |error: io::Error| {

@@ -1,5 +1,5 @@
-//! Verifies that a run compares the same two folders as the previous run. An unmounted disk, or a server that
-//! was replaced or restored, must not look like a mass deletion.
+//! Verifies that a run compares the same two folders as the previous run. An unmounted disk, or a
+//! server that was replaced or restored, must not look like a mass deletion.
 
 use super::journal::{Journal, Pair};
 use super::root::{LocalRoot, MARKER_FILE};
@@ -59,11 +59,12 @@ pub(super) const START_OVER_HINT: &str =
     "if that is right, add --start-over: it copies what either side lacks, and deletes nothing";
 
 impl FolderDeps {
-    /// Resolves the server's folder, calling `create_folder` with the parent and name of each missing
-    /// component. Returns `None` if `create_folder` returns `None`.
+    /// Resolves the server's folder, calling `create_folder` with the parent and name of each
+    /// missing component. Returns `None` if `create_folder` returns `None`.
     ///
     /// # Errors
-    /// `NotADirectory` if a component is not a folder, or any error from `create_folder` or the server.
+    /// `NotADirectory` if a component is not a folder, or any error from `create_folder` or the
+    /// server.
     pub(super) fn remote_folder(
         &self,
         create_folder: impl Fn(&Node, &Name) -> Result<Option<Node>>,
@@ -93,8 +94,8 @@ impl FolderDeps {
         .with_hint(START_OVER_HINT)
     }
 
-    /// Builds the pair identity for the given server folder, leaving the marker empty. `patterns_hash` is the
-    /// hash of the exclude patterns.
+    /// Builds the pair identity for the given server folder, leaving the marker empty.
+    /// `patterns_hash` is the hash of the exclude patterns.
     pub(super) fn pair(&self, folder: &Node, patterns_hash: u64, with_xattrs: bool) -> Pair {
         let project = self.project.clone();
         let folder = ItemId {
@@ -110,7 +111,8 @@ impl FolderDeps {
         }
     }
 
-    /// Checks that the local folder is the same as in the last run. Returns true if this is the first run.
+    /// Checks that the local folder is the same as in the last run. Returns true if this is the
+    /// first run.
     ///
     /// # Errors
     /// `Conflict` if it is a different folder, or any local I/O error.
@@ -134,8 +136,8 @@ impl FolderDeps {
         Ok(false)
     }
 
-    /// Checks that both folders are the same as in the last run. `current_pair` is their current identity,
-    /// without the marker. Returns true if this is the first run.
+    /// Checks that both folders are the same as in the last run. `current_pair` is their current
+    /// identity, without the marker. Returns true if this is the first run.
     ///
     /// # Errors
     /// `Conflict` if either folder is different, or any local I/O error.

@@ -9,7 +9,8 @@ use larder_policy::folder_sync::path::is_below;
 use larder_policy::folder_sync::{Options, SyncAction, SyncPlan, TreePath, detect_renames, plan};
 
 impl FolderSync {
-    /// Returns the plan for the first round of [`FolderSync::run`], without modifying either folder.
+    /// Returns the plan for the first round of [`FolderSync::run`], without modifying either
+    /// folder.
     ///
     /// # Errors
     /// Same as [`FolderSync::run`].

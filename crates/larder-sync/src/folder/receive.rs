@@ -1,5 +1,5 @@
-//! Downloads files from the server. A file is moved into place only once it is complete, verified and
-//! durable.
+//! Downloads files from the server. A file is moved into place only once it is complete, verified
+//! and durable.
 
 use super::entry::{self, LocalEntry};
 use super::filter::{check_patterns, is_ignore_file};
@@ -28,12 +28,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum number of files that are flushed and moved into place as one batch.
 const MAX_BATCH_FILES: usize = 1024;
-/// Files smaller than this are downloaded whole, batched with others. Larger files reuse chunks from the old
-/// local file.
+/// Files smaller than this are downloaded whole, batched with others. Larger files reuse chunks
+/// from the old local file.
 const SMALL_FILE_BYTES: u64 = 1 << 20;
 
-/// A fully downloaded item, staged under a temporary name in the trash. The file is not kept open, because
-/// processes are usually limited to 1024 open files.
+/// A fully downloaded item, staged under a temporary name in the trash. The file is not kept open,
+/// because processes are usually limited to 1024 open files.
 struct ReceivedItem {
     path: TreePath,
     remote: Item,
@@ -54,8 +54,8 @@ struct ChunkSources {
 type FlushFn<'a> = &'a dyn Fn(&File) -> std::io::Result<()>;
 
 impl Round<'_> {
-    /// Copies the items at `paths` from the server to this device: files, symlinks, and the attributes of
-    /// folders.
+    /// Copies the items at `paths` from the server to this device: files, symlinks, and the
+    /// attributes of folders.
     pub(super) fn receive(&self, planned: Vec<TreePath>) -> Result<()> {
         let mut paths = Vec::new();
         for path in planned
@@ -67,7 +67,8 @@ impl Round<'_> {
                 Err(error) => self.tracker.record_failure(&path, error)?,
             }
         }
-        // Download only one link per hard-linked file. The other links are created in the next round.
+        // Download only one link per hard-linked file. The other links are created in the next
+        // round.
         let mut linked = HashSet::new();
         let has_local_link = |path: &TreePath, item: &Item| {
             let mut journal = self.journal.lock();
@@ -156,8 +157,8 @@ impl Round<'_> {
         self.record(records)
     }
 
-    /// Records the intent to move these items into place, so that after an interruption they are not mistaken
-    /// for new files from the user.
+    /// Records the intent to move these items into place, so that after an interruption they are
+    /// not mistaken for new files from the user.
     fn record_move_intents(&self, staged_items: &[ReceivedItem]) -> Result<()> {
         if staged_items.is_empty() {
             return Ok(());
@@ -205,8 +206,8 @@ impl Round<'_> {
         error
     }
 
-    /// Returns true if the local item already has the server's content, so that only its attributes need
-    /// updating.
+    /// Returns true if the local item already has the server's content, so that only its attributes
+    /// need updating.
     fn has_content(&self, path: &TreePath) -> bool {
         let row = &self.rows[path];
         let content = row.content(Side::Local);
@@ -215,8 +216,8 @@ impl Round<'_> {
             && !self.is_linked_only_locally(path)
     }
 
-    /// Returns true if the file is hard-linked locally but not on the server, so that changing its attributes
-    /// would also affect paths that should stay unchanged.
+    /// Returns true if the file is hard-linked locally but not on the server, so that changing its
+    /// attributes would also affect paths that should stay unchanged.
     fn is_linked_only_locally(&self, path: &TreePath) -> bool {
         let is_linked = || self.root.entry(path)?.stat().map(|found| found.is_linked);
         !self.rows[path]
@@ -225,8 +226,8 @@ impl Round<'_> {
             && is_linked().unwrap_or(false)
     }
 
-    /// Returns the attributes to apply to a local item. The ignore file always stays readable, because every
-    /// run has to read it.
+    /// Returns the attributes to apply to a local item. The ignore file always stays readable,
+    /// because every run has to read it.
     fn local_attributes(&self, path: &TreePath) -> Attributes {
         let mut wanted = self.rows[path].wanted_attributes(Side::Local);
         wanted.mode |= if is_ignore_file(path) { 0o400 } else { 0 };
@@ -248,16 +249,16 @@ impl Round<'_> {
             .then(|| entry.open())
             .transpose()
             .map_err(io_error)?;
-        // If the file changed between this check and the `stat` below, that change would be recorded as
-        // synced, so do nothing slow in between.
+        // If the file changed between this check and the `stat` below, that change would be
+        // recorded as synced, so do nothing slow in between.
         self.root.check_unchanged(&entry, &change_token)?;
         let outcome = match &file {
             Some(file) => entry::set_file_attributes(file, &wanted, self.with_xattrs),
             None => entry.set_attributes(&wanted),
         };
         let outcome = match outcome {
-            // Only the owner may change a file's attributes, so the attributes of another user's file are
-            // left as they are.
+            // Only the owner may change a file's attributes, so the attributes of another user's
+            // file are left as they are.
             Err(e) if e.raw_os_error() == Some(Errno::PERM.raw_os_error()) => Ok(()),
             outcome => outcome,
         };
@@ -337,8 +338,8 @@ impl Round<'_> {
         })
     }
 
-    /// Moves a staged item into place, unless the local item has changed since the comparison. Returns the
-    /// new change token.
+    /// Moves a staged item into place, unless the local item has changed since the comparison.
+    /// Returns the new change token.
     fn move_into_place(&self, staged: &ReceivedItem) -> Result<ChangeToken> {
         let path = &staged.path;
         let io_error = |e| LocalRoot::io_error(path, e);
@@ -368,8 +369,8 @@ impl Round<'_> {
             })?
         };
         let found = move_into_place.stat().map_err(io_error)?.change_token;
-        // The rename should have changed only the ctime. If anything else differs, the next run must detect
-        // it.
+        // The rename should have changed only the ctime. If anything else differs, the next run
+        // must detect it.
         let is_same = found
             == ChangeToken {
                 ctime: found.ctime,
@@ -378,8 +379,8 @@ impl Round<'_> {
         Ok(if is_same { found } else { staged.change_token })
     }
 
-    /// Creates `staged` as a hard link to a local file that has the same content and is the same node on the
-    /// server. Returns true on success.
+    /// Creates `staged` as a hard link to a local file that has the same content and is the same
+    /// node on the server. Returns true on success.
     fn link_to_existing(&self, path: &[u8], remote: &Item, staged: &LocalEntry) -> bool {
         if !remote.has_hard_links {
             return false;
@@ -448,8 +449,8 @@ impl Round<'_> {
         fetched.and_then(|()| download.check_complete())
     }
 
-    /// Prefetches the chunks of the small files among `paths` in batched requests. Any chunks still missing
-    /// are later requested per file, so that an error affects only that file.
+    /// Prefetches the chunks of the small files among `paths` in batched requests. Any chunks still
+    /// missing are later requested per file, so that an error affects only that file.
     fn prefetch_small_files(&self, paths: &[TreePath]) -> HashMap<ChunkId, Bytes> {
         let mut files = Vec::new();
         for path in paths.iter().filter(|path| !self.has_content(path)) {

@@ -1,4 +1,5 @@
-//! Compares the server's folder with the last common state, using either the change feed or a full listing.
+//! Compares the server's folder with the last common state, using either the change feed or a full
+//! listing.
 
 use super::filter::Filter;
 use super::journal::{FeedPosition, Journal};
@@ -110,7 +111,8 @@ impl RemoteTree<'_> {
     /// Compares the server's folder with the common state.
     ///
     /// # Errors
-    /// `Conflict` if the feed no longer reaches back to the position of the journal; errors from the server.
+    /// `Conflict` if the feed no longer reaches back to the position of the journal; errors from
+    /// the server.
     pub(super) fn compare(&self) -> Result<RemoteState> {
         let FeedPosition {
             cursor,
@@ -140,13 +142,13 @@ impl RemoteTree<'_> {
         Ok(state)
     }
 
-    /// Like [`RemoteTree::compare`], but falls back to a full listing if the feed no longer reaches back far
-    /// enough. That listing must then match the common state. If `force_listing` is set, a full listing is
-    /// always made.
+    /// Like [`RemoteTree::compare`], but falls back to a full listing if the feed no longer reaches
+    /// back far enough. That listing must then match the common state. If `force_listing` is set, a
+    /// full listing is always made.
     ///
     /// # Errors
-    /// `Conflict` if the fallback listing differs from the common state, because the server may have been
-    /// restored from a backup. Any error from the server.
+    /// `Conflict` if the fallback listing differs from the common state, because the server may
+    /// have been restored from a backup. Any error from the server.
     pub(super) fn compare_with_fallback(&self, force_listing: bool) -> Result<RemoteState> {
         match self.compare() {
             Err(error) if error.kind() == ErrorKind::Conflict => {
@@ -182,8 +184,8 @@ impl RemoteTree<'_> {
     /// Applies the change feed to `state`, starting with the page `feed`.
     fn apply_feed(&self, mut feed: FeedPage, state: &mut RemoteState) -> Result<()> {
         let node_paths = NodePaths::new(self.journal, self.folder);
-        // The current node for each name, and the current state of each node. The feed reports these
-        // separately, and later reports win.
+        // The current node for each name, and the current state of each node. The feed reports
+        // these separately, and later reports win.
         let mut names: BTreeMap<TreePath, Option<NodeId>> = BTreeMap::new();
         let mut nodes: HashMap<NodeId, Option<Item>> = HashMap::new();
         loop {
@@ -191,12 +193,13 @@ impl RemoteTree<'_> {
                 match change {
                     RemoteChange::Name { parent, name, node } => {
                         let id = node.as_ref().map(|node| node.node.id);
-                        // A moved folder keeps its old path until the move is reported. Unknown folders are
-                        // either not synced or new, and new folders are listed later.
+                        // A moved folder keeps its old path until the move is reported. Unknown
+                        // folders are either not synced or new, and new folders are listed later.
                         let folders = node_paths.get(parent);
                         names.extend(folders.map(|folder| (join(folder, name.as_bytes()), id)));
-                        // The node may also exist under another path that is already known. The feed does not
-                        // report the node a second time for that path, so record its state here.
+                        // The node may also exist under another path that is already known. The
+                        // feed does not report the node a second time for that path, so record its
+                        // state here.
                         if let Some(node) = node {
                             let is_known =
                                 node_paths.contains(parent) || node_paths.contains(node.node.id);
@@ -244,8 +247,8 @@ impl RemoteTree<'_> {
         self.update_replaced_folders(&node_paths, &reported, state)
     }
 
-    /// Updates the descendants of each path in `reported` that is no longer a folder, or is a different
-    /// folder than at the journal's position. The feed does not report these descendants.
+    /// Updates the descendants of each path in `reported` that is no longer a folder, or is a
+    /// different folder than at the journal's position. The feed does not report these descendants.
     fn update_replaced_folders(
         &self,
         node_paths: &NodePaths<'_>,
@@ -349,8 +352,8 @@ impl RemoteTree<'_> {
     fn item(&self, node_with_xattrs: &NodeWithXattrs) -> Option<Item> {
         let mut item = remote_item(node_with_xattrs, self.with_xattrs)?;
         if self.with_xattrs && !node_with_xattrs.damaged.is_empty() {
-            // Keep the last known values of attributes that are corrupt on the server. Otherwise the local
-            // file would lose them too.
+            // Keep the last known values of attributes that are corrupt on the server. Otherwise
+            // the local file would lose them too.
             let base = self
                 .journal
                 .all()
@@ -367,8 +370,8 @@ impl RemoteTree<'_> {
     }
 }
 
-/// Lists everything below `folders`, which are `root` or folders in it, in no particular order. `is_excluded`
-/// receives each path and whether it is a folder.
+/// Lists everything below `folders`, which are `root` or folders in it, in no particular order.
+/// `is_excluded` receives each path and whether it is a folder.
 ///
 /// # Errors
 /// `NotFound` if `root` has been deleted, or any error from the server.
@@ -393,8 +396,9 @@ pub fn list_tree(
             };
             let entries = match listed {
                 Err(error) if error.kind() == ErrorKind::NotFound && id != root => {
-                    // The folder was deleted after its parent was listed. A user who was removed from the
-                    // project gets the same error, so check that the project is still accessible.
+                    // The folder was deleted after its parent was listed. A user who was removed
+                    // from the project gets the same error, so check that the project is still
+                    // accessible.
                     origin.project()?;
                     Vec::new()
                 }
@@ -489,8 +493,8 @@ pub(super) fn remote_item(node_with_xattrs: &NodeWithXattrs, with_xattrs: bool) 
         mtime,
         xattrs,
     };
-    // A folder's id includes its creation time. The server advances that time when a folder reappears after a
-    // purge, so such a folder counts as a different one.
+    // A folder's id includes its creation time. The server advances that time when a folder
+    // reappears after a purge, so such a folder counts as a different one.
     let birth_time = if node.is_folder() {
         node.btime
     } else {

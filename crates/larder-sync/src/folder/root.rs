@@ -1,10 +1,10 @@
-//! The root of a synced local folder. Resolves paths within it, and moves replaced and deleted items to its
-//! trash.
+//! The root of a synced local folder. Resolves paths within it, and moves replaced and deleted
+//! items to its trash.
 //!
 //! Paths are server paths. On disk, some items are stored under [aliases](LocalAliases).
 //!
-//! Sync never crosses a file system boundary, so mounting or unmounting a disk below the folder has no
-//! effect.
+//! Sync never crosses a file system boundary, so mounting or unmounting a disk below the folder has
+//! no effect.
 
 use super::entry::{EntryStat, LocalEntry};
 use crate::chunks::disk_error;
@@ -41,8 +41,8 @@ const READDIR_BUFFER_BYTES: usize = 32 << 10;
 const MAX_TRASH_ATTEMPTS: u32 = 100;
 /// For more files than this, the whole file system is flushed at once instead of each file.
 const MAX_INDIVIDUAL_SYNCS: usize = 16;
-/// Magic numbers of the file systems that store names verbatim: ext4, XFS, Btrfs, F2FS and tmpfs. See
-/// statfs(2).
+/// Magic numbers of the file systems that store names verbatim: ext4, XFS, Btrfs, F2FS and tmpfs.
+/// See statfs(2).
 const VERBATIM_FILE_SYSTEMS: [u32; 5] =
     [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010, 0x0102_1994];
 
@@ -66,11 +66,13 @@ pub(super) struct LocalRoot {
     trashed_bytes: AtomicU64,
     /// Held while probing a name.
     probe_lock: Mutex<()>,
-    /// Held during a change that preserves folder mtimes, so that no other thread modifies them meanwhile.
+    /// Held during a change that preserves folder mtimes, so that no other thread modifies them
+    /// meanwhile.
     times_lock: Mutex<()>,
     /// The old and new ctime of each hard-linked file that this run has renamed.
     renamed_ctimes: Mutex<HashMap<ItemId, [Timestamp; 2]>>,
-    /// The cross-folder changes found by this run's last scan. A full scan has been done since they appeared.
+    /// The cross-folder changes found by this run's last scan. A full scan has been done since they
+    /// appeared.
     pub(super) cross_folder_changes: Mutex<HashSet<CrossFolderChange>>,
     /// Whether the file system stores names verbatim.
     stores_names_verbatim: bool,
@@ -137,8 +139,8 @@ impl LocalRoot {
 
     /// Returns true if an item is on the same file system as the synced folder.
     pub(super) fn is_same_file_system(&self, stat: &EntryStat) -> bool {
-        // On overlayfs, a file reports the device number of the layer that stores it, whereas a folder
-        // reports the overlay's device number. For files, compare the mount id too.
+        // On overlayfs, a file reports the device number of the layer that stores it, whereas a
+        // folder reports the overlay's device number. For files, compare the mount id too.
         let is_in_layer = stat.kind != FileType::Directory && stat.mount_id == self.stat.mount_id;
         stat.device == self.stat.device || is_in_layer && stat.mount_id != 0
     }
@@ -158,7 +160,8 @@ impl LocalRoot {
         }
     }
 
-    /// Translates an absolute local path to a server path. Returns `None` if it is outside the synced folder.
+    /// Translates an absolute local path to a server path. Returns `None` if it is outside the
+    /// synced folder.
     pub(super) fn to_tree_path(&self, absolute: &Path) -> Option<TreePath> {
         let disk_path = absolute
             .strip_prefix(&self.path)
@@ -252,8 +255,8 @@ impl LocalRoot {
         }
     }
 
-    /// Records that this run renamed an item whose change token was `expected`. Its other hard links now show
-    /// the new ctime too, and must not count as changed.
+    /// Records that this run renamed an item whose change token was `expected`. Its other hard
+    /// links now show the new ctime too, and must not count as changed.
     pub(super) fn record_rename(&self, expected: &ChangeToken, renamed_ctimes: &LocalEntry) {
         if expected.id.number != 0
             && let Ok(stat) = renamed_ctimes.stat()
@@ -265,8 +268,8 @@ impl LocalRoot {
         }
     }
 
-    /// Runs `change` and then restores the mtimes of the parent folders of `paths`. A new mtime would look
-    /// like a change by the user.
+    /// Runs `change` and then restores the mtimes of the parent folders of `paths`. A new mtime
+    /// would look like a change by the user.
     pub(super) fn preserving_times<T, const N: usize>(
         &self,
         paths: [&[u8]; N],
@@ -289,9 +292,11 @@ impl LocalRoot {
         let times: Vec<(LocalEntry, Timestamp)> = folders.filter_map(open_with_mtime).collect();
         let result = change();
         for (folder, mtime) in times {
-            // Only set the mtime if necessary, because doing so is itself a change that triggers another run.
+            // Only set the mtime if necessary, because doing so is itself a change that triggers
+            // another run.
             if folder.stat().is_ok_and(|stat| stat.mtime != mtime) {
-                // This fails unless we own the folder. The new mtime then counts as a change by the user.
+                // This fails unless we own the folder. The new mtime then counts as a change by the
+                // user.
                 let _ = folder.set_mtime(mtime);
             }
         }
@@ -311,8 +316,8 @@ impl LocalRoot {
         entry.rename(&self.trash_entry(path)?)
     }
 
-    /// Returns the trash path that the item at `path` would get if this run removed it now, or `None` if all
-    /// candidates are taken.
+    /// Returns the trash path that the item at `path` would get if this run removed it now, or
+    /// `None` if all candidates are taken.
     pub(super) fn trash_path(&self, path: &[u8]) -> Option<TreePath> {
         let mut candidates = (1..=MAX_TRASH_ATTEMPTS).map(|number| {
             let trash_name = if number == 1 {
@@ -325,8 +330,8 @@ impl LocalRoot {
         candidates.find(
             |disk_path| match self.entry(disk_path).and_then(|entry| entry.stat()) {
                 Ok(_) => false,
-                // `NotADirectory` means that this run already trashed a file with the name of one of the path's
-                // folders.
+                // `NotADirectory` means that this run already trashed a file with the name of one
+                // of the path's folders.
                 Err(e) => e.kind() != io::ErrorKind::NotADirectory,
             },
         )
@@ -351,8 +356,8 @@ impl LocalRoot {
         })
     }
 
-    /// Creates folders in the trash, accessible only to the owner, because a trashed file may come from a
-    /// private folder.
+    /// Creates folders in the trash, accessible only to the owner, because a trashed file may come
+    /// from a private folder.
     fn make_folders(&self, path: &[u8]) -> io::Result<OwnedFd> {
         if let Ok(folder) = self.folder(path) {
             return Ok(folder);
@@ -376,8 +381,8 @@ impl LocalRoot {
         Ok(folder)
     }
 
-    /// Returns the name under which the file system would list a file created as `name`. Some file systems
-    /// drop trailing dots or normalize Unicode.
+    /// Returns the name under which the file system would list a file created as `name`. Some file
+    /// systems drop trailing dots or normalize Unicode.
     pub(super) fn listed_name(&self, name: &[u8]) -> io::Result<Vec<u8>> {
         let is_plain = name
             .iter()
@@ -418,8 +423,8 @@ impl LocalRoot {
         Ok(())
     }
 
-    /// Returns true if [`LocalRoot::sync_all`] should replace an `fsync` for each of `count` files or
-    /// folders.
+    /// Returns true if [`LocalRoot::sync_all`] should replace an `fsync` for each of `count` files
+    /// or folders.
     pub(super) fn should_syncfs(&self, count: usize) -> bool {
         count > MAX_INDIVIDUAL_SYNCS && supports_syncfs(&self.dir)
     }
@@ -460,8 +465,8 @@ impl LocalRoot {
         })
     }
 
-    /// Converts an I/O error concerning `path`, like [`disk_error`]. The error is also `NotFound` if a file
-    /// has replaced the item's parent folder, or a symlink has replaced the item.
+    /// Converts an I/O error concerning `path`, like [`disk_error`]. The error is also `NotFound`
+    /// if a file has replaced the item's parent folder, or a symlink has replaced the item.
     pub(super) fn io_error(path: &[u8], e: io::Error) -> Error {
         let description = String::from_utf8_lossy(path);
         match Errno::from_io_error(&e) {

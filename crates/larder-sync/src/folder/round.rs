@@ -1,5 +1,5 @@
-//! The context for one round of a run: the paths that differ, and everything needed to sync them. The work is
-//! done in `send`, `receive` and `steps`.
+//! The context for one round of a run: the paths that differ, and everything needed to sync them.
+//! The work is done in `send`, `receive` and `steps`.
 
 use super::journal::{Journal, JournalRecord};
 use super::root::LocalRoot;
@@ -35,8 +35,8 @@ pub(super) struct Round<'a> {
 }
 
 impl Round<'_> {
-    /// Returns the node id of the server's folder at `path`, or `None` if there is no such folder yet.
-    /// `created` contains the folders that this round creates.
+    /// Returns the node id of the server's folder at `path`, or `None` if there is no such folder
+    /// yet. `created` contains the folders that this round creates.
     pub(super) fn remote_folder(
         &self,
         path: &[u8],
@@ -55,8 +55,8 @@ impl Round<'_> {
             .get(path)
             .filter(|row| row.remote != SideState::Same)
         {
-            // The server may have a different folder here by now, and the folder from the common state may
-            // have moved.
+            // The server may have a different folder here by now, and the folder from the common
+            // state may have moved.
             Some(row)
                 if base_item.map(|base_item| base_item.id)
                     == row.base.as_ref().map(|base| base.remote.id) =>

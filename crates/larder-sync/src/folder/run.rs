@@ -1,4 +1,5 @@
-//! The main loop of folder sync, which repeats rounds of comparing and syncing until nothing differs.
+//! The main loop of folder sync, which repeats rounds of comparing and syncing until nothing
+//! differs.
 
 use super::conflicts::CONFLICTS_DIR as CONFLICTS;
 use super::content::{ComparedFile, known_chunks};
@@ -58,8 +59,8 @@ pub(super) struct Comparison {
 }
 
 impl FolderSync {
-    /// Opens the sync state of a local folder and its counterpart on the server. The state is empty before
-    /// the first run.
+    /// Opens the sync state of a local folder and its counterpart on the server. The state is empty
+    /// before the first run.
     ///
     /// # Errors
     /// `Conflict` if another process is syncing the same pair of folders, or any local I/O error.
@@ -84,14 +85,15 @@ impl FolderSync {
         })
     }
 
-    /// Returns the watcher for the local folder, starting it if necessary. It reports changes in the folders
-    /// that subsequent runs have scanned.
+    /// Returns the watcher for the local folder, starting it if necessary. It reports changes in
+    /// the folders that subsequent runs have scanned.
     pub fn watcher(&self) -> &FolderWatcher {
         self.watcher
             .get_or_init(|| FolderWatcher::start(&Arc::default()))
     }
 
-    /// Returns the position reached in the server's change feed, or `None` if no run has recorded one yet.
+    /// Returns the position reached in the server's change feed, or `None` if no run has recorded
+    /// one yet.
     pub fn cursor(&self) -> Option<Cursor> {
         self.journal.lock().position().cursor.clone()
     }
@@ -101,8 +103,8 @@ impl FolderSync {
         std::mem::take(&mut self.interrupted.lock())
     }
 
-    /// Returns true if mtimes of watched folders are waiting to be sent along with other changes. After
-    /// [`TIMES_DELAY`](super::TIMES_DELAY), a run sends them on their own.
+    /// Returns true if mtimes of watched folders are waiting to be sent along with other changes.
+    /// After [`TIMES_DELAY`](super::TIMES_DELAY), a run sends them on their own.
     pub fn has_pending_times(&self) -> bool {
         self.times_delay.is_holding_back()
     }
@@ -110,13 +112,13 @@ impl FolderSync {
     /// Brings both folders in sync.
     ///
     /// `changed` lists the local folders that changed since the last run, as reported by
-    /// [`FolderSync::watcher`]. Without a watcher, all folders are compared. `report` receives progress
-    /// updates.
+    /// [`FolderSync::watcher`]. Without a watcher, all folders are compared. `report` receives
+    /// progress updates.
     ///
     /// # Errors
-    /// `Conflict` if either folder is not the same as in the last run, or if every file has changed; nothing
-    /// is synced in that case. `Unavailable` if the server is unreachable, in which case the next run
-    /// resumes. Any local I/O error.
+    /// `Conflict` if either folder is not the same as in the last run, or if every file has
+    /// changed; nothing is synced in that case. `Unavailable` if the server is unreachable, in
+    /// which case the next run resumes. Any local I/O error.
     pub fn run(
         &self,
         changed: ChangedFolders,
@@ -222,7 +224,8 @@ impl FolderSync {
                 }
                 let commits_before = self.journal.lock().commit_count();
                 let actions = detect_renames(&comparison.rows);
-                // Other actions have to wait, because a folder counts as compared once it is created.
+                // Other actions have to wait, because a folder counts as compared once it is
+                // created.
                 if is_fully_compared
                     || actions
                         .iter()
@@ -377,8 +380,8 @@ impl FolderSync {
         if journal.pair().patterns_hash != filter.hash {
             changed = ChangedFolders::All;
         }
-        // Also rescan the folders of the items that failed in this run, because those items may have changed
-        // since the watcher last reported.
+        // Also rescan the folders of the items that failed in this run, because those items may
+        // have changed since the watcher last reported.
         let failed_folders = tracker
             .failed_paths()
             .iter()
@@ -465,8 +468,8 @@ impl FolderSync {
         Ok(())
     }
 
-    /// Records the position reached in the change feed, along with the server changes that are not synced
-    /// yet.
+    /// Records the position reached in the change feed, along with the server changes that are not
+    /// synced yet.
     fn save_position(&self, remote: &RemoteState, filter: &Filter) -> Result<()> {
         let mut journal = self.journal.lock();
         let mut records = Vec::new();

@@ -1,7 +1,7 @@
 //! Compares the local folder with the last common state, reading only names and metadata.
 //!
-//! A folder for which the watcher reported no change is assumed to be unchanged. Later scans therefore read
-//! only the reported folders, and the folders that still had differences.
+//! A folder for which the watcher reported no change is assumed to be unchanged. Later scans
+//! therefore read only the reported folders, and the folders that still had differences.
 
 use super::entry::{EntryStat, LocalEntry};
 use super::filter::Filter;
@@ -23,11 +23,11 @@ use std::time::Duration;
 
 /// The longest possible tick of the kernel clock that file timestamps come from.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
-/// A file that is open for writing is considered incomplete for this long after its last change. The limit is
-/// needed because databases and logs are always open.
+/// A file that is open for writing is considered incomplete for this long after its last change.
+/// The limit is needed because databases and logs are always open.
 const MAX_OPEN_AGE: Duration = Duration::from_secs(600);
-/// Maximum expected duration of a scan. A file timestamp further in the future must come from a clock that
-/// was ahead.
+/// Maximum expected duration of a scan. A file timestamp further in the future must come from a
+/// clock that was ahead.
 const MAX_SCAN_DURATION: Duration = Duration::from_secs(600);
 
 /// The differences between the local folder and the common state.
@@ -49,8 +49,8 @@ pub(super) struct Scan {
     busy_ids: HashSet<ItemId>,
     /// Paths that no longer need an alias.
     pub(super) freed_aliases: Vec<TreePath>,
-    /// The folders to scan again because their contents or mtime differ, or because they are busy or
-    /// unreadable.
+    /// The folders to scan again because their contents or mtime differ, or because they are busy
+    /// or unreadable.
     pub(super) rescan: BTreeSet<PathBuf>,
 }
 
@@ -72,8 +72,9 @@ pub(super) struct Scanner<'a> {
 }
 
 impl Scanner<'_> {
-    /// Scans the changed folders and any new folders inside them. Falls back to a full scan on finding a
-    /// change that may affect other folders, unless an earlier scan in this run already found that change.
+    /// Scans the changed folders and any new folders inside them. Falls back to a full scan on
+    /// finding a change that may affect other folders, unless an earlier scan in this run already
+    /// found that change.
     pub(super) fn run(&self, changed: &ChangedFolders) -> Result<Scan> {
         let mut scan = self.visit_all(changed)?;
         let mut cross_folder = self.cross_folder_changes(&scan);
@@ -95,8 +96,8 @@ impl Scanner<'_> {
             .changes
             .iter()
             .filter_map(|(path, state, _)| match state {
-                // The item may have moved to a folder whose change has not been reported yet, and must not be
-                // deleted in that case.
+                // The item may have moved to a folder whose change has not been reported yet, and
+                // must not be deleted in that case.
                 SideState::Gone if self.sync_deletions => {
                     Some(CrossFolderChange::Gone(path.clone()))
                 }
@@ -170,15 +171,15 @@ impl Scanner<'_> {
         folder.is_empty() || base.is_some_and(|base| base.remote.content.is_folder())
     }
 
-    /// Watches a folder. Returns true if it was not already watched, in which case changes below it may have
-    /// been missed.
+    /// Watches a folder. Returns true if it was not already watched, in which case changes below it
+    /// may have been missed.
     fn watch(&self, folder: &[u8]) -> bool {
         self.watcher
             .is_some_and(|watcher| watcher.watch(&self.root.absolute(folder)))
     }
 
-    /// Compares the entries of a folder, and returns the subfolders to visit next: all of them if `recursive`
-    /// is set, and otherwise only the subfolders whose changes are unknown.
+    /// Compares the entries of a folder, and returns the subfolders to visit next: all of them if
+    /// `recursive` is set, and otherwise only the subfolders whose changes are unknown.
     fn visit(&self, folder: &[u8], recursive: bool) -> (Vec<(TreePath, bool)>, Scan) {
         let mut scan = Scan::default();
         // Watch before reading, so that no change is missed.
@@ -194,7 +195,8 @@ impl Scanner<'_> {
             .ok()
             .filter(|stat| self.root.is_same_file_system(stat))
         else {
-            // Another file system is mounted here. The items that it hides must not count as deleted.
+            // Another file system is mounted here. The items that it hides must not count as
+            // deleted.
             return (Vec::new(), scan);
         };
         self.compare_time(
@@ -228,8 +230,8 @@ impl Scanner<'_> {
                 folders.push((path(), true));
             }
         }
-        // A file that is replaced during the listing may be missing from that listing. Such a file must not
-        // count as deleted, and is compared by a later scan.
+        // A file that is replaced during the listing may be missing from that listing. Such a file
+        // must not count as deleted, and is compared by a later scan.
         let listed_as =
             |real_name: &[u8]| name(&self.root.disk_path(&join(folder, real_name))).to_vec();
         let mut gone: Vec<&[u8]> = base_entries
@@ -264,8 +266,8 @@ impl Scanner<'_> {
             let path = join(folder, real_name);
             let is_needed = self.journal.synced(&path).is_some() || names.contains(alias);
             if !is_needed {
-                // Neither side has the item. A new item that happens to have the alias as its name must not
-                // inherit the path.
+                // Neither side has the item. A new item that happens to have the alias as its name
+                // must not inherit the path.
                 freed.push(path);
             }
             is_needed
@@ -345,8 +347,8 @@ impl Scanner<'_> {
         if stat.kind == FileType::RegularFile && is_recent && entry.has_writer() {
             return true;
         }
-        // Use the older of the two timestamps, because neither alone shows that the content has changed: a
-        // rename updates the ctime, and a program may set any mtime.
+        // Use the older of the two timestamps, because neither alone shows that the content has
+        // changed: a rename updates the ctime, and a program may set any mtime.
         let changed_at = change_token.ctime.min(change_token.mtime);
         let limit = if changed_at > self.now {
             MAX_SCAN_DURATION
@@ -386,8 +388,8 @@ impl Scanner<'_> {
 }
 
 impl Scan {
-    /// Waits until any further change to these files is guaranteed to change their timestamps. Changes within
-    /// one kernel clock tick get the same timestamp.
+    /// Waits until any further change to these files is guaranteed to change their timestamps.
+    /// Changes within one kernel clock tick get the same timestamp.
     #[expect(
         clippy::disallowed_methods,
         reason = "the kernel sends no event when its clock ticks"

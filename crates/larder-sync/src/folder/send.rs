@@ -1,5 +1,5 @@
-//! Uploads local files. Each file is read once, only missing chunks are sent, and many files are committed
-//! per request.
+//! Uploads local files. Each file is read once, only missing chunks are sent, and many files are
+//! committed per request.
 
 use super::content::{ChunkBatch, ComparedFile};
 use super::journal::JournalRecord;
@@ -18,13 +18,13 @@ use std::collections::{HashMap, HashSet};
 use std::sync::atomic::AtomicUsize;
 
 impl Round<'_> {
-    /// Copies the items at `paths` from this device to the server: files, symlinks, and the attributes of
-    /// folders.
+    /// Copies the items at `paths` from this device to the server: files, symlinks, and the
+    /// attributes of folders.
     pub(super) fn send(&self, mut paths: Vec<TreePath>) -> Result<()> {
         // An item whose parent folder is not on the server yet is sent in a later round.
         paths.retain(|path| self.remote_folder(parent(path), &HashMap::new()).is_some());
-        // Upload only one link per hard-linked file, preferring a path that the server already has. The other
-        // links are created in the next round.
+        // Upload only one link per hard-linked file, preferring a path that the server already has.
+        // The other links are created in the next round.
         paths.sort_by_key(|path| self.rows[path].remote_item().is_none());
         let mut linked = HashSet::new();
         paths.retain(|path| match &self.rows[path].local {
@@ -38,8 +38,8 @@ impl Round<'_> {
                 .content(Side::Local)
                 .map_or(0, ItemContent::size_bytes)
         };
-        // If a hard link now refers to a different file, unlink it on the server before modifying the old
-        // file.
+        // If a hard link now refers to a different file, unlink it on the server before modifying
+        // the old file.
         let (replaced, others): (Vec<_>, Vec<_>) = paths
             .into_iter()
             .partition(|path| Self::would_affect_other_links(&self.rows[path]));
@@ -113,8 +113,9 @@ impl Round<'_> {
         self.tracker.record_failure(path, error)
     }
 
-    /// Reads an item and queues its content for upload. Returns the steps to commit, which may be empty, and
-    /// the resulting common state. Returns `None` if the parent folder is not on the server yet.
+    /// Reads an item and queues its content for upload. Returns the steps to commit, which may be
+    /// empty, and the resulting common state. Returns `None` if the parent folder is not on the
+    /// server yet.
     fn prepare(
         &self,
         path: &TreePath,
@@ -144,7 +145,8 @@ impl Round<'_> {
                 (Some(link), Some(remote)) if link.id == remote.id => local.content = link.content,
                 (Some(link), remote) => {
                     let node = NodeId(link.id.number);
-                    // The new link may replace another file on the server, which must be unlinked first.
+                    // The new link may replace another file on the server, which must be unlinked
+                    // first.
                     let unlink = remote.map(|old| {
                         let expected_content =
                             if let ItemContent::File(manifest_root) = &old.content {
@@ -203,8 +205,8 @@ impl Round<'_> {
         )))
     }
 
-    /// Returns true if modifying the server's item would also affect hard links that are unchanged locally.
-    /// This happens when an application has replaced one link of a hard-linked file.
+    /// Returns true if modifying the server's item would also affect hard links that are unchanged
+    /// locally. This happens when an application has replaced one link of a hard-linked file.
     fn would_affect_other_links(row: &Row) -> bool {
         let is_linked = row
             .remote_item()
@@ -219,8 +221,8 @@ impl Round<'_> {
         is_linked && !matches!(&row.local, SideState::Present(item) if is_same_linked_file(item))
     }
 
-    /// Returns the server's item for another hard link to the same local file, if that link is already in
-    /// sync.
+    /// Returns the server's item for another hard link to the same local file, if that link is
+    /// already in sync.
     fn synced_hard_link(&self, path: &[u8]) -> Option<Item> {
         let row = &self.rows[path];
         let SideState::Present(Item {

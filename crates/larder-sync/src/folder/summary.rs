@@ -1,5 +1,5 @@
-//! The summary of a run, as shown to the user. After a failure, `RunTracker` also decides whether to retry
-//! the item, skip it, or abort the run.
+//! The summary of a run, as shown to the user. After a failure, `RunTracker` also decides whether
+//! to retry the item, skip it, or abort the run.
 
 use larder_core::{Error, ErrorKind, Result};
 use larder_drive::maintenance::TaskProgress;
@@ -32,11 +32,11 @@ pub struct SyncSummary {
     pub aliases: BTreeMap<String, String>,
     /// Items that could not be synced, keyed by path, with the reason.
     pub failed: BTreeMap<String, String>,
-    /// Files left for a later run because they are being modified, are locked, or are hosted on an offline
-    /// device. Keyed by path, with the reason.
+    /// Files left for a later run because they are being modified, are locked, or are hosted on an
+    /// offline device. Keyed by path, with the reason.
     pub waiting: BTreeMap<String, String>,
-    /// Issues that need the user's attention: deletions that were held back, and new patterns from other
-    /// clients that exclude previously synced items.
+    /// Issues that need the user's attention: deletions that were held back, and new patterns from
+    /// other clients that exclude previously synced items.
     pub warnings: Vec<String>,
     /// Local items excluded by patterns. A folder counts as one item.
     pub excluded: u64,
@@ -136,7 +136,8 @@ impl<'a> RunTracker<'a> {
         change(&mut self.state.lock().summary);
     }
 
-    /// Records that an item could not be synced. An item that has changed since it was compared is retried.
+    /// Records that an item could not be synced. An item that has changed since it was compared is
+    /// retried.
     ///
     /// # Errors
     /// Returns `error` itself if it is a server failure, which affects all items.
@@ -148,7 +149,8 @@ impl<'a> RunTracker<'a> {
         let mut state = self.state.lock();
         let attempts = state.attempts.entry(path.to_vec()).or_default();
         *attempts += 1;
-        // Do not retry content that is hosted on another device, because that device may be offline for days.
+        // Do not retry content that is hosted on another device, because that device may be offline
+        // for days.
         let is_last_attempt = *attempts >= MAX_ATTEMPTS || error.is_hosted_elsewhere();
         let is_changing =
             matches!(error.kind(), Conflict | Locked | NotFound) || error.is_hosted_elsewhere();
@@ -171,8 +173,8 @@ impl<'a> RunTracker<'a> {
         self.state.lock().attempts.keys().cloned().collect()
     }
 
-    /// Returns true if this round should skip an item, either because it failed or because a file is being
-    /// written at its path or at the path of an ancestor.
+    /// Returns true if this round should skip an item, either because it failed or because a file
+    /// is being written at its path or at the path of an ancestor.
     pub(super) fn should_skip(&self, path: &[u8]) -> bool {
         let state = self.state.lock();
         let is_busy = |path: &[u8]| state.busy_files.contains(path);
@@ -207,8 +209,8 @@ impl<'a> RunTracker<'a> {
     }
 }
 
-/// Returns true for transient server errors, which affect all items. An unreachable host device affects only
-/// its own files.
+/// Returns true for transient server errors, which affect all items. An unreachable host device
+/// affects only its own files.
 pub(super) fn is_server_failure(error: &Error) -> bool {
     error.is_transient() && !error.is_hosted_elsewhere()
 }

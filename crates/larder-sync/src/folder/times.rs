@@ -1,8 +1,9 @@
 //! Syncs folder mtimes.
 //!
-//! A run preserves folder mtimes. Locally, the mtime is restored after each change, and on the server, each
-//! entry carries the mtimes of the folders that it modifies. Any new mtime must therefore come from the user.
-//! It is propagated at the end of the run, or possibly of a later run if the folder is watched.
+//! A run preserves folder mtimes. Locally, the mtime is restored after each change, and on the
+//! server, each entry carries the mtimes of the folders that it modifies. Any new mtime must
+//! therefore come from the user. It is propagated at the end of the run, or possibly of a later run
+//! if the folder is watched.
 
 use super::entry::LocalEntry;
 use super::journal::{FolderTimeRecord, JournalRecord, PendingFolderTime};
@@ -20,9 +21,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// How long the mtimes of watched folders are held back when there is nothing else to send. Without this
-/// delay, an application that constantly creates and deletes files would cause a commit on every run, about
-/// once a second.
+/// How long the mtimes of watched folders are held back when there is nothing else to send. Without
+/// this delay, an application that constantly creates and deletes files would cause a commit on
+/// every run, about once a second.
 pub const TIMES_DELAY: Duration = Duration::from_secs(30);
 
 /// Holds back the mtimes of watched folders while there is nothing else to send.
@@ -45,8 +46,8 @@ impl TimesDelay {
         self.held_back_since.lock().is_some()
     }
 
-    /// Returns true if a run should hold back its mtimes. `has_only_times` is true if the run has mtimes to
-    /// send and has sent nothing else.
+    /// Returns true if a run should hold back its mtimes. `has_only_times` is true if the run has
+    /// mtimes to send and has sent nothing else.
     fn holds_back(&self, has_only_times: bool) -> bool {
         let now = self.clock.monotonic();
         let mut held_back_since = self.held_back_since.lock();
@@ -57,8 +58,8 @@ impl TimesDelay {
     }
 }
 
-/// Returns the server item that corresponds to the local item. Returns `None` if either side now has a
-/// different item at this path, since the old item may have moved.
+/// Returns the server item that corresponds to the local item. Returns `None` if either side now
+/// has a different item at this path, since the old item may have moved.
 fn counterpart(row: &Row) -> Option<&Item> {
     let remote = row.remote_item()?;
     let Some(base) = &row.base else {
@@ -99,7 +100,8 @@ impl Round<'_> {
         for (node, observed) in observed {
             let recorded = journal.times(node);
             if recorded.is_none() && !remote.contains_key(&node) {
-                // Older releases recorded no times. The server's mtime is recorded after its next change.
+                // Older releases recorded no times. The server's mtime is recorded after its next
+                // change.
                 continue;
             }
             let mut record = recorded.unwrap_or_default();
@@ -122,15 +124,16 @@ impl Round<'_> {
         self.journal.lock().set_times(node, record);
     }
 
-    /// Applies the wanted mtime to a local folder. Returns the journal record, or `None` if the mtime is
-    /// unknown.
+    /// Applies the wanted mtime to a local folder. Returns the journal record, or `None` if the
+    /// mtime is unknown.
     pub(super) fn apply_local_time(
         &self,
         entry: &LocalEntry,
         node: NodeId,
     ) -> Option<JournalRecord> {
         let mut record = self.journal.lock().times(node)?;
-        // Only the owner can set a folder's mtime, so another user's folder keeps its current mtime.
+        // Only the owner can set a folder's mtime, so another user's folder keeps its current
+        // mtime.
         let _ = entry.set_mtime(record.times.wanted());
         record
             .times
@@ -138,8 +141,8 @@ impl Round<'_> {
         Some(JournalRecord::Times(node, record))
     }
 
-    /// Propagates pending folder mtimes in both directions. With `delay`, updates to the server may stay in
-    /// the journal until a later run.
+    /// Propagates pending folder mtimes in both directions. With `delay`, updates to the server may
+    /// stay in the journal until a later run.
     pub(super) fn sync_times(&self, delay: Option<&TimesDelay>) -> Result<()> {
         let pending = self.journal.lock().pending_folder_times();
         let (local, remote): (Vec<_>, Vec<_>) = pending
@@ -151,7 +154,8 @@ impl Round<'_> {
             let Ok(entry) = self.root.entry(&path) else {
                 continue;
             };
-            // The user may have changed the folder since the comparison. If so, leave it to the next run.
+            // The user may have changed the folder since the comparison. If so, leave it to the
+            // next run.
             let is_same = entry.stat().is_ok_and(|found| {
                 found.kind == FileType::Directory && found.mtime == record.times.seen(Side::Local)
             });
@@ -160,7 +164,8 @@ impl Round<'_> {
                 paths_to_flush.push(join(&path, b"."));
             }
         }
-        // This fails for a corrupt folder, in which case the next comparison picks up the new mtimes.
+        // This fails for a corrupt folder, in which case the next comparison picks up the new
+        // mtimes.
         if self.root.sync_names(paths_to_flush.iter()).is_ok() {
             self.record(records)?;
         }
@@ -176,8 +181,8 @@ impl Round<'_> {
         if folders.is_empty() {
             return Ok(());
         }
-        // The step is a no-op. The entry carries the mtime, which the server applies only if no other client
-        // has changed the folder.
+        // The step is a no-op. The entry carries the mtime, which the server applies only if no
+        // other client has changed the folder.
         let step = |node: NodeId| OutboxStep::Attrs {
             node,
             attrs: Attrs::default(),
@@ -204,7 +209,8 @@ impl Round<'_> {
         {
             let time = match outcome {
                 Ok(()) => record.times.wanted(),
-                // This device may not modify the folder. Both sides keep their mtimes until the next change.
+                // This device may not modify the folder. Both sides keep their mtimes until the
+                // next change.
                 Err(error) if error.kind() == ErrorKind::Denied => record.times.seen(Side::Remote),
                 // A later run retries, for example once a lock has been released.
                 Err(_) => continue,

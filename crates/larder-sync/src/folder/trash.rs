@@ -1,10 +1,10 @@
-//! Retention for the trash of a synced folder. The size of the trash is measured rarely, because it may
-//! contain many files.
+//! Retention for the trash of a synced folder. The size of the trash is measured rarely, because it
+//! may contain many files.
 //!
-//! The trash may hold the only copy of a file, so a wrong clock must not empty it. Like history, it ages by
-//! [known time](larder_policy::known_time). For history, a user can confirm a clock jump, but for the trash
-//! nobody does. A large forward jump therefore ages the trash only once, by at most `max_jump_ns`, and the
-//! new time is then tracked as a separate clock.
+//! The trash may hold the only copy of a file, so a wrong clock must not empty it. Like history, it
+//! ages by [known time](larder_policy::known_time). For history, a user can confirm a clock jump,
+//! but for the trash nobody does. A large forward jump therefore ages the trash only once, by at
+//! most `max_jump_ns`, and the new time is then tracked as a separate clock.
 //!
 //! See `docs/decisions/0061-history-expires-by-uptime.md`.
 
@@ -23,8 +23,8 @@ use std::path::{Path, PathBuf};
 
 /// Retention of items in the trash.
 const RETENTION_NS: i64 = 30 * DAY_NS;
-/// Maximum number of clocks tracked. Most machines have one. A machine that sometimes boots with a reset
-/// clock has two.
+/// Maximum number of clocks tracked. Most machines have one. A machine that sometimes boots with a
+/// reset clock has two.
 const MAX_CLOCKS: usize = 8;
 /// Maximum size of the trash. Items trashed by the current run are always kept.
 const MAX_BYTES: u64 = 10 << 30;
@@ -34,16 +34,17 @@ const AGES_FILE: &str = "trash";
 /// The state of the trash in this process.
 #[derive(Default)]
 pub(super) struct Trash {
-    /// The last measured size plus the items added since, or `None` if it has not been measured yet.
+    /// The last measured size plus the items added since, or `None` if it has not been measured
+    /// yet.
     bytes: Option<u64>,
     /// The uptime at the last cleanup.
     cleaned_ns: Option<i64>,
 }
 
 impl Trash {
-    /// Removes expired items from the trash once a day. If the current run has trashed something and the
-    /// trash may be too large, also removes the oldest items. `data_dir` is the synced folder's data
-    /// directory.
+    /// Removes expired items from the trash once a day. If the current run has trashed something
+    /// and the trash may be too large, also removes the oldest items. `data_dir` is the synced
+    /// folder's data directory.
     pub(super) fn clean(&mut self, root: &LocalRoot, data_dir: &Path, clock: &Clock) {
         let added_bytes = root.trashed_bytes();
         self.bytes = self.bytes.map(|bytes| bytes + added_bytes);
@@ -72,15 +73,16 @@ impl Trash {
 /// The ages of trashed items as of the last cleanup.
 #[derive(Default, Serialize, Deserialize)]
 struct TrashAges {
-    /// The time of the last cleanup on each clock seen so far, newest clock first. Setting the wall clock to
-    /// a very different time starts a new clock, so any two of these differ by more than the maximum jump.
+    /// The time of the last cleanup on each clock seen so far, newest clock first. Setting the wall
+    /// clock to a very different time starts a new clock, so any two of these differ by more than
+    /// the maximum jump.
     clocks: Vec<Timestamp>,
     /// The uptime at the last cleanup, and the boot that it refers to.
     uptime_ns: i64,
     #[serde(rename = "boot")]
     boot_id: Option<String>,
-    /// Ages in nanoseconds. A run's trashed items are keyed by its subfolder name, and partial downloads by
-    /// their path and ctime.
+    /// Ages in nanoseconds. A run's trashed items are keyed by its subfolder name, and partial
+    /// downloads by their path and ctime.
     #[serde(rename = "runs")]
     ages_ns: BTreeMap<Vec<u8>, i64>,
 }
@@ -127,8 +129,8 @@ impl TrashAges {
         self.ages_ns
             .values_mut()
             .for_each(|age_ns| *age_ns = age_ns.saturating_add(elapsed_ns));
-        // If the clock is set back and forth, the same period counts only once. After a jump far ahead, the
-        // correct clock is recognized again.
+        // If the clock is set back and forth, the same period counts only once. After a jump far
+        // ahead, the correct clock is recognized again.
         let mut is_known_clock = false;
         for time in &mut self.clocks {
             time.0 = time.0.saturating_add(elapsed_ns);
@@ -146,7 +148,8 @@ impl TrashAges {
     }
 }
 
-/// Removes the expired trash subfolders of earlier runs. Returns the remaining subfolders, newest first.
+/// Removes the expired trash subfolders of earlier runs. Returns the remaining subfolders, newest
+/// first.
 fn remove_expired(root: &LocalRoot, ages: &mut TrashAges) -> Vec<PathBuf> {
     let Ok((_, names)) = root.names(TRASH.as_bytes()) else {
         return Vec::new();
@@ -179,7 +182,8 @@ fn remove_oldest(root: &LocalRoot, runs: Vec<PathBuf>) -> u64 {
     let mut kept_bytes = 0;
     let mut is_full = false;
     for path in runs {
-        // Everything after the first run that does not fit is removed, so there is no need to measure it.
+        // Everything after the first run that does not fit is removed, so there is no need to
+        // measure it.
         let bytes = if is_full { 0 } else { tree_size(&path) };
         is_full |= kept_bytes + bytes > MAX_BYTES;
         if !is_full || !remove(root, &path) {
@@ -203,8 +207,8 @@ fn remove(root: &LocalRoot, path: &Path) -> bool {
         .is_ok()
 }
 
-/// Removes partial downloads that have not been resumed within the retention period. `previous_ages` holds
-/// the ages from earlier cleanups.
+/// Removes partial downloads that have not been resumed within the retention period.
+/// `previous_ages` holds the ages from earlier cleanups.
 fn remove_stale_downloads(
     root: &LocalRoot,
     previous_ages: &mut BTreeMap<Vec<u8>, i64>,
@@ -258,8 +262,8 @@ mod tests {
     use std::fs::File;
     use std::sync::Arc;
 
-    /// Returns the age in days of an item trashed on day 0, after booting once with the wall clock set to
-    /// each of `days`.
+    /// Returns the age in days of an item trashed on day 0, after booting once with the wall clock
+    /// set to each of `days`.
     fn age(days: &[i64]) -> i64 {
         let mut ages = TrashAges {
             ages_ns: BTreeMap::from([(b"run".to_vec(), 0)]),
@@ -293,7 +297,8 @@ mod tests {
             [(); 2].map(|()| tempfile::tempdir().expect("the temporary folder is created"));
         let clock = Clock::manual(Clock::system().now());
         let has = |run: &str| dir.path().join(TRASH).join(run).exists();
-        // Adds a file that this process does not know about. The file is sparse, so it takes no space.
+        // Adds a file that this process does not know about. The file is sparse, so it takes no
+        // space.
         let fill = |run: &str| {
             let folder = dir.path().join(TRASH).join(run);
             std::fs::create_dir_all(&folder).expect("the folder is created");

@@ -1,5 +1,5 @@
-//! Lists and reads a published folder. Symlinks are not followed, and other file systems are skipped because
-//! they may be Larder's own mounts.
+//! Lists and reads a published folder. Symlinks are not followed, and other file systems are
+//! skipped because they may be Larder's own mounts.
 
 use super::entry::{self, EntryStat};
 use super::root::LocalRoot;
@@ -38,7 +38,8 @@ pub(crate) struct PublishedEntry {
 pub(crate) struct FolderListing {
     /// The entries that can be published, in no particular order.
     pub(crate) entries: Vec<PublishedEntry>,
-    /// The names of entries whose state is unknown, because they are mount points or cannot be read.
+    /// The names of entries whose state is unknown, because they are mount points or cannot be
+    /// read.
     pub(crate) unknown: Vec<Name>,
 }
 
@@ -61,12 +62,13 @@ pub(crate) struct ChunkedFile {
     pub(crate) change_token: ChangeToken,
 }
 
-/// Identifies a local folder. An empty mount point has a different id from the folder mounted on it.
+/// Identifies a local folder. An empty mount point has a different id from the folder mounted on
+/// it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FolderId {
     item: ItemId,
-    /// The device number if `item` is unavailable. Otherwise 0, because device numbers may change across
-    /// reboots.
+    /// The device number if `item` is unavailable. Otherwise 0, because device numbers may change
+    /// across reboots.
     #[serde(rename = "disk")]
     device: [u32; 2],
 }
@@ -81,7 +83,8 @@ pub(crate) struct Inode {
 }
 
 impl Inode {
-    /// Returns the inode at `path` without following a final symlink, or `None` if it is not accessible.
+    /// Returns the inode at `path` without following a final symlink, or `None` if it is not
+    /// accessible.
     pub(crate) fn at(path: &Path) -> Option<Self> {
         Some(Self::new(
             &EntryStat::read_at(rustix::fs::CWD, path.as_os_str().as_bytes()).ok()?,
@@ -118,8 +121,9 @@ impl LocalTree {
         })
     }
 
-    /// Like [`LocalTree::open`], but follows only those symlinks in `path` that belong to root or to this
-    /// process's user. Another user could otherwise replace their folder with a link to our private files.
+    /// Like [`LocalTree::open`], but follows only those symlinks in `path` that belong to root or
+    /// to this process's user. Another user could otherwise replace their folder with a link to our
+    /// private files.
     ///
     /// # Errors
     /// `Denied` for any other symlink; errors from [`LocalTree::open`].
@@ -165,8 +169,8 @@ impl LocalTree {
         }
     }
 
-    /// Returns true if the item `name` at `path` is not published. This includes the trash of a synced
-    /// folder, which holds files that the user deleted.
+    /// Returns true if the item `name` at `path` is not published. This includes the trash of a
+    /// synced folder, which holds files that the user deleted.
     fn is_excluded(&self, name: &[u8], path: &[u8]) -> bool {
         LocalRoot::is_reserved(name)
             || self
@@ -193,8 +197,8 @@ impl LocalTree {
         })
     }
 
-    /// Lists a folder. Skips devices, FIFOs, sockets, names that are invalid in a drive, the internal files
-    /// of `larder sync`, and entries that disappear during the listing.
+    /// Lists a folder. Skips devices, FIFOs, sockets, names that are invalid in a drive, the
+    /// internal files of `larder sync`, and entries that disappear during the listing.
     ///
     /// # Errors
     /// `Unsupported` if something is mounted over the folder, or any error from reading it.
@@ -263,8 +267,8 @@ impl LocalTree {
         Ok(listing)
     }
 
-    /// Returns true if anything exists at `path`. On a case-insensitive file system, other spellings also
-    /// match.
+    /// Returns true if anything exists at `path`. On a case-insensitive file system, other
+    /// spellings also match.
     pub(crate) fn exists(&self, path: &[u8]) -> bool {
         self.root.entry(path).and_then(|entry| entry.stat()).is_ok()
     }
@@ -277,8 +281,8 @@ impl LocalTree {
             .map_err(|e| LocalRoot::io_error(path, e))
     }
 
-    /// Chunks a file that probably contains most of the `known` chunks, and passes its manifest pages to
-    /// `keep`. Returns `None` if the file changes during the read.
+    /// Chunks a file that probably contains most of the `known` chunks, and passes its manifest
+    /// pages to `keep`. Returns `None` if the file changes during the read.
     pub(crate) fn read(
         &self,
         path: &[u8],
@@ -317,8 +321,8 @@ mod tests {
     use super::*;
     use larder_testkit::Random;
 
-    /// Large enough that the manifest needs a page, which is passed to the `keep` callback after the whole
-    /// file has been read.
+    /// Large enough that the manifest needs a page, which is passed to the `keep` callback after
+    /// the whole file has been read.
     const VIDEO_BYTES: usize = 32 << 20;
 
     #[test]

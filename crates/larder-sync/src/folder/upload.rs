@@ -1,7 +1,8 @@
-//! Copies local files and folders to the server once, with the batches of folder sync but without its state.
+//! Copies local files and folders to the server once, with the batches of folder sync but without
+//! its state.
 //!
-//! Nothing is recorded on disk. An interrupted upload resumes because the server keeps the chunks that it has
-//! received. A move is an upload that deletes the originals after each batch.
+//! Nothing is recorded on disk. An interrupted upload resumes because the server keeps the chunks
+//! that it has received. A move is an upload that deletes the originals after each batch.
 
 use super::content::{ChunkBatch, ComparedFile, known_chunks, missing};
 use super::entry::{EntryStat, xattrs};
@@ -51,7 +52,8 @@ pub enum UploadEvent<'a> {
         file: &'a Path,
         /// The path in the project.
         path: DrivePath,
-        /// The version of the file on the server, or `None` if another client has already removed it.
+        /// The version of the file on the server, or `None` if another client has already removed
+        /// it.
         version: Option<u64>,
     },
     /// A local item was not uploaded, or not moved. For a folder, this includes everything in it.
@@ -103,8 +105,8 @@ pub struct Upload<'a> {
     /// All folders, and the files that have not been reported yet, by their path in the project.
     pending: Mutex<BTreeMap<TreePath, Source>>,
     is_move: bool,
-    /// The folders that a move deletes at the end, parents first, with their path in the project. Unlike in
-    /// `pending`, several folders can have the same path.
+    /// The folders that a move deletes at the end, parents first, with their path in the project.
+    /// Unlike in `pending`, several folders can have the same path.
     moved_folders: Vec<(TreePath, Source)>,
     ids: Mutex<Range<u64>>,
     total_bytes: u64,
@@ -112,8 +114,8 @@ pub struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    /// Lists `sources` recursively, and reports the items that cannot be uploaded. Symlinks are followed only
-    /// if they are named in `sources`. Existing files are replaced.
+    /// Lists `sources` recursively, and reports the items that cannot be uploaded. Symlinks are
+    /// followed only if they are named in `sources`. Existing files are replaced.
     ///
     /// # Errors
     /// `NotFound` or another I/O error if one of `sources` is inaccessible.
@@ -121,11 +123,12 @@ impl<'a> Upload<'a> {
         Self::list(deps, sources, to, None)
     }
 
-    /// Like [`Upload::new`], but deletes each file once the server has stored it durably and has returned the
-    /// same bytes. Symlinks and extended attributes are moved too, and existing files are never replaced.
+    /// Like [`Upload::new`], but deletes each file once the server has stored it durably and has
+    /// returned the same bytes. Symlinks and extended attributes are moved too, and existing files
+    /// are never replaced.
     ///
-    /// An item is skipped if `check` rejects its absolute path or one of its parents. Missing sources are
-    /// skipped too, because an interrupted run may have moved them.
+    /// An item is skipped if `check` rejects its absolute path or one of its parents. Missing
+    /// sources are skipped too, because an interrupted run may have moved them.
     ///
     /// # Errors
     /// An I/O error if the root directory cannot be opened.
@@ -222,12 +225,12 @@ impl<'a> Upload<'a> {
         self.sent_bytes.load(Ordering::Relaxed)
     }
 
-    /// Uploads the remaining files. After an error, call this again to resume. `report` receives the number
-    /// of bytes that are done.
+    /// Uploads the remaining files. After an error, call this again to resume. `report` receives
+    /// the number of bytes that are done.
     ///
     /// # Errors
-    /// Errors that affect all files: the server is unreachable or full, the user may not write, or the
-    /// destination is not a folder.
+    /// Errors that affect all files: the server is unreachable or full, the user may not write, or
+    /// the destination is not a folder.
     pub fn run(&self, report: &(dyn Fn(u64) + Sync)) -> Result<()> {
         for number in 1..=MAX_ROUNDS {
             let sources = self.pending.lock().clone();
@@ -271,8 +274,9 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    /// Returns the deepest existing folder on the way to the destination, and the nodes at the paths that the
-    /// upload needs. The rest of the destination is not listed recursively, because it may be huge.
+    /// Returns the deepest existing folder on the way to the destination, and the nodes at the
+    /// paths that the upload needs. The rest of the destination is not listed recursively, because
+    /// it may be huge.
     fn list_remote(&self, sources: &BTreeMap<TreePath, Source>) -> Result<(Node, RemoteNodes)> {
         let origin = self.deps.origin;
         let root = origin.project()?.root;
@@ -426,8 +430,8 @@ impl UploadRound<'_> {
         advance: &(dyn Fn(u64) + Sync),
     ) -> Result<()> {
         self.check_not_published(&files)?;
-        // Large files go last, so that a file that does not fit holds up no smaller ones. Hard links stay
-        // together, because only the last link frees any space.
+        // Large files go last, so that a file that does not fit holds up no smaller ones. Hard
+        // links stay together, because only the last link frees any space.
         let order = |source: &Source| {
             let inode = source
                 .stat
@@ -459,8 +463,8 @@ impl UploadRound<'_> {
         Ok(())
     }
 
-    /// Fails if a device hosts the files at the destination. It may be publishing the originals, and would
-    /// then remove each file from the project as soon as its original is deleted.
+    /// Fails if a device hosts the files at the destination. It may be publishing the originals,
+    /// and would then remove each file from the project as soon as its original is deleted.
     fn check_not_published(&self, files: &[(&TreePath, &Source)]) -> Result<()> {
         let origin = self.writer.origin;
         for batch in files.chunks(MAX_MISSING_QUERY_IDS) {
@@ -580,8 +584,8 @@ impl UploadRound<'_> {
                 continue;
             }
             self.succeed(path, version)?;
-            // If the server already had the file, the source may be the destination itself, mounted over
-            // WebDAV or SMB. Stop before a second file ends up in the trash.
+            // If the server already had the file, the source may be the destination itself, mounted
+            // over WebDAV or SMB. Stop before a second file ends up in the trash.
             if !has_checked_copy && self.remote.contains_key(path) {
                 has_checked_copy = true;
                 if origin
@@ -600,7 +604,8 @@ impl UploadRound<'_> {
         Ok(())
     }
 
-    /// Deletes the emptied folders of a move, and reports the named folders that still contain something.
+    /// Deletes the emptied folders of a move, and reports the named folders that still contain
+    /// something.
     fn delete_folders(&self) {
         let Upload {
             root,
@@ -716,8 +721,9 @@ impl UploadRound<'_> {
             )
         };
         let (node, mut steps) = self.writer.replace(at, remote.as_ref(), &item, false)?;
-        // Commit an unchanged file too, which adds nothing to its history. Only a commit proves that the file
-        // still exists, makes its chunks durable, and makes the server keep a copy of a published file.
+        // Commit an unchanged file too, which adds nothing to its history. Only a commit proves
+        // that the file still exists, makes its chunks durable, and makes the server keep a copy of
+        // a published file.
         if steps.is_empty() {
             steps.push(match item.content.clone() {
                 ItemContent::File(head) => OutboxStep::Content {
@@ -820,8 +826,8 @@ fn resolve(
     ))
 }
 
-/// Returns the metadata of a local item, and its entries if it is a folder. `rival` is an earlier source with
-/// the same destination.
+/// Returns the metadata of a local item, and its entries if it is a folder. `rival` is an earlier
+/// source with the same destination.
 fn inspect(
     root: &LocalRoot,
     path: &[u8],
@@ -847,8 +853,8 @@ fn inspect(
     }
 }
 
-/// Returns the permission bits of a new node. Only its owner may write, because file systems such as FAT
-/// report every file as writable by everyone.
+/// Returns the permission bits of a new node. Only its owner may write, because file systems such
+/// as FAT report every file as writable by everyone.
 fn new_mode(local_mode: u16) -> u16 {
     (local_mode & 0o755) | 0o600
 }

@@ -1,5 +1,5 @@
-//! Modifies the server's folder. Every change has preconditions, so it only replaces the state that was
-//! compared.
+//! Modifies the server's folder. Every change has preconditions, so it only replaces the state that
+//! was compared.
 
 use super::journal::{FolderTimeRecord, Journal};
 use crate::shared_ids::SharedIds;
@@ -66,10 +66,12 @@ impl<'a> ServerWriter<'a> {
         }
     }
 
-    /// Makes sure that an id is available for a new node. Call this before reading the node's content.
+    /// Makes sure that an id is available for a new node. Call this before reading the node's
+    /// content.
     ///
     /// # Errors
-    /// `Denied` if this device does not have write access, or any error from the server or local I/O.
+    /// `Denied` if this device does not have write access, or any error from the server or local
+    /// I/O.
     pub(super) fn reserve_id(&self) -> Result<()> {
         self.with_ids(|_| ())
     }
@@ -111,8 +113,8 @@ impl<'a> ServerWriter<'a> {
         self.shared_ids.discard_range()
     }
 
-    /// Builds an entry from `steps`. The entry also sets the target mtimes of the folders that it modifies,
-    /// unless another client has changed them since the comparison.
+    /// Builds an entry from `steps`. The entry also sets the target mtimes of the folders that it
+    /// modifies, unless another client has changed them since the comparison.
     pub(super) fn entry(&self, steps: Vec<OutboxStep>) -> OutboxEntry {
         let number = self.entry_counter.fetch_add(1, Ordering::Relaxed);
         let op_id = OpId((u128::from(self.run_id) << 64) | u128::from(number));
@@ -134,8 +136,8 @@ impl<'a> ServerWriter<'a> {
         }
     }
 
-    /// Returns the id of a new node for `item`, and the step that creates it. For a folder, `item` must
-    /// include the mtime, which the comparison leaves out.
+    /// Returns the id of a new node for `item`, and the step that creates it. For a folder, `item`
+    /// must include the mtime, which the comparison leaves out.
     ///
     /// # Errors
     /// Errors from [`ServerWriter::reserve_id`].
@@ -181,8 +183,8 @@ impl<'a> ServerWriter<'a> {
         ))
     }
 
-    /// Returns the resulting node id and the steps that replace the server's item with the local one. If
-    /// `needs_new_node` is set, a new node is created.
+    /// Returns the resulting node id and the steps that replace the server's item with the local
+    /// one. If `needs_new_node` is set, a new node is created.
     pub(super) fn replace(
         &self,
         at: Location,
@@ -205,8 +207,8 @@ impl<'a> ServerWriter<'a> {
             (ItemContent::File(expected_content), ItemContent::File(manifest_root))
                 if !needs_new_node =>
             {
-                // Include the content step even if only the attributes differ. Its precondition ensures that
-                // the attributes are applied only to the content that they belong to.
+                // Include the content step even if only the attributes differ. Its precondition
+                // ensures that the attributes are applied only to the content that they belong to.
                 let expected_content = Some(expected_content.clone());
                 steps.insert(
                     0,
@@ -227,8 +229,8 @@ impl<'a> ServerWriter<'a> {
                 steps.push(OutboxStep::Attrs { node, attrs });
             }
             (old_content, _) => {
-                // Replace the node. A symlink cannot change its type or target, and other hard links must
-                // keep the old file.
+                // Replace the node. A symlink cannot change its type or target, and other hard
+                // links must keep the old file.
                 let expected_content = if let ItemContent::File(manifest_root) = old_content {
                     Some(manifest_root.clone())
                 } else {
@@ -250,7 +252,8 @@ impl<'a> ServerWriter<'a> {
     /// Creates a subfolder of this writer's folder, during a first run.
     ///
     /// # Errors
-    /// Any error from [`ServerWriter::commit`], or `NotFound` if the new folder was immediately deleted.
+    /// Any error from [`ServerWriter::commit`], or `NotFound` if the new folder was immediately
+    /// deleted.
     pub(super) fn make_folder(&self, name: &Name) -> Result<Node> {
         let attributes = Attributes {
             mode: FOLDER_MODE,
@@ -273,7 +276,8 @@ impl<'a> ServerWriter<'a> {
             .ok_or_else(|| Error::not_found("the new folder was deleted immediately"))
     }
 
-    /// Returns the steps that change the attributes of a node from `before` to `after`, except its mtime.
+    /// Returns the steps that change the attributes of a node from `before` to `after`, except its
+    /// mtime.
     pub(super) fn attribute_steps(
         &self,
         node: NodeId,
@@ -306,8 +310,8 @@ impl<'a> ServerWriter<'a> {
         steps
     }
 
-    /// Commits entries in order, and returns one result per entry. A rejected entry does not block the
-    /// others.
+    /// Commits entries in order, and returns one result per entry. A rejected entry does not block
+    /// the others.
     ///
     /// # Errors
     /// Any error from the server, after which it is unknown which entries took effect.
@@ -315,7 +319,8 @@ impl<'a> ServerWriter<'a> {
         self.commit_and_observe(entries, drop)
     }
 
-    /// Like [`ServerWriter::commit`], and passes the resulting state of each name and node to `observe`.
+    /// Like [`ServerWriter::commit`], and passes the resulting state of each name and node to
+    /// `observe`.
     pub(super) fn commit_and_observe(
         &self,
         entries: &[OutboxEntry],
@@ -347,8 +352,8 @@ impl<'a> ServerWriter<'a> {
                         self.drop_ids()?;
                     }
                     Some(Err(match error.kind() {
-                        // The server is responding, so it is not unavailable as a whole. Something that this
-                        // entry touches is locked, which affects only this entry.
+                        // The server is responding, so it is not unavailable as a whole. Something
+                        // that this entry touches is locked, which affects only this entry.
                         ErrorKind::Unavailable => Error::new(ErrorKind::Locked, error.to_string()),
                         _ => error,
                     }))

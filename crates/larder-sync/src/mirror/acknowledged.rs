@@ -1,9 +1,10 @@
 //! Detects that a server has lost acknowledged changes because it was restored from a backup.
 //!
-//! The feed cursor does not always reveal this. After a server restart, the device can push changes before it
-//! reads the feed again. If the server is then restored, the device's cursor may predate the backup and still
-//! be valid, although the pushed changes are lost. The feed position after the newest acknowledged changes is
-//! therefore recorded too, until the feed has been read up to that point.
+//! The feed cursor does not always reveal this. After a server restart, the device can push changes
+//! before it reads the feed again. If the server is then restored, the device's cursor may predate
+//! the backup and still be valid, although the pushed changes are lost. The feed position after the
+//! newest acknowledged changes is therefore recorded too, until the feed has been read up to that
+//! point.
 //!
 //! See `docs/decisions/0403-remember-the-acknowledged-cursor.md`.
 
@@ -19,8 +20,8 @@ use std::sync::atomic::Ordering;
 /// `crates/larder-device-proto/PROTOCOL.md` § Conventions.
 const SESSION_PREFIX_BYTES: usize = 8;
 
-/// Returns the operation that records the feed position after the newest acknowledged changes. Pass `None` to
-/// clear the record once the feed has been read up to there.
+/// Returns the operation that records the feed position after the newest acknowledged changes. Pass
+/// `None` to clear the record once the feed has been read up to there.
 pub(super) fn acknowledged_record(cursor: Option<&Cursor>) -> Op {
     let value = cursor.map(|cursor| cursor.0.clone());
     Op::SetRecord {
@@ -36,8 +37,8 @@ pub(super) fn is_same_session(a: &Cursor, b: &Cursor) -> bool {
 }
 
 impl Mirror {
-    /// Returns the feed position after the newest acknowledged changes, unless the feed has been read up to
-    /// there.
+    /// Returns the feed position after the newest acknowledged changes, unless the feed has been
+    /// read up to there.
     pub(super) fn acknowledged_cursor(&self) -> Result<Option<Cursor>> {
         Ok(self
             .local()
@@ -45,9 +46,9 @@ impl Mirror {
             .map(Cursor))
     }
 
-    /// Checks that the server still has the changes before `acknowledged`. `current` is a freshly issued
-    /// cursor. If the server has not restarted between the two, it cannot have lost anything and no request
-    /// is made.
+    /// Checks that the server still has the changes before `acknowledged`. `current` is a freshly
+    /// issued cursor. If the server has not restarted between the two, it cannot have lost anything
+    /// and no request is made.
     ///
     /// # Errors
     /// `Conflict` if the server has lost changes, or any error from the server.
@@ -58,11 +59,12 @@ impl Mirror {
         Ok(())
     }
 
-    /// Checks that the server's state can be stored without reverting cached files that the server has lost.
+    /// Checks that the server's state can be stored without reverting cached files that the server
+    /// has lost.
     ///
     /// # Errors
-    /// `Unavailable` if the server was restored and [`crate::catch_up`] has not recovered those files yet, or
-    /// the errors of [`Mirror::was_server_restored`].
+    /// `Unavailable` if the server was restored and [`crate::catch_up`] has not recovered those
+    /// files yet, or the errors of [`Mirror::was_server_restored`].
     pub(super) fn check_recovered(&self) -> Result<()> {
         if self.was_server_restored()? {
             return Err(Error::unavailable(
@@ -72,8 +74,9 @@ impl Mirror {
         Ok(())
     }
 
-    /// Asks the server whether it has lost changes that this mirror contains, and pauses eviction if so. A
-    /// restore does not count once the mirror has started to reconcile with the restored state.
+    /// Asks the server whether it has lost changes that this mirror contains, and pauses eviction
+    /// if so. A restore does not count once the mirror has started to reconcile with the restored
+    /// state.
     ///
     /// # Errors
     /// Any error from the index, or from the server unless it merely rejects a cursor.
@@ -99,11 +102,11 @@ impl Mirror {
         Ok(false)
     }
 
-    /// Returns the operation that records `cursor`, the position after changes that the server has just
-    /// acknowledged.
+    /// Returns the operation that records `cursor`, the position after changes that the server has
+    /// just acknowledged.
     ///
-    /// Returns `None` if the server rejects the previously recorded position. That position is then kept, so
-    /// that the next call to [`Mirror::follow`] can handle the cause.
+    /// Returns `None` if the server rejects the previously recorded position. That position is then
+    /// kept, so that the next call to [`Mirror::follow`] can handle the cause.
     ///
     /// # Errors
     /// `Unavailable` if the server does not respond, or any error from the index.
@@ -111,7 +114,8 @@ impl Mirror {
         if let Some(acknowledged) = self.acknowledged_cursor()? {
             match self.check_acknowledged(&acknowledged, cursor) {
                 Err(error) if error.kind() == ErrorKind::Unavailable => return Err(error),
-                // The changes were applied, so returning an error would make the device resend them forever.
+                // The changes were applied, so returning an error would make the device resend them
+                // forever.
                 Err(_) => return Ok(None),
                 Ok(()) => {}
             }
@@ -130,7 +134,8 @@ mod tests {
     use larder_testkit::Server;
     use std::sync::Arc;
 
-    /// Returns a new mirror that has recorded `acknowledged` as the position after its acknowledged changes.
+    /// Returns a new mirror that has recorded `acknowledged` as the position after its acknowledged
+    /// changes.
     fn mirror_with(acknowledged: Cursor) -> Mirror {
         let catalog =
             KvCatalog::open(MemoryKv::default(), Timestamp(1), (0, 0)).expect("the catalog opens");
@@ -145,8 +150,8 @@ mod tests {
 
     #[test]
     fn rejected_cursor_does_not_block_acknowledgment() {
-        // The server rejects the first cursor as malformed, and the second because it is past its newest
-        // change.
+        // The server rejects the first cursor as malformed, and the second because it is past its
+        // newest change.
         for rejected in [vec![1], vec![7; 8]] {
             let mirror = mirror_with(Cursor(rejected.clone()));
             let recorded = mirror

@@ -1,7 +1,7 @@
 //! A device's local catalog of a server's project.
 //!
-//! Folders are loaded page by page when they are first listed; from then on the change feed keeps them
-//! current. Known names and nodes are served without the network.
+//! Folders are loaded page by page when they are first listed; from then on the change feed keeps
+//! them current. Known names and nodes are served without the network.
 
 use super::ids::IdAllocator;
 use super::reconcile_progress::PendingFolders;
@@ -28,8 +28,8 @@ use std::time::Duration;
 
 /// Entries per request.
 pub(super) const PAGE_SIZE: usize = 1024;
-/// How long the first listing of a folder waits for subtrees that are being loaded, which probably include
-/// it. Without this, `find` would race the crawler with one request per folder.
+/// How long the first listing of a folder waits for subtrees that are being loaded, which probably
+/// include it. Without this, `find` would race the crawler with one request per folder.
 const MAX_SUBTREES_WAIT: Duration = Duration::from_millis(500);
 
 type ChangeListener = Box<dyn Fn(&[CatalogChange]) + Send + Sync>;
@@ -40,8 +40,8 @@ pub(super) struct PageDiff {
     pub changes: Vec<RemoteChange>,
     /// How much of the folder is known once the changes are stored.
     pub coverage: KnownEntries,
-    /// True if the changes remove or overwrite anything, in which case [`Mirror::check_recovered`] must
-    /// succeed before they are stored.
+    /// True if the changes remove or overwrite anything, in which case [`Mirror::check_recovered`]
+    /// must succeed before they are stored.
     pub replaces_files: bool,
 }
 
@@ -58,8 +58,8 @@ pub struct Mirror {
     pub(super) server_request_lock: Mutex<()>,
     /// Held while subtrees are being loaded.
     pub(super) subtrees_lock: Mutex<()>,
-    /// Set while the last claim of outbox entries is not yet durable. Entries are claimed, and thus frozen,
-    /// just before they are sent.
+    /// Set while the last claim of outbox entries is not yet durable. Entries are claimed, and thus
+    /// frozen, just before they are sent.
     pub(super) is_claim_volatile: AtomicBool,
     /// The folders that reconciliation still has to cover.
     pub(super) reconcile_queue: Mutex<PendingFolders>,
@@ -81,11 +81,12 @@ pub struct Mirror {
 }
 
 impl Mirror {
-    /// Opens the mirror of `origin`'s project, stored in `catalog`. `session_id` must be a random number.
+    /// Opens the mirror of `origin`'s project, stored in `catalog`. `session_id` must be a random
+    /// number.
     ///
     /// # Errors
-    /// Any error from the index. The first time a mirror is opened, it also fetches the root folder from the
-    /// server, which may fail.
+    /// Any error from the index. The first time a mirror is opened, it also fetches the root folder
+    /// from the server, which may fail.
     pub fn open(
         catalog: Arc<dyn Transactional>,
         origin: Arc<dyn Origin>,
@@ -138,7 +139,8 @@ impl Mirror {
         Ok(mirror)
     }
 
-    /// Shortens how long a lookup or listing waits for another caller's request about the same folder.
+    /// Shortens how long a lookup or listing waits for another caller's request about the same
+    /// folder.
     pub fn with_deadline(self, deadline: Duration) -> Self {
         Self {
             single_flight: SingleFlight::with_deadline(deadline),
@@ -146,8 +148,9 @@ impl Mirror {
         }
     }
 
-    /// Registers `listener`, which is called with the changes that server state causes, unless a lookup or
-    /// listing fetched that state. It can come from the feed, a push, a conflict or reconciliation.
+    /// Registers `listener`, which is called with the changes that server state causes, unless a
+    /// lookup or listing fetched that state. It can come from the feed, a push, a conflict or
+    /// reconciliation.
     pub(crate) fn set_change_listener(&self, listener: ChangeListener) {
         self.on_changed.get_or_init(|| listener);
     }
@@ -178,13 +181,13 @@ impl Mirror {
         ))
     }
 
-    /// Stores server state in the mirror, and returns the changes visible to readers. `prepare` runs in the
-    /// same commit, before the state is applied. This is the only way for server state to enter the mirror.
-    /// Callers must hold `store_lock`.
+    /// Stores server state in the mirror, and returns the changes visible to readers. `prepare`
+    /// runs in the same commit, before the state is applied. This is the only way for server state
+    /// to enter the mirror. Callers must hold `store_lock`.
     ///
-    /// `request` is the lookup or listing that fetched the state, if any. Without a request, this waits until
-    /// all mounts show the changes. With a request it must not wait, because a mount may itself be blocked on
-    /// that request.
+    /// `request` is the lookup or listing that fetched the state, if any. Without a request, this
+    /// waits until all mounts show the changes. With a request it must not wait, because a mount
+    /// may itself be blocked on that request.
     pub(super) fn store_server_state(
         &self,
         update: ServerUpdate,
@@ -224,12 +227,12 @@ impl Mirror {
         Ok(changes)
     }
 
-    /// Queries the server about `folder`, one caller at a time (single-flight). Other callers wait and then
-    /// find the result already stored. Returns `None` if the result is still unknown.
+    /// Queries the server about `folder`, one caller at a time (single-flight). Other callers wait
+    /// and then find the result already stored. Returns `None` if the result is still unknown.
     ///
-    /// Names that the feed reported in the meantime are ignored in the response, because the feed is at least
-    /// as recent. If the feed reported a newer state of a node, the request is repeated while the feed is
-    /// blocked.
+    /// Names that the feed reported in the meantime are ignored in the response, because the feed
+    /// is at least as recent. If the feed reported a newer state of a node, the request is repeated
+    /// while the feed is blocked.
     fn query<R>(
         &self,
         folder: NodeId,
@@ -263,25 +266,25 @@ impl Mirror {
         found
     }
 
-    /// Returns true if `error` means that the server is unreachable, and the folder was fully known when the
-    /// server was last reachable.
+    /// Returns true if `error` means that the server is unreachable, and the folder was fully known
+    /// when the server was last reachable.
     fn is_known_offline(&self, folder: NodeId, error: &Error) -> Result<bool> {
         Ok(error.kind() == ErrorKind::Unavailable
             && self.store.known_entries(folder)? == KnownEntries::Outdated)
     }
 
-    /// Returns the known state of a name: a node, `Some(None)` if the name is free, or `None` if it is
-    /// unknown.
+    /// Returns the known state of a name: a node, `Some(None)` if the name is free, or `None` if it
+    /// is unknown.
     fn known_name(&self, parent: NodeId, name: &Name) -> Result<Option<Option<Node>>> {
-        // Read the coverage marker, which says how much of the folder is known, before the name. Writers that
-        // update both always update the name before the marker.
+        // Read the coverage marker, which says how much of the folder is known, before the name.
+        // Writers that update both always update the name before the marker.
         let is_covered = self.store.known_entries(parent)?.covers(name);
         let found = existing(self.local().lookup(parent, name))?;
         Ok((found.is_some() || is_covered).then_some(found))
     }
 
-    /// Fetches the next page of names after the `coverage` part of a folder. Returns those names, deletions
-    /// for stored names that the server does not have, and the new coverage.
+    /// Fetches the next page of names after the `coverage` part of a folder. Returns those names,
+    /// deletions for stored names that the server does not have, and the new coverage.
     fn fetch_next_page(
         &self,
         folder: NodeId,
@@ -302,7 +305,8 @@ impl Mirror {
         Ok((diff.changes, diff.coverage))
     }
 
-    /// Compares the mirror with `page`, which lists the server's names in `folder` that follow `after`.
+    /// Compares the mirror with `page`, which lists the server's names in `folder` that follow
+    /// `after`.
     pub(super) fn compare_page(
         &self,
         folder: NodeId,
@@ -360,8 +364,8 @@ impl Catalog for Mirror {
         if let Some(known) = self.known_name(parent, name)? {
             return known.ok_or_else(not_found_error);
         }
-        // Register the miss before the response arrives, so that callers are notified if the name appears
-        // later.
+        // Register the miss before the response arrives, so that callers are notified if the name
+        // appears later.
         self.single_flight.record_miss(parent, name);
         let found = self.query(
             parent,
@@ -433,8 +437,8 @@ impl Catalog for Mirror {
     }
 
     fn prepare(&self, ops: &[Op]) -> Result<()> {
-        // Check for write access here rather than in `commit`. If it failed only there, data already written
-        // to open files could never be committed, and would be lost on unmount.
+        // Check for write access here rather than in `commit`. If it failed only there, data
+        // already written to open files could never be committed, and would be lost on unmount.
         if !ops.iter().all(is_local_only) {
             self.check_writable()?;
         }

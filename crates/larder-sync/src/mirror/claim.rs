@@ -1,11 +1,11 @@
 //! Tracks which outbox entries the server may already have applied.
 //!
-//! An entry is *open* until the device *claims* it, just before sending it. Later changes are coalesced into
-//! open entries, and deleting a file cancels its open entries. A claimed entry is immutable until the server
-//! has responded.
+//! An entry is *open* until the device *claims* it, just before sending it. Later changes are
+//! coalesced into open entries, and deleting a file cancels its open entries. A claimed entry is
+//! immutable until the server has responded.
 //!
-//! When a mirror is opened, all entries count as claimed, because a device restored from a backup has no
-//! record of what it sent after that backup.
+//! When a mirror is opened, all entries count as claimed, because a device restored from a backup
+//! has no record of what it sent after that backup.
 //!
 //! See `docs/decisions/0409-treat-outbox-as-sent-on-startup.md`.
 
@@ -16,8 +16,8 @@ use larder_store::Durability;
 use larder_store::kv_catalog::Txn;
 use std::sync::atomic::Ordering;
 
-/// Maximum number of entries that can stay open although a later entry has been claimed. Any further ones
-/// count as claimed, which wastes some bandwidth but loses no data.
+/// Maximum number of entries that can stay open although a later entry has been claimed. Any
+/// further ones count as claimed, which wastes some bandwidth but loses no data.
 const MAX_SKIPPED_OPEN: usize = 1024;
 
 impl Mirror {
@@ -26,9 +26,9 @@ impl Mirror {
         self.claim(&self.store.queued(number, limit)?, &[])
     }
 
-    /// Claims `entries`, which must be in outbox order, and returns the current state of the entries that
-    /// still exist. `skipped` lists the numbers of the entries that precede the last of `entries` but are not
-    /// being sent. Those remain open if they were open.
+    /// Claims `entries`, which must be in outbox order, and returns the current state of the
+    /// entries that still exist. `skipped` lists the numbers of the entries that precede the last
+    /// of `entries` but are not being sent. Those remain open if they were open.
     pub fn claim(&self, entries: &[QueuedEntry], skipped: &[u64]) -> Result<Vec<QueuedEntry>> {
         let Some(last) = entries.last() else {
             return Ok(Vec::new());
@@ -72,8 +72,8 @@ impl Mirror {
         })
     }
 
-    /// Durably stores the claims, together with their entries. If a power failure rolled back a change that
-    /// the server has applied, the next change to the same file would conflict with it.
+    /// Durably stores the claims, together with their entries. If a power failure rolled back a
+    /// change that the server has applied, the next change to the same file would conflict with it.
     fn store_claim(&self, claim: impl FnOnce(&mut Txn<'_>) -> Result<()>) -> Result<()> {
         self.is_claim_volatile.store(true, Ordering::Relaxed);
         self.store.edit((self.now)(), Durability::Power, claim)?;
@@ -95,8 +95,8 @@ impl Mirror {
         Ok(next.filter(|next| next.number == number))
     }
 
-    /// Reopens entries that the server rejected or never received. Later changes to their files can then be
-    /// coalesced into them, including changes made while they were claimed.
+    /// Reopens entries that the server rejected or never received. Later changes to their files can
+    /// then be coalesced into them, including changes made while they were claimed.
     pub fn reopen(&self, entries: &[QueuedEntry]) -> Result<()> {
         let OpenEntries {
             all_from,

@@ -1,5 +1,5 @@
-//! A mirror's communication with its server: following the change feed, allocating node ids, and pushing the
-//! outbox.
+//! A mirror's communication with its server: following the change feed, allocating node ids, and
+//! pushing the outbox.
 
 use super::acknowledged::{acknowledged_record, is_same_session};
 use super::catalog::Mirror;
@@ -20,7 +20,8 @@ use std::sync::atomic::Ordering;
 pub struct MirrorPush {
     /// The number of entries that the server applied.
     pub applied: usize,
-    /// Why the next entry was rejected, along with the server's current state of everything that was touched.
+    /// Why the next entry was rejected, along with the server's current state of everything that
+    /// was touched.
     pub rejected: Option<(PushRejection, Vec<RemoteChange>)>,
 }
 
@@ -30,12 +31,12 @@ impl Mirror {
         *self.space.lock()
     }
 
-    /// Applies up to `limit` changes from the server. Returns the resulting local changes, and whether more
-    /// are pending.
+    /// Applies up to `limit` changes from the server. Returns the resulting local changes, and
+    /// whether more are pending.
     ///
     /// # Errors
-    /// `Conflict` if the feed no longer reaches back far enough, or if the server has lost changes from this
-    /// device. Call [`Mirror::reconcile`] to recover.
+    /// `Conflict` if the feed no longer reaches back far enough, or if the server has lost changes
+    /// from this device. Call [`Mirror::reconcile`] to recover.
     pub fn follow(&self, limit: usize) -> Result<(Vec<CatalogChange>, bool)> {
         let request_guard = self.server_request_lock.lock();
         let FeedPage {
@@ -67,8 +68,8 @@ impl Mirror {
             |_| Ok(()),
         )?;
         drop((store_guard, request_guard));
-        // If this fails, the old ids remain in use and the next call retries. The initial ids are requested
-        // by `require_ids`.
+        // If this fails, the old ids remain in use and the next call retries. The initial ids are
+        // requested by `require_ids`.
         if !self.is_awaiting_ids()
             && let Err(error) = self.renew_ids()
         {
@@ -77,8 +78,8 @@ impl Mirror {
         Ok((changes, more))
     }
 
-    /// Reserves a block of ids, or returns `None` if the user is read-only. If the server temporarily cannot
-    /// grant ids, the mirror obtains them later.
+    /// Reserves a block of ids, or returns `None` if the user is read-only. If the server
+    /// temporarily cannot grant ids, the mirror obtains them later.
     pub(super) fn reserve_ids(&self) -> Result<Option<IdAllocator>> {
         let record = self.local().record(RawTable::PushState, keys::ID_RANGE)?;
         if let Some(used) = record.as_deref().map(UsedBlocks::decode) {
@@ -98,8 +99,8 @@ impl Mirror {
         }
     }
 
-    /// Returns true if the mirror is still waiting for its first ids. Until they arrive it rejects all
-    /// changes, because the server has not confirmed that the user has write access.
+    /// Returns true if the mirror is still waiting for its first ids. Until they arrive it rejects
+    /// all changes, because the server has not confirmed that the user has write access.
     fn is_awaiting_ids(&self) -> bool {
         self.ids()
             .is_some_and(|ids| ids.may_write() && ids.is_pending())
@@ -127,10 +128,10 @@ impl Mirror {
         }
     }
 
-    /// Switches to a range of ids that no device has used before. This matters if the device's directory was
-    /// restored from a backup, because the device then does not know about all the ids that it has used from
-    /// its old range. If the user has become read-only, the mirror rejects changes until the server allows
-    /// them again.
+    /// Switches to a range of ids that no device has used before. This matters if the device's
+    /// directory was restored from a backup, because the device then does not know about all the
+    /// ids that it has used from its old range. If the user has become read-only, the mirror
+    /// rejects changes until the server allows them again.
     fn renew_ids(&self) -> Result<()> {
         let Some(ids) = self.ids() else { return Ok(()) };
         let Some(_guard) = ids.begin_renewal() else {
@@ -142,8 +143,8 @@ impl Mirror {
         }
         if !ids.is_fresh() {
             let block = self.new_block().inspect_err(|error| {
-                // The user may have become read-only. A device that was removed gets the same error, so find
-                // out which it is.
+                // The user may have become read-only. A device that was removed gets the same
+                // error, so find out which it is.
                 if error.kind() == ErrorKind::Denied {
                     self.check_permission();
                 }
@@ -153,9 +154,9 @@ impl Mirror {
         Ok(())
     }
 
-    /// Checks whether the user has become read-only, after the server has rejected a change. A device that
-    /// was removed is not treated as read-only, because it has lost read access too. It keeps accepting
-    /// changes, and sends them after the next login.
+    /// Checks whether the user has become read-only, after the server has rejected a change. A
+    /// device that was removed is not treated as read-only, because it has lost read access too. It
+    /// keeps accepting changes, and sends them after the next login.
     pub fn check_permission(&self) {
         let Some(ids) = self.ids().filter(|ids| ids.may_write()) else {
             return;
@@ -181,8 +182,8 @@ impl Mirror {
     /// Reserves a block from a new range.
     fn new_block(&self) -> Result<Range<u64>> {
         let range = self.origin.reserve_id_range()?;
-        // The server hands out the same range again if it has seen none of the ids in it. Nodes with such ids
-        // may still be in the outbox, so the used blocks stay reserved.
+        // The server hands out the same range again if it has seen none of the ids in it. Nodes
+        // with such ids may still be in the outbox, so the used blocks stay reserved.
         let stored = self
             .local()
             .record(RawTable::PushState, keys::ID_RANGE)?
@@ -191,8 +192,8 @@ impl Mirror {
         let mut used = stored
             .filter(|used| used.range == range)
             .unwrap_or_else(|| UsedBlocks::new(range));
-        // A server restored from a backup may assign a range twice; with random blocks, two devices are
-        // unlikely to collide in it.
+        // A server restored from a backup may assign a range twice; with random blocks, two devices
+        // are unlikely to collide in it.
         let ids = self.reserve_block(&mut used, self.session_id)?;
         ids.ok_or_else(|| Error::corrupt("a new id range has no free block"))
     }
@@ -220,13 +221,14 @@ impl Mirror {
         self.ids().ok_or_else(read_only_error)?.next()
     }
 
-    /// Registers `listener`, which is called whenever a change was queued, on the thread that queued it.
+    /// Registers `listener`, which is called whenever a change was queued, on the thread that
+    /// queued it.
     pub fn set_queue_listener(&self, listener: Box<dyn Fn() + Send + Sync>) {
         self.on_queued.get_or_init(|| listener);
     }
 
-    /// Loads the folders that `ops` require to be empty, because the contents of a folder that was never
-    /// listed are unknown here.
+    /// Loads the folders that `ops` require to be empty, because the contents of a folder that was
+    /// never listed are unknown here.
     pub(super) fn load_required(&self, ops: &[Op]) -> Result<()> {
         for op in ops {
             match op {
@@ -260,8 +262,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Applies and queues changes that the mirror makes by itself. Unlike a user's changes, they are not
-    /// subject to the quota, locks or selective sync rules.
+    /// Applies and queues changes that the mirror makes by itself. Unlike a user's changes, they
+    /// are not subject to the quota, locks or selective sync rules.
     pub(crate) fn queue_unchecked(&self, ops: Vec<Op>) -> Result<()> {
         let store_guard = self.store_lock.lock();
         self.store_server_state(
@@ -287,13 +289,13 @@ impl Mirror {
         self.store.queue_state()
     }
 
-    /// Pushes entries returned by [`Mirror::claim`], and removes the entries that the server applied from the
-    /// outbox. No entry may depend on an earlier entry that was skipped (see
+    /// Pushes entries returned by [`Mirror::claim`], and removes the entries that the server
+    /// applied from the outbox. No entry may depend on an earlier entry that was skipped (see
     /// [`larder_policy::push::DeferredEntries`]).
     ///
     /// # Errors
-    /// Any error from the server, after which the number of applied entries is unknown. Pushing them again is
-    /// safe, because entries are idempotent.
+    /// Any error from the server, after which the number of applied entries is unknown. Pushing
+    /// them again is safe, because entries are idempotent.
     pub fn push(&self, entries: &[QueuedEntry]) -> Result<MirrorPush> {
         let mut is_hosted = false;
         for manifest_root in entries
@@ -306,8 +308,9 @@ impl Mirror {
         self.push_entries(entries, is_hosted.then_some(&[]))
     }
 
-    /// Like [`Mirror::push`], but allows content with chunks that neither this device nor the server has.
-    /// Another device may host those chunks as part of the files being changed, or of `sources`.
+    /// Like [`Mirror::push`], but allows content with chunks that neither this device nor the
+    /// server has. Another device may host those chunks as part of the files being changed, or of
+    /// `sources`.
     ///
     /// # Errors
     /// Same as [`Mirror::push`].
@@ -327,8 +330,8 @@ impl Mirror {
             });
         }
         self.ensure_claims_durable()?;
-        // Block the feed during the push. A page requested before this response would be older than the
-        // response.
+        // Block the feed during the push. A page requested before this response would be older than
+        // the response.
         let _guard = self.server_request_lock.lock();
         let mut times = SentTimes::default();
         let sent = entries
@@ -372,8 +375,8 @@ impl Mirror {
         })
     }
 
-    /// Replaces an entry as decided by [`Mirror::resolve`], and applies the server's state of the names and
-    /// nodes that the entry no longer touches.
+    /// Replaces an entry as decided by [`Mirror::resolve`], and applies the server's state of the
+    /// names and nodes that the entry no longer touches.
     pub fn rewrite(&self, rewrite: Rewrite, remote_changes: Vec<RemoteChange>) -> Result<()> {
         let _guard = self.server_request_lock.lock();
         let _store_guard = self.store_lock.lock();
@@ -389,8 +392,8 @@ impl Mirror {
     }
 }
 
-/// Returns true if an id request failed only temporarily, because the server is unreachable, has granted too
-/// many ranges, or has a full or read-only disk.
+/// Returns true if an id request failed only temporarily, because the server is unreachable, has
+/// granted too many ranges, or has a full or read-only disk.
 fn is_temporary(kind: ErrorKind) -> bool {
     kind.is_full()
         || matches!(

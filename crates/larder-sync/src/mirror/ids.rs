@@ -1,14 +1,15 @@
-//! Allocates ids for locally created nodes from ranges granted by the server. `exchange` requests the ranges,
-//! and persists each block reservation before using the block, because an id must never be assigned twice.
+//! Allocates ids for locally created nodes from ranges granted by the server. `exchange` requests
+//! the ranges, and persists each block reservation before using the block, because an id must never
+//! be assigned twice.
 
 use larder_core::{Error, ErrorKind, NodeId, RANGE_BITS, Result};
 use parking_lot::{Mutex, MutexGuard};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The number of id bits within a block. Each session of the mirror reserves one block, which allows 268
-/// million new nodes per session and 4096 sessions per range. Unused ids in a block are discarded, so that no
-/// id is assigned twice.
+/// The number of id bits within a block. Each session of the mirror reserves one block, which
+/// allows 268 million new nodes per session and 4096 sessions per range. Unused ids in a block are
+/// discarded, so that no id is assigned twice.
 const BLOCK_BITS: u32 = 28;
 /// Blocks per range.
 const BLOCKS_PER_RANGE: usize = 1 << (RANGE_BITS - BLOCK_BITS);
@@ -44,8 +45,9 @@ impl UsedBlocks {
         [&self.range.to_be_bytes()[..], &self.blocks].concat()
     }
 
-    /// Reserves the first free block at or after a random position. A device restored from a backup does not
-    /// know which blocks it used after the backup, and sequential allocation would pick one of those.
+    /// Reserves the first free block at or after a random position. A device restored from a backup
+    /// does not know which blocks it used after the backup, and sequential allocation would pick
+    /// one of those.
     pub(crate) fn reserve(&mut self, random: u64) -> Option<Range<u64>> {
         let is_free = |block: &usize| self.blocks[block / 8] & (1 << (block % 8)) == 0;
         let from = (random % BLOCKS_PER_RANGE as u64) as usize;
@@ -58,7 +60,8 @@ impl UsedBlocks {
 
 /// Ids for nodes that are created on this device.
 pub(super) struct IdAllocator {
-    /// The unused ids. Until the server grants some, the range starts at 0, which is not a valid node id.
+    /// The unused ids. Until the server grants some, the range starts at 0, which is not a valid
+    /// node id.
     next: Mutex<Range<u64>>,
     /// All ids that this session may assign.
     granted: Mutex<Vec<Range<u64>>>,
@@ -66,7 +69,8 @@ pub(super) struct IdAllocator {
     is_fresh: AtomicBool,
     /// Whether the user is currently read-only.
     is_read_only: AtomicBool,
-    /// Held while a thread requests ids, because two threads could otherwise reserve the same block.
+    /// Held while a thread requests ids, because two threads could otherwise reserve the same
+    /// block.
     renewal_lock: Mutex<()>,
 }
 
@@ -135,8 +139,8 @@ impl IdAllocator {
     }
 }
 
-/// Returns the error for a change made before the server has granted ids. It is marked as logged, because the
-/// mirror already logged a warning when it was opened.
+/// Returns the error for a change made before the server has granted ids. It is marked as logged,
+/// because the mirror already logged a warning when it was opened.
 pub(super) fn no_ids_yet_error() -> Error {
     Error::unavailable(
         "this mount will accept changes once its server has granted it ids for new files",

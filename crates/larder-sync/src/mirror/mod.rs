@@ -1,16 +1,17 @@
-//! A device's local replica of a project's catalog. Server state never overwrites local changes that have not
-//! been acknowledged yet.
+//! A device's local replica of a project's catalog. Server state never overwrites local changes
+//! that have not been acknowledged yet.
 //!
-//! - `catalog` defines [`Mirror`], including the single function that stores server state (a `ServerUpdate`,
-//!   from `update`). `single_flight` deduplicates concurrent requests about a folder. `subtrees` loads many
-//!   folders with one request.
-//! - `exchange` applies the change feed and pushes outbox entries, which `claim` freezes while they are in
-//!   flight. `ids` allocates node ids, and `sent_times` supplies the timestamps that a device sends.
-//! - `reconcile` compares the entire mirror with the server, and `reconcile_progress` tracks its progress.
-//!   `acknowledged` detects when a restored server makes that necessary.
+//! - `catalog` defines [`Mirror`], including the single function that stores server state (a
+//!   `ServerUpdate`, from `update`). `single_flight` deduplicates concurrent requests about a
+//!   folder. `subtrees` loads many folders with one request.
+//! - `exchange` applies the change feed and pushes outbox entries, which `claim` freezes while they
+//!   are in flight. `ids` allocates node ids, and `sent_times` supplies the timestamps that a
+//!   device sends.
+//! - `reconcile` compares the entire mirror with the server, and `reconcile_progress` tracks its
+//!   progress. `acknowledged` detects when a restored server makes that necessary.
 //!
-//! [`crate::outbox`] implements what happens inside a commit. [`crate::Pusher`] decides when changes are
-//! sent, and [`crate::conflict`] handles rejections.
+//! [`crate::outbox`] implements what happens inside a commit. [`crate::Pusher`] decides when
+//! changes are sent, and [`crate::conflict`] handles rejections.
 //!
 //! See `docs/design/devices.md` and `docs/design/sync.md`.
 

@@ -1,12 +1,13 @@
 //! Reconciliation: compares everything that the mirror knows with the server.
 //!
-//! This is needed when the change feed no longer reaches back to the last known position. It is also needed
-//! after a rejection, because the mirror skipped the server's updates to names while the rejected change was
-//! pending, and those names may no longer exist on the server.
+//! This is needed when the change feed no longer reaches back to the last known position. It is
+//! also needed after a rejection, because the mirror skipped the server's updates to names while
+//! the rejected change was pending, and those names may no longer exist on the server.
 //!
-//! The comparison proceeds in batches, each of which takes one request and covers many small folders or one
-//! page of a large folder. The feed is followed in the meantime, so compared folders stay current and an
-//! interrupted comparison can resume. Names and nodes with pending local changes are not touched.
+//! The comparison proceeds in batches, each of which takes one request and covers many small
+//! folders or one page of a large folder. The feed is followed in the meantime, so compared folders
+//! stay current and an interrupted comparison can resume. Names and nodes with pending local
+//! changes are not touched.
 
 use super::acknowledged::acknowledged_record;
 use super::catalog::{Mirror, PAGE_SIZE, PageDiff};
@@ -19,12 +20,12 @@ use larder_store::catalog::{CatalogChange, Durability, Op, RawTable, records};
 use std::collections::{HashMap, VecDeque};
 
 impl Mirror {
-    /// Reconciles the whole mirror with the server. Use this when the feed no longer reaches back to the last
-    /// known position.
+    /// Reconciles the whole mirror with the server. Use this when the feed no longer reaches back
+    /// to the last known position.
     ///
-    /// The server's state wins even if its versions are older, because the server may have been restored from
-    /// a backup. `on_commit` is called with the changes from each page. After an error, the part already
-    /// compared stays current, and the next call resumes from there.
+    /// The server's state wins even if its versions are older, because the server may have been
+    /// restored from a backup. `on_commit` is called with the changes from each page. After an
+    /// error, the part already compared stays current, and the next call resumes from there.
     pub fn reconcile(&self, mut on_commit: impl FnMut(&[CatalogChange])) -> Result<()> {
         let mut pending = self.reconcile_queue.lock();
         let mut progress = match ReconcileProgress::load(self.local())?
@@ -49,8 +50,8 @@ impl Mirror {
         self.store_progress(Some(&progress))?;
         while !self.reconcile_batch(&mut progress, &mut pending, &mut on_commit)? {}
         drop(pending);
-        // A concurrent call to `reconcile_some` may have returned early because this call held the lock, so
-        // wake the pusher to try again.
+        // A concurrent call to `reconcile_some` may have returned early because this call held the
+        // lock, so wake the pusher to try again.
         if let Some(notify) = self.on_queued.get().filter(|_| {
             self.store
                 .queue_state()
@@ -74,8 +75,8 @@ impl Mirror {
         Ok(())
     }
 
-    /// Advances the reconciliation that follows a rejection by one batch. Returns true if there is nothing
-    /// more to do for now.
+    /// Advances the reconciliation that follows a rejection by one batch. Returns true if there is
+    /// nothing more to do for now.
     pub fn reconcile_some(&self) -> Result<bool> {
         if !self.store.queue_state()?.needs_reconcile {
             return Ok(true);
@@ -169,8 +170,8 @@ impl Mirror {
         Ok(false)
     }
 
-    /// Fetches the first pages of as many `folders` as fit in one response, which is at least one. A page is
-    /// `None` if the server does not have the folder. `folders` must not be empty.
+    /// Fetches the first pages of as many `folders` as fit in one response, which is at least one.
+    /// A page is `None` if the server does not have the folder. `folders` must not be empty.
     ///
     /// # Errors
     /// `Corrupt` if the first folder is damaged, or any other error from the server.
@@ -194,7 +195,8 @@ impl Mirror {
             .collect())
     }
 
-    /// Fetches the page of names that follow `after`. Returns `None` if the server does not have `folder`.
+    /// Fetches the page of names that follow `after`. Returns `None` if the server does not have
+    /// `folder`.
     pub(crate) fn fetch_page(
         &self,
         folder: NodeId,
@@ -203,8 +205,8 @@ impl Mirror {
         none_if_gone(self.origin.entries(folder, after, PAGE_SIZE))
     }
 
-    /// Stores a compared page of `folder`, and advances `progress` past it. If the mirror has already listed
-    /// the folder beyond that page, it keeps that listing.
+    /// Stores a compared page of `folder`, and advances `progress` past it. If the mirror has
+    /// already listed the folder beyond that page, it keeps that listing.
     fn store_page(
         &self,
         folder: NodeId,
@@ -235,8 +237,8 @@ impl Mirror {
                     records: vec![coverage.record(folder)],
                 };
             }
-            // The folder is gone, and comparing its parent will remove its name. Any pending local changes
-            // are resolved when they are pushed.
+            // The folder is gone, and comparing its parent will remove its name. Any pending local
+            // changes are resolved when they are pushed.
             None => {
                 if self.store.pending_step_count(folder, None)? == 0 {
                     update.records.push(Op::SetRecord {
@@ -273,8 +275,8 @@ impl Mirror {
                 .clone()
                 .map(|cursor| cursor_record(Cursor(cursor))),
         );
-        // Keep the record if more changes were acknowledged in the meantime, because those come after the
-        // cursor.
+        // Keep the record if more changes were acknowledged in the meantime, because those come
+        // after the cursor.
         if progress.acknowledged.is_some()
             && progress.acknowledged == self.acknowledged_cursor()?.map(|last| last.0)
         {

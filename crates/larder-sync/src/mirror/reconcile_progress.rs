@@ -10,15 +10,15 @@ use std::collections::VecDeque;
 /// The progress of a reconciliation, stored as JSON.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct ReconcileProgress {
-    /// The reconciliation request that this comparison satisfies. `None` if the server had not yet received
-    /// all the changes that the request depends on.
+    /// The reconciliation request that this comparison satisfies. `None` if the server had not yet
+    /// received all the changes that the request depends on.
     #[serde(rename = "doubt")]
     pub(super) marker: Option<ReconcileMarker>,
-    /// The server's feed position when the comparison started, if the mirror should continue following the
-    /// feed from there.
+    /// The server's feed position when the comparison started, if the mirror should continue
+    /// following the feed from there.
     pub(super) cursor: Option<Vec<u8>>,
-    /// The feed position after the newest changes that had been acknowledged when the comparison started.
-    /// Only set along with `cursor`.
+    /// The feed position after the newest changes that had been acknowledged when the comparison
+    /// started. Only set along with `cursor`.
     pub(super) acknowledged: Option<Vec<u8>>,
     /// The folder that was compared last.
     pub(super) folder: Option<u64>,

@@ -1,8 +1,9 @@
 //! The node timestamps that a device sends along with its changes.
 //!
-//! Every entry in a push carries a node's current timestamps, which come from its latest local change.
-//! They are followed by the times at which files lost their names, which the server needs to tell a save from
-//! a later file with the same name. Those times do not become a node's timestamps.
+//! Every entry in a push carries a node's current timestamps, which come from its latest local
+//! change. They are followed by the times at which files lost their names, which the server needs
+//! to tell a save from a later file with the same name. Those times do not become a node's
+//! timestamps.
 
 use crate::outbox::{MirrorStore, record_server_ctime};
 use larder_core::{
@@ -64,8 +65,8 @@ impl SentTimes {
         })
     }
 
-    /// Records the server's ctime for each node whose times the server either accepted, or rejected because
-    /// the server's clock is too far behind. In both cases the node keeps its local times.
+    /// Records the server's ctime for each node whose times the server either accepted, or rejected
+    /// because the server's clock is too far behind. In both cases the node keeps its local times.
     pub(super) fn record_accepted(
         &self,
         txn: &mut Txn<'_>,
@@ -90,8 +91,8 @@ impl SentTimes {
     }
 }
 
-/// Returns a node's local times, along with its last known ctime on the server if that differs from the local
-/// ctime.
+/// Returns a node's local times, along with its last known ctime on the server if that differs from
+/// the local ctime.
 fn local_times(id: NodeId, store: &MirrorStore) -> Result<Option<NodeTimes>> {
     let node = existing(store.catalog().node(id))?.filter(|node| node.nlink > 0);
     let Some(node) = node else { return Ok(None) };
@@ -138,8 +139,8 @@ fn name_loss_time(
     Ok(None)
 }
 
-/// Returns when `file` lost the name `at` or, with `follows_saves`, when its last version did. An editor may
-/// have replaced the file many times, and the versions in between are never sent.
+/// Returns when `file` lost the name `at` or, with `follows_saves`, when its last version did. An
+/// editor may have replaced the file many times, and the versions in between are never sent.
 fn departure_time(
     file: &Node,
     at: &Location,

@@ -1,5 +1,5 @@
-//! Single-flight requests for the contents of folders. Also detects the parts of a response that the change
-//! feed has superseded.
+//! Single-flight requests for the contents of folders. Also detects the parts of a response that
+//! the change feed has superseded.
 
 use larder_core::{Error, Name, Node, NodeId, Result};
 use larder_device_proto::RemoteChange;
@@ -12,8 +12,8 @@ use std::time::Duration;
 const MAX_WAIT: Duration = Duration::from_secs(30);
 /// Maximum number of negative lookups tracked. Beyond this, callers are notified of every new name.
 const MAX_MISSES: usize = 65_536;
-/// Maximum number of names and nodes tracked per request. If the feed reports more, the response counts as
-/// superseded.
+/// Maximum number of names and nodes tracked per request. If the feed reports more, the response
+/// counts as superseded.
 const MAX_REPORTED: usize = 16_384;
 
 /// What the feed has reported since a request about a folder began.
@@ -23,7 +23,8 @@ struct FeedReports {
     names: HashSet<Name>,
     /// The last versions of nodes that may have a name in the folder.
     versions: HashMap<NodeId, u64>,
-    /// Whether the feed reported more than [`MAX_REPORTED`] items, so that the earliest were dropped.
+    /// Whether the feed reported more than [`MAX_REPORTED`] items, so that the earliest were
+    /// dropped.
     is_incomplete: bool,
 }
 
@@ -50,7 +51,8 @@ struct FlightState {
 impl FlightState {
     /// Records the version of a node for each folder that may contain it.
     fn record_version(&mut self, node: &Node) {
-        // A node with several hard links records only its newest name, so it may also be in any other folder.
+        // A node with several hard links records only its newest name, so it may also be in any
+        // other folder.
         let may_have_other_names = !node.is_folder() && (node.nlink > 1 || node.name.is_none());
         for (folder, reported) in &mut self.folders {
             if may_have_other_names || *folder == node.parent {
@@ -81,7 +83,8 @@ pub(super) struct FlightGuard<'a> {
 }
 
 impl SingleFlight {
-    /// Creates an instance whose callers wait for up to `deadline`, or [`MAX_WAIT`] if that is shorter.
+    /// Creates an instance whose callers wait for up to `deadline`, or [`MAX_WAIT`] if that is
+    /// shorter.
     pub(super) fn with_deadline(deadline: Duration) -> Self {
         Self {
             state: Mutex::default(),
@@ -161,8 +164,8 @@ impl SingleFlight {
         self.state.lock().misses.remove(&(folder, name.clone()));
     }
 
-    /// Keeps only the changes that affect something callers have already seen. A new name counts only if it
-    /// was looked up before or replaces another node.
+    /// Keeps only the changes that affect something callers have already seen. A new name counts
+    /// only if it was looked up before or replaces another node.
     pub(super) fn filter_observed(&self, changes: Vec<CatalogChange>) -> Vec<CatalogChange> {
         let mut state = self.state.lock();
         let mut unlinked_names = HashSet::new();
@@ -185,12 +188,12 @@ impl SingleFlight {
 }
 
 impl FlightGuard<'_> {
-    /// Returns true if the feed has reported a newer state of a node than the response `changes`, or
-    /// has reported too much to tell.
+    /// Returns true if the feed has reported a newer state of a node than the response `changes`,
+    /// or has reported too much to tell.
     ///
-    /// This check is needed because the mirror ignores feed updates for nodes that it does not know yet, and
-    /// would then store the older state from the response. The same applies to a node that has since been
-    /// marked stale.
+    /// This check is needed because the mirror ignores feed updates for nodes that it does not know
+    /// yet, and would then store the older state from the response. The same applies to a node that
+    /// has since been marked stale.
     pub(super) fn is_superseded(&self, changes: &[RemoteChange]) -> bool {
         let state = self.single_flight.state.lock();
         let Some(reported) = state.folders.get(&self.folder) else {
@@ -210,8 +213,8 @@ impl FlightGuard<'_> {
         reported.is_incomplete || changes.iter().any(is_old)
     }
 
-    /// Removes from a response the names that the feed has since reported, because the feed is at least as
-    /// recent.
+    /// Removes from a response the names that the feed has since reported, because the feed is at
+    /// least as recent.
     pub(super) fn drop_superseded(&self, changes: &mut Vec<RemoteChange>) {
         let reported = self
             .single_flight

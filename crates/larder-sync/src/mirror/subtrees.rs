@@ -1,7 +1,8 @@
 //! Loads the listings of many folders with one request.
 //!
-//! This only saves requests. Whenever a listing may be older than what the mirror knows, it is dropped, and
-//! the folder is later listed on its own. See `docs/decisions/0661-list-subtrees-in-pages.md`.
+//! This only saves requests. Whenever a listing may be older than what the mirror knows, it is
+//! dropped, and the folder is later listed on its own. See
+//! `docs/decisions/0661-list-subtrees-in-pages.md`.
 
 use super::catalog::Mirror;
 use super::update::ServerUpdate;
@@ -10,7 +11,8 @@ use larder_core::{NodeId, Result, existing};
 use larder_device_proto::{FolderPage, RemoteChange};
 
 impl Mirror {
-    /// Returns true if `id` is a folder in the mirror whose listing has to be fetched from the start.
+    /// Returns true if `id` is a folder in the mirror whose listing has to be fetched from the
+    /// start.
     pub(crate) fn is_unlisted(&self, id: NodeId) -> Result<bool> {
         let node = existing(self.local().node(id))?;
         Ok(node.is_some_and(|node| node.is_folder() && node.nlink > 0)
@@ -20,14 +22,15 @@ impl Mirror {
             ))
     }
 
-    /// Loads as many of `folders` and their descendants as fit in one response. Returns how many of `folders`
-    /// the server has processed, which is at least one. Some of those may still be unlisted.
+    /// Loads as many of `folders` and their descendants as fit in one response. Returns how many of
+    /// `folders` the server has processed, which is at least one. Some of those may still be
+    /// unlisted.
     ///
     /// # Errors
     /// Errors from [`Origin::tree`](larder_device_proto::Origin::tree) and from the index.
     pub fn load_subtrees(&self, folders: &[NodeId]) -> Result<usize> {
-        // The feed has to wait. The mirror ignores changes in folders that it does not know yet, and would
-        // then store their older state from the response.
+        // The feed has to wait. The mirror ignores changes in folders that it does not know yet,
+        // and would then store their older state from the response.
         let _request_guard = self.server_request_lock.lock();
         let _subtrees_guard = self.subtrees_lock.lock();
         let tree = self.origin.tree(folders)?;
@@ -48,7 +51,8 @@ impl Mirror {
         }
         let FolderPage { entries, next } = page;
         let coverage = next.map_or(KnownEntries::All, KnownEntries::UpTo);
-        // If the mirror disagrees about a name, a lookup may have fetched newer state during the request.
+        // If the mirror disagrees about a name, a lookup may have fetched newer state during the
+        // request.
         for known in self.local().list(folder, None, entries.len() + 1)? {
             let index = entries.binary_search_by(|(name, _)| name.cmp(&known.name));
             let is_same = index.is_ok_and(|index| entries[index].1.node.id == known.node.id);

@@ -1,5 +1,5 @@
-//! Dirty flags for the names and nodes that outbox entries touch. While a name or node is dirty, the server's
-//! state for it is ignored.
+//! Dirty flags for the names and nodes that outbox entries touch. While a name or node is dirty,
+//! the server's state for it is ignored.
 
 use super::{keys, known_entries};
 use larder_core::{Location, Name, Node, NodeId, OutboxStep, Result};
@@ -70,8 +70,8 @@ fn add_step(txn: &mut Txn<'_>, key: Vec<u8>, last_entry: u64) -> Result<()> {
     Ok(())
 }
 
-/// Records that `last_entry` is now the last entry that touches a node, because later entries were coalesced
-/// into it.
+/// Records that `last_entry` is now the last entry that touches a node, because later entries were
+/// coalesced into it.
 pub(super) fn set_last_entry(txn: &mut Txn<'_>, id: NodeId, last_entry: u64) -> Result<()> {
     let key = keys::dirty_node(id);
     if let Some(flag) = read_flag(txn, &key)?.filter(|flag| flag.last_entry != last_entry) {
@@ -80,8 +80,8 @@ pub(super) fn set_last_entry(txn: &mut Txn<'_>, id: NodeId, last_entry: u64) -> 
     Ok(())
 }
 
-/// Returns true if the name has pending changes. In that case the caller is expected to ignore the server's
-/// update, so this also records in the flag that an update was ignored.
+/// Returns true if the name has pending changes. In that case the caller is expected to ignore the
+/// server's update, so this also records in the flag that an update was ignored.
 pub(super) fn is_name_dirty(txn: &mut Txn<'_>, parent: NodeId, name: &Name) -> Result<bool> {
     is_dirty(txn, keys::dirty_name(parent, name))
 }
@@ -102,8 +102,8 @@ fn is_dirty(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
     Ok(true)
 }
 
-/// Unmarks the name of a deleted draft, or of a file that was removed before it was sent. If an update from
-/// the server was ignored while the name was dirty, the folder will be listed again.
+/// Unmarks the name of a deleted draft, or of a file that was removed before it was sent. If an
+/// update from the server was ignored while the name was dirty, the folder will be listed again.
 pub(super) fn unmark_name(txn: &mut Txn<'_>, location: &Location) -> Result<()> {
     if unmark(txn, keys::dirty_name(location.0, &location.1))? {
         known_entries::mark_outdated(txn, location.0)
@@ -112,8 +112,8 @@ pub(super) fn unmark_name(txn: &mut Txn<'_>, location: &Location) -> Result<()> 
     }
 }
 
-/// Like `unmark_name`, for a name in an entry that will never be sent. The name stays dirty for now, because
-/// all of an entry's flags are cleared together.
+/// Like `unmark_name`, for a name in an entry that will never be sent. The name stays dirty for
+/// now, because all of an entry's flags are cleared together.
 pub(super) fn release_name(txn: &mut Txn<'_>, location: &Location) -> Result<()> {
     unmark_name(txn, location)?;
     mark_draft(txn, location)
@@ -134,13 +134,15 @@ fn unmark_node(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
     if node_flag(txn, id)?.is_none()
         && let Some(node) = txn.find_node(id)?
     {
-        // Local changes have raised the version. Reset it, so that the server's next state counts as newer.
+        // Local changes have raised the version. Reset it, so that the server's next state counts
+        // as newer.
         txn.save(&Node { version: 0, ..node });
     }
     Ok(())
 }
 
-/// Decrements a dirty flag. Returns true if that cleared the flag and a server update had been ignored.
+/// Decrements a dirty flag. Returns true if that cleared the flag and a server update had been
+/// ignored.
 pub(super) fn unmark(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
     let Some(mut flag) = read_flag(txn, &key)? else {
         return Ok(false);

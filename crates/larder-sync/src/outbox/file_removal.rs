@@ -1,7 +1,7 @@
 //! Drops a deleted file's unsent content from the outbox, and records how the file was deleted.
 //!
-//! `local` does this before queuing the deletion. If the file is later restored locally, the record shows
-//! that its content has to be sent after all.
+//! `local` does this before queuing the deletion. If the file is later restored locally, the record
+//! shows that its content has to be sent after all.
 
 use super::{dirty, keys, queue};
 use larder_core::{
@@ -11,33 +11,35 @@ use larder_store::catalog::RawTable;
 use larder_store::kv_catalog::{Txn, decode, encode};
 use std::collections::BTreeSet;
 
-/// How many entry numbers to search backward from a file's newest entry. Content in earlier entries may be
-/// uploaded unnecessarily, which is harmless.
+/// How many entry numbers to search backward from a file's newest entry. Content in earlier entries
+/// may be uploaded unnecessarily, which is harmless.
 const MAX_SEARCH: u64 = 256;
-/// How many entry numbers to search backward for the entry that sets a folder's mtime. Each temporary file
-/// uses two numbers, so this covers applications that create and delete such files in eight folders at once.
+/// How many entry numbers to search backward for the entry that sets a folder's mtime. Each
+/// temporary file uses two numbers, so this covers applications that create and delete such files
+/// in eight folders at once.
 const MAX_MTIME_SEARCH: u64 = 16;
 
-/// The removal record for a node that was deleted on the server. Writing to the node locally restores it. If
-/// there is no record, the node was deleted locally while it had the server's content.
+/// The removal record for a node that was deleted on the server. Writing to the node locally
+/// restores it. If there is no record, the node was deleted locally while it had the server's
+/// content.
 pub(super) const REMOVED_ON_SERVER: &[u8] = b"t";
-/// The tag byte of the record for a file that was deleted locally with unsent content. The server's manifest
-/// root follows.
+/// The tag byte of the record for a file that was deleted locally with unsent content. The server's
+/// manifest root follows.
 const UNSENT_TAG: u8 = b'u';
 
 /// The unsent changes of a removed file.
 #[derive(Default)]
 pub(super) struct DroppedChanges {
-    /// The content that the file is expected to have on the server, if any content was dropped from the
-    /// outbox. `Some(None)` accepts any content.
+    /// The content that the file is expected to have on the server, if any content was dropped from
+    /// the outbox. `Some(None)` accepts any content.
     pub(super) server_content: Option<Option<ManifestRoot>>,
-    /// The entries that create the file, rename it and set its attributes, newest first. Empty if any other
-    /// entry refers to the file, or if the server may already have it.
+    /// The entries that create the file, rename it and set its attributes, newest first. Empty if
+    /// any other entry refers to the file, or if the server may already have it.
     pub(super) creation_entries: Vec<QueuedEntry>,
 }
 
-/// Removes the queued contents of a deleted file from the outbox, except contents that may have reached the
-/// server.
+/// Removes the queued contents of a deleted file from the outbox, except contents that may have
+/// reached the server.
 pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<DroppedChanges> {
     let mut dropped = DroppedChanges::default();
     let Some(flag) = dirty::node_flag(txn, id)? else {
@@ -93,8 +95,8 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
     Ok(dropped)
 }
 
-/// Records that a file was removed before its content was sent. `server_content` is the file's content on the
-/// server. If that is unknown, nothing is recorded.
+/// Records that a file was removed before its content was sent. `server_content` is the file's
+/// content on the server. If that is unknown, nothing is recorded.
 pub(super) fn record_unsent_removal(
     txn: &mut Txn<'_>,
     id: NodeId,
@@ -110,8 +112,8 @@ pub(super) fn record_unsent_removal(
     )
 }
 
-/// Cancels the creation of a file that was removed before it was sent. If the file had been renamed over
-/// another file, that rename becomes a removal of the other file.
+/// Cancels the creation of a file that was removed before it was sent. If the file had been renamed
+/// over another file, that rename becomes a removal of the other file.
 pub(super) fn cancel_creation(txn: &mut Txn<'_>, creation: Vec<QueuedEntry>) -> Result<()> {
     let mut folders = BTreeSet::new();
     for entry in creation {
@@ -144,12 +146,12 @@ pub(super) fn cancel_creation(txn: &mut Txn<'_>, creation: Vec<QueuedEntry>) -> 
         .try_for_each(|folder| queue_mtime(txn, folder))
 }
 
-/// Takes a file's deletion out of the outbox, if it is the last change to both the file and its name `at`.
-/// Returns the file and the content that it is expected to have on the server.
+/// Takes a file's deletion out of the outbox, if it is the last change to both the file and its
+/// name `at`. Returns the file and the content that it is expected to have on the server.
 ///
-/// This lets `replacement`, the file that now takes the name, replace the deleted file in a single step, so
-/// that the name never disappears on the server. If `replacement` is the deleted file itself, the deletion is
-/// kept, because rename(2) does nothing for two links to the same file.
+/// This lets `replacement`, the file that now takes the name, replace the deleted file in a single
+/// step, so that the name never disappears on the server. If `replacement` is the deleted file
+/// itself, the deletion is kept, because rename(2) does nothing for two links to the same file.
 pub(super) fn take_removal(
     txn: &mut Txn<'_>,
     at: &Location,
@@ -181,12 +183,12 @@ pub(super) fn take_removal(
     Ok(Some(removed))
 }
 
-/// Queues a folder's new mtime, which is all that remains of a file that was created and deleted before being
-/// sent.
+/// Queues a folder's new mtime, which is all that remains of a file that was created and deleted
+/// before being sent.
 ///
-/// This replaces any earlier mtime-only entry, so that thousands of temporary files leave a single entry. An
-/// entry that sets other attributes keeps its position, because those must not be delayed until the
-/// application goes quiet, or be moved after the deletion of an ancestor folder.
+/// This replaces any earlier mtime-only entry, so that thousands of temporary files leave a single
+/// entry. An entry that sets other attributes keeps its position, because those must not be delayed
+/// until the application goes quiet, or be moved after the deletion of an ancestor folder.
 pub(super) fn queue_mtime(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     // The file may have been removed by an earlier commit, so its folder may be gone by now.
     let Some(node) = txn.find_node(folder)?.filter(|node| node.nlink > 0) else {
@@ -216,8 +218,8 @@ pub(super) fn queue_mtime(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     )
 }
 
-/// Returns the last entry that touches a folder. The folder's dirty flag may still point at a later entry
-/// that has been removed.
+/// Returns the last entry that touches a folder. The folder's dirty flag may still point at a later
+/// entry that has been removed.
 fn last_entry(txn: &Txn<'_>, folder: NodeId) -> Result<Option<QueuedEntry>> {
     let Some(flag) = dirty::node_flag(txn, folder)? else {
         return Ok(None);
@@ -237,8 +239,8 @@ fn last_entry(txn: &Txn<'_>, folder: NodeId) -> Result<Option<QueuedEntry>> {
     Ok(None)
 }
 
-/// For a file that was deleted locally with unsent content, returns the content that the server has or will
-/// have.
+/// For a file that was deleted locally with unsent content, returns the content that the server has
+/// or will have.
 pub(super) fn server_content_of_removed(txn: &Txn<'_>, id: NodeId) -> Result<Option<ManifestRoot>> {
     match txn
         .record(RawTable::Removals, &keys::node_record(id))?

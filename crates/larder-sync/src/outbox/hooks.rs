@@ -1,4 +1,5 @@
-//! Hooks that let a device react to changes that the catalog makes internally, in the middle of an operation.
+//! Hooks that let a device react to changes that the catalog makes internally, in the middle of an
+//! operation.
 
 use super::{dirty, file_removal, keys, link_counts, queue, times};
 use larder_core::{Location, Node, NodeId, Result};

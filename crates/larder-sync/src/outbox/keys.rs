@@ -1,7 +1,7 @@
 //! The keys under which a device stores its outbox and mirror state.
 //!
-//! The catalog reserves these prefixes for this module. Numbers are big-endian, and values use the catalog's
-//! encoding.
+//! The catalog reserves these prefixes for this module. Numbers are big-endian, and values use the
+//! catalog's encoding.
 //!
 //! | key | value |
 //! |---|---|
@@ -12,8 +12,8 @@
 //! | `u`, node id (8 bytes) | the server's ctime of a node with local changes |
 //! | `s`, node id (8 bytes) | a file's number of local names minus its link count |
 //!
-//! Everything else is stored in raw records, keyed by node id in `Mirror` and `Removals`, and by name in
-//! `PushState`.
+//! Everything else is stored in raw records, keyed by node id in `Mirror` and `Removals`, and by
+//! name in `PushState`.
 
 use larder_core::{Error, Name, NodeId, Result};
 use larder_store::kv_catalog::{OUTBOX_PREFIX, decode};
@@ -27,15 +27,15 @@ const EXCESS_NAMES: &[u8] = b"s";
 
 /// Record key for the id range of new nodes.
 pub(crate) const ID_RANGE: &[u8] = b"range";
-/// Record key for the feed position after the newest acknowledged changes. The record is kept until the feed
-/// has been read up to there.
+/// Record key for the feed position after the newest acknowledged changes. The record is kept until
+/// the feed has been read up to there.
 pub(crate) const ACKNOWLEDGED: &[u8] = b"acknowledged";
 /// Record key for the progress of reconciliation, in JSON.
 pub(crate) const RECONCILE_PROGRESS: &[u8] = b"comparing";
 /// Record key for the newest `ReconcileMarker`, in JSON.
 pub(super) const RECONCILE_MARKER: &[u8] = b"doubt";
-/// Record key for the numbers of the entries that were skipped when later ones were claimed for sending, and
-/// can therefore still be modified. Stored in JSON.
+/// Record key for the numbers of the entries that were skipped when later ones were claimed for
+/// sending, and can therefore still be modified. Stored in JSON.
 pub(super) const OPEN_NUMBERS: &[u8] = b"kept-back";
 
 /// Returns the key of a raw record about a node.

@@ -1,5 +1,5 @@
-//! Tracks how much of a folder's contents the mirror knows. This is stored in the catalog as the folder's
-//! coverage marker.
+//! Tracks how much of a folder's contents the mirror knows. This is stored in the catalog as the
+//! folder's coverage marker.
 
 use super::keys;
 use larder_core::{Error, Name, NodeId, Result};
@@ -19,7 +19,8 @@ pub(crate) enum KnownEntries {
     UpTo(Name),
     /// Every name.
     All,
-    /// Every name, but the server may have changed some since. Trusted only while the server is unreachable.
+    /// Every name, but the server may have changed some since. Trusted only while the server is
+    /// unreachable.
     Outdated,
 }
 
@@ -61,8 +62,8 @@ impl KnownEntries {
     }
 }
 
-/// Records that the server may have changed the names in a folder. A fully listed folder still counts as
-/// known while the server is unreachable.
+/// Records that the server may have changed the names in a folder. A fully listed folder still
+/// counts as known while the server is unreachable.
 pub(super) fn mark_outdated(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     match txn
         .record(RawTable::Mirror, &keys::node_record(folder))?
@@ -74,8 +75,9 @@ pub(super) fn mark_outdated(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     }
 }
 
-/// Records that a folder has replaced one that this device created. The folder that it replaced could be used
-/// offline, so until it is listed, it counts as known while the server is unreachable.
+/// Records that a folder has replaced one that this device created. The folder that it replaced
+/// could be used offline, so until it is listed, it counts as known while the server is
+/// unreachable.
 pub(super) fn mark_merged(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     match txn
         .record(RawTable::Mirror, &keys::node_record(folder))?

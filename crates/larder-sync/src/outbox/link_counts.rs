@@ -1,15 +1,16 @@
 //! Tracks how many hard links a mirrored file has on this device.
 //!
-//! This can differ from the server's link count, because names may arrive before or after the count, be in
-//! folders that were never listed, or have been changed locally. The difference is stored, so that a file has
-//! no names left once it loses its last link.
+//! This can differ from the server's link count, because names may arrive before or after the
+//! count, be in folders that were never listed, or have been changed locally. The difference is
+//! stored, so that a file has no names left once it loses its last link.
 
 use super::keys;
 use larder_core::{Location, Name, Node, NodeId, Result};
 use larder_store::catalog::Op;
 use larder_store::kv_catalog::{Txn, encode};
 
-/// Returns the number of a file's names minus its link count; negative if some names are unknown here.
+/// Returns the number of a file's names minus its link count; negative if some names are unknown
+/// here.
 fn excess_names(txn: &Txn<'_>, id: NodeId) -> Result<i64> {
     Ok(keys::decode_optional(txn.read(&keys::excess_names(id))?)?.unwrap_or(0))
 }
@@ -49,8 +50,8 @@ pub(super) fn remove_name(
     add_excess_names(txn, node, -1)
 }
 
-/// Records that a node's link count is changing to `link_count` while its local names stay the same. Returns
-/// `link_count`.
+/// Records that a node's link count is changing to `link_count` while its local names stay the
+/// same. Returns `link_count`.
 pub(super) fn adjust_link_count(txn: &mut Txn<'_>, node: &Node, link_count: u32) -> Result<u32> {
     add_excess_names(txn, node, i64::from(node.nlink) - i64::from(link_count))?;
     Ok(link_count)
@@ -79,8 +80,8 @@ pub(super) fn raise_link_count(txn: &mut Txn<'_>, mut node: Node) -> Result<Node
     Ok(node)
 }
 
-/// Applies `raise_link_count` to the file that `op` unlinks or overwrites. This is needed because a file's
-/// content is deleted along with its last link.
+/// Applies `raise_link_count` to the file that `op` unlinks or overwrites. This is needed because a
+/// file's content is deleted along with its last link.
 pub(super) fn raise_link_count_before(txn: &mut Txn<'_>, op: &Op) -> Result<()> {
     let (Op::Unlink { parent, name, .. }
     | Op::Rename {
@@ -98,8 +99,8 @@ pub(super) fn raise_link_count_before(txn: &mut Txn<'_>, op: &Op) -> Result<()> 
     }
 }
 
-/// Lowers the link count of a file that has local changes and lost a name on the server, provided that the
-/// count included that name.
+/// Lowers the link count of a file that has local changes and lost a name on the server, provided
+/// that the count included that name.
 pub(super) fn unlink_lost_name(txn: &mut Txn<'_>, mut node: Node) -> Result<()> {
     if node.nlink > 1 && excess_names(txn, node.id)? < 0 {
         node.nlink = adjust_link_count(txn, &node, node.nlink - 1)?;

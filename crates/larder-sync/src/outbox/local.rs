@@ -1,11 +1,11 @@
 //! Applies local changes and queues them in the outbox, in the same commit.
 //!
-//! A change is coalesced into its node's last entry if that entry is still open (not yet claimed for sending)
-//! and one step can express both. A new file that is renamed before being sent is created directly under its
-//! final name.
+//! A change is coalesced into its node's last entry if that entry is still open (not yet claimed
+//! for sending) and one step can express both. A new file that is renamed before being sent is
+//! created directly under its final name.
 //!
-//! `larder-store/src/catalog/entry_ops.rs` converts steps back into operations, so a new kind of step needs
-//! changes in both places.
+//! `larder-store/src/catalog/entry_ops.rs` converts steps back into operations, so a new kind of
+//! step needs changes in both places.
 
 use super::queue::QueueState;
 use super::{dirty, file_removal, keys, known_entries, link_counts, queue, rewrite};
@@ -101,8 +101,8 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
     steps.into_iter().try_for_each(|step| queue_step(txn, step))
 }
 
-/// Returns the steps that send `op` to the server, or `None` if nothing needs to be sent. Must be called
-/// before `op` is applied.
+/// Returns the steps that send `op` to the server, or `None` if nothing needs to be sent. Must be
+/// called before `op` is applied.
 fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
     // Not visible to others: a draft, or a node that is open but has no name left.
     let is_invisible = |id: NodeId| txn.node(id).map(|node| node.draft || node.nlink == 0);
@@ -120,8 +120,8 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
                 return Ok(Some(Vec::new()));
             }
             if before.nlink == 0 {
-                // The file's removal is already queued, and a content step after it would restore the file on
-                // the server.
+                // The file's removal is already queued, and a content step after it would restore
+                // the file on the server.
                 return Err(Error::not_found(format!("node {node} was removed")));
             }
             let expected_content = base.as_ref().or(before.manifest_root()).cloned();
@@ -132,8 +132,8 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
                 mtime: *mtime,
             }
         }
-        // Skip changes that have no effect. For example, when run as root, SQLite sets a file's owner again
-        // every time it opens the file.
+        // Skip changes that have no effect. For example, when run as root, SQLite sets a file's
+        // owner again every time it opens the file.
         Op::SetAttrs { node, attrs } if attrs.matches(&txn.node(*node)?) => return Ok(None),
         Op::SetAttrs { node, attrs } if !is_invisible(*node)? => OutboxStep::Attrs {
             node: *node,
@@ -209,8 +209,8 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
     Ok(Some(vec![step]))
 }
 
-/// Returns a node with as many of its extended attributes as fit into one step, along with the remaining
-/// attributes.
+/// Returns a node with as many of its extended attributes as fit into one step, along with the
+/// remaining attributes.
 fn with_xattrs(txn: &Txn<'_>, node: Node) -> Result<(NodeWithXattrs, Xattrs)> {
     let mut xattrs = Vec::new();
     let mut rest = Vec::new();
@@ -228,8 +228,8 @@ fn with_xattrs(txn: &Txn<'_>, node: Node) -> Result<(NodeWithXattrs, Xattrs)> {
     Ok((NodeWithXattrs::new(node, xattrs), rest))
 }
 
-/// Queues a step. The step may be merged into an earlier entry, or cancel the earlier entries of a file that
-/// it deletes.
+/// Queues a step. The step may be merged into an earlier entry, or cancel the earlier entries of a
+/// file that it deletes.
 fn queue_step(txn: &mut Txn<'_>, mut step: OutboxStep) -> Result<()> {
     if let Some(id) = step.removed_file() {
         let dropped = file_removal::drop_unsent_contents(txn, id)?;
@@ -258,16 +258,17 @@ fn queue_step(txn: &mut Txn<'_>, mut step: OutboxStep) -> Result<()> {
     }
 }
 
-/// If `step` renames a node that the server does not have yet, rewrites the pending create to use the new
-/// name.
+/// If `step` renames a node that the server does not have yet, rewrites the pending create to use
+/// the new name.
 ///
-/// Returns false if the rename needs its own entry. That is the case if the server may have the node, if the
-/// node replaces another, or if other entries refer to the node or its names. If one of those entries
-/// frees the name, the server must not apply it long before it has the new content.
+/// Returns false if the rename needs its own entry. That is the case if the server may have the
+/// node, if the node replaces another, or if other entries refer to the node or its names. If one
+/// of those entries frees the name, the server must not apply it long before it has the new
+/// content.
 ///
-/// The create moves to the end of the outbox, because a later entry may create the destination folder. No
-/// entry in between depends on it. It keeps its operation id, so that the server recognizes the old entry if
-/// this device is restored from a backup.
+/// The create moves to the end of the outbox, because a later entry may create the destination
+/// folder. No entry in between depends on it. It keeps its operation id, so that the server
+/// recognizes the old entry if this device is restored from a backup.
 fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     let OutboxStep::Rename {
         node,
@@ -293,15 +294,16 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     else {
         return Ok(false);
     };
-    // Check that the entry creates this very node. If the node is a folder, the only entry that refers to it
-    // may instead create something inside it.
+    // Check that the entry creates this very node. If the node is a folder, the only entry that
+    // refers to it may instead create something inside it.
     if new_node.node.id != *node
         || dirty::name_flag(txn, to)?.is_some()
         || queue::is_sent(txn, entry.number)?
     {
         return Ok(false);
     }
-    // If the file took its name from another one, it may be a new version that inherits share links.
+    // If the file took its name from another one, it may be a new version that inherits share
+    // links.
     if dirty::name_flag(txn, from)?.is_some_and(|flag| flag.count > 1) {
         return Ok(false);
     }
@@ -324,9 +326,9 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
 
 /// Starts a session, and then removes any drafts left by a crash.
 ///
-/// All existing entries count as sent, because a device restored from a backup has no record of what it sent
-/// afterward. The removals use operation ids from the new session, because the next ids of the previous
-/// session may already have been used.
+/// All existing entries count as sent, because a device restored from a backup has no record of
+/// what it sent afterward. The removals use operation ids from the new session, because the next
+/// ids of the previous session may already have been used.
 pub(crate) fn start_session(txn: &mut Txn<'_>, session_id: u64) -> Result<()> {
     rewrite::record_sent(txn, u64::MAX, Vec::new())?;
     let state = queue::queue_state(txn)?;

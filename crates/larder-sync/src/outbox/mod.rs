@@ -1,14 +1,15 @@
-//! The outbox of unsent local changes, and the dirty flags on what those changes touch. Both are stored
-//! alongside the device's replica of the catalog.
+//! The outbox of unsent local changes, and the dirty flags on what those changes touch. Both are
+//! stored alongside the device's replica of the catalog.
 //!
-//! The submodules are functions over a single catalog transaction, a [`Txn`], so a change and its outbox
-//! entry are stored atomically. None of them contacts the server.
+//! The submodules are functions over a single catalog transaction, a [`Txn`], so a change and its
+//! outbox entry are stored atomically. None of them contacts the server.
 //!
-//! - `local` applies and queues a local change, and `file_removal` cancels entries that a deletion makes
-//!   unnecessary.
+//! - `local` applies and queues a local change, and `file_removal` cancels entries that a deletion
+//!   makes unnecessary.
 //! - `queue` stores the entries, and `dirty` flags the names and nodes that they touch.
-//! - `server_state` applies the server's state to everything that is not dirty. `link_counts` and `times` track
-//!   where nodes differ from the server's, and `known_entries` tracks how much of each folder is known.
+//! - `server_state` applies the server's state to everything that is not dirty. `link_counts` and
+//!   `times` track where nodes differ from the server's, and `known_entries` tracks how much of
+//!   each folder is known.
 //! - `rewrite` replaces an entry after a rejection.
 //! - `hooks` reacts to the catalog's internal changes, and `keys` defines the storage layout.
 //!
@@ -49,8 +50,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// A device's local catalog together with its outbox. All commits on a device go through this type.
 pub struct MirrorStore {
     catalog: Arc<dyn Transactional>,
-    /// A lower bound on all current and future entry numbers. Scans start here, because they would otherwise
-    /// have to skip every entry acknowledged since the last checkpoint.
+    /// A lower bound on all current and future entry numbers. Scans start here, because they would
+    /// otherwise have to skip every entry acknowledged since the last checkpoint.
     first_queued: AtomicU64,
 }
 
@@ -99,8 +100,8 @@ impl MirrorStore {
     /// Returns up to `limit` entries, starting at `number`.
     pub fn queued(&self, number: u64, limit: usize) -> Result<Vec<QueuedEntry>> {
         let lower_bound = self.first_queued.load(Ordering::Relaxed);
-        // Read the next entry number before the scan, so that any entry added during the scan has at least
-        // this number.
+        // Read the next entry number before the scan, so that any entry added during the scan has
+        // at least this number.
         let next = self.queue_state()?.next_number;
         let after = number.max(lower_bound).checked_sub(1).map(keys::entry);
         let entries =
@@ -117,8 +118,8 @@ impl MirrorStore {
         Ok(keys::decode_optional(self.catalog.value(keys::QUEUE_STATE)?)?.unwrap_or_default())
     }
 
-    /// Returns the number of outbox steps that touch `node` or, if `name` is given, that name in the folder
-    /// `node`.
+    /// Returns the number of outbox steps that touch `node` or, if `name` is given, that name in
+    /// the folder `node`.
     pub fn pending_step_count(&self, node: NodeId, name: Option<&Name>) -> Result<u32> {
         let key = name.map_or_else(
             || keys::dirty_node(node),
@@ -137,14 +138,14 @@ impl MirrorStore {
         .map(|pair| keys::parse_number(&pair?.0).map(NodeId))
     }
 
-    /// Returns the server's ctime of a node, if local changes are known to have made it differ from the local
-    /// one.
+    /// Returns the server's ctime of a node, if local changes are known to have made it differ from
+    /// the local one.
     pub(crate) fn server_ctime(&self, node: NodeId) -> Result<Option<Timestamp>> {
         keys::decode_optional(self.catalog.value(&keys::server_ctime(node))?)
     }
 
-    /// Returns the sorted numbers of the entries that were skipped when later ones were claimed for sending,
-    /// and can therefore still be modified.
+    /// Returns the sorted numbers of the entries that were skipped when later ones were claimed for
+    /// sending, and can therefore still be modified.
     pub(crate) fn open_numbers(&self) -> Result<Vec<u64>> {
         keys::from_json(
             self.catalog
@@ -174,8 +175,8 @@ impl MirrorStore {
         let record = self
             .catalog
             .record(RawTable::Removals, &keys::node_record(node))?;
-        // Also check the link count, because a node restored on the server keeps its record until this device
-        // deletes the node.
+        // Also check the link count, because a node restored on the server keeps its record until
+        // this device deletes the node.
         Ok(record.as_deref() == Some(file_removal::REMOVED_ON_SERVER)
             && existing(self.catalog.node(node))?.is_some_and(|node| node.nlink == 0))
     }

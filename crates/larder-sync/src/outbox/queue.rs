@@ -1,4 +1,5 @@
-//! The outbox entries and queue state. An entry and its dirty flags are always added and removed together.
+//! The outbox entries and queue state. An entry and its dirty flags are always added and removed
+//! together.
 //!
 //! An entry is *open*, and can be modified, until it is *claimed* for sending.
 
@@ -23,20 +24,21 @@ pub struct QueueState {
     /// Entries numbered below this may have reached the server, and are no longer modified.
     #[serde(rename = "sent")]
     pub sealed_below: u64,
-    /// Whether the mirror must be reconciled with the server once the current entries have been sent. Set
-    /// when an entry is rejected, or when a server update to a name is skipped because a local change is
-    /// pending.
+    /// Whether the mirror must be reconciled with the server once the current entries have been
+    /// sent. Set when an entry is rejected, or when a server update to a name is skipped because a
+    /// local change is pending.
     #[serde(rename = "in_doubt")]
     pub needs_reconcile: bool,
 }
 
-/// A reconciliation request, which marks a point at which the mirror may have diverged from the server.
+/// A reconciliation request, which marks a point at which the mirror may have diverged from the
+/// server.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReconcileMarker {
     /// Increases with each new request.
     count: u64,
-    /// Entries numbered below this must be sent before reconciling. Until then, the server's state is ignored
-    /// for the names and nodes that they touch.
+    /// Entries numbered below this must be sent before reconciling. Until then, the server's state
+    /// is ignored for the names and nodes that they touch.
     #[serde(rename = "before")]
     pub(crate) wait_for_entries_below: u64,
 }
@@ -75,8 +77,9 @@ pub(super) fn coalesce_or_append(txn: &mut Txn<'_>, step: OutboxStep) -> Result<
         && only_step.coalesce(&step)
     {
         if matches!(step, OutboxStep::Content { .. }) {
-            // Move the entry to the end. The outbox is ordered by last write, because the content may refer
-            // to files from the entries in between. None of those entries touches this file.
+            // Move the entry to the end. The outbox is ordered by last write, because the content
+            // may refer to files from the entries in between. None of those entries touches this
+            // file.
             append_as(txn, entry.op_id, entry.steps.clone())?;
             return dequeue(txn, entry);
         }
@@ -123,8 +126,8 @@ pub(super) fn dequeue(txn: &mut Txn<'_>, entry: QueuedEntry) -> Result<()> {
     Ok(())
 }
 
-/// Removes an entry that the server has applied, if it still exists, and releases its dirty flags so that the
-/// server's state applies again.
+/// Removes an entry that the server has applied, if it still exists, and releases its dirty flags
+/// so that the server's state applies again.
 pub(crate) fn acknowledge(txn: &mut Txn<'_>, number: u64) -> Result<()> {
     get_entry(txn, number)?.map_or(Ok(()), |entry| dequeue(txn, entry))
 }
@@ -173,7 +176,8 @@ pub(crate) fn finish_reconcile(txn: &mut Txn<'_>, marker: ReconcileMarker) -> Re
     Ok(())
 }
 
-/// Moves an open entry into the position of a later entry, which is removed. The moved entry stays open.
+/// Moves an open entry into the position of a later entry, which is removed. The moved entry stays
+/// open.
 pub(super) fn replace_later(
     txn: &mut Txn<'_>,
     entry: QueuedEntry,
@@ -202,8 +206,8 @@ pub(super) fn replace(txn: &mut Txn<'_>, old: &QueuedEntry, new: &QueuedEntry) -
     Ok(())
 }
 
-/// Returns the sorted numbers of the entries that were skipped when later ones were claimed for sending, and
-/// are therefore still open.
+/// Returns the sorted numbers of the entries that were skipped when later ones were claimed for
+/// sending, and are therefore still open.
 pub(super) fn open_numbers(txn: &Txn<'_>) -> Result<Vec<u64>> {
     keys::from_json(txn.record(RawTable::PushState, keys::OPEN_NUMBERS)?)
 }

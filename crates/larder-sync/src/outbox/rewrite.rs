@@ -1,4 +1,5 @@
-//! Rewrites outbox entries, either to coalesce them with later changes or to replace them after a rejection.
+//! Rewrites outbox entries, either to coalesce them with later changes or to replace them after a
+//! rejection.
 
 use super::queue::QueueState;
 use super::{dirty, file_removal, keys, known_entries, queue, server_state, times};
@@ -20,26 +21,28 @@ pub struct Rewrite {
     pub number: u64,
     /// The new steps. If empty, the entry is removed.
     pub steps: Vec<OutboxStep>,
-    /// A renamed node with its old and new locations. Later entries are updated to use the new location.
+    /// A renamed node with its old and new locations. Later entries are updated to use the new
+    /// location.
     pub moved: Option<(NodeId, Location, Location)>,
     /// Files whose later queued contents go to another file, which this entry creates.
     pub redirected: Vec<Redirect>,
-    /// Folders whose contents move to another folder, which either exists on the server or is created by this
-    /// entry.
+    /// Folders whose contents move to another folder, which either exists on the server or is
+    /// created by this entry.
     pub merged: Vec<(NodeId, Box<NodeWithXattrs>)>,
     /// The operations that record the conflicts.
     pub records: Vec<Op>,
 }
 
-/// Redirects a file's queued content to another file, the conflict copy next to the server's version.
+/// Redirects a file's queued content to another file, the conflict copy next to the server's
+/// version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Redirect {
     /// The file that was written on this device.
     pub from: NodeId,
     /// The file that receives its contents.
     pub to: NodeId,
-    /// The server's content and mtime for `from`, which are applied locally right away. `None` if the server
-    /// does not have the file.
+    /// The server's content and mtime for `from`, which are applied locally right away. `None` if
+    /// the server does not have the file.
     pub server_content: Option<(ManifestRoot, Timestamp)>,
 }
 
@@ -63,7 +66,8 @@ impl Rewrite {
             merged,
             records,
         } = self;
-        // Rewrite the steps first, because folders may be merged into a folder that those steps create.
+        // Rewrite the steps first, because folders may be merged into a folder that those steps
+        // create.
         rewrite(txn, number, steps)?;
         merged
             .into_iter()
@@ -78,9 +82,9 @@ impl Rewrite {
     }
 }
 
-/// Records that the entries below `before` may have reached the server, apart from those in `except`. If this
-/// makes an entry modifiable again, the changes that were queued while it counted as sent are coalesced into
-/// it.
+/// Records that the entries below `before` may have reached the server, apart from those in
+/// `except`. If this makes an entry modifiable again, the changes that were queued while it counted
+/// as sent are coalesced into it.
 pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> Result<()> {
     let state = queue::queue_state(txn)?;
     let before = before.min(state.next_number);
@@ -161,8 +165,8 @@ fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()>
     Ok(())
 }
 
-/// Copies the extended attributes of `from` that did not fit in the create step, both locally and as separate
-/// entries.
+/// Copies the extended attributes of `from` that did not fit in the create step, both locally and
+/// as separate entries.
 fn queue_other_xattrs(txn: &mut Txn<'_>, from: NodeId, created: &NodeWithXattrs) -> Result<()> {
     let to = created.node.id;
     let included: HashSet<&[u8]> = created.xattrs.iter().map(|(name, _)| &name[..]).collect();
@@ -186,15 +190,16 @@ fn queue_other_xattrs(txn: &mut Txn<'_>, from: NodeId, created: &NodeWithXattrs)
     Ok(())
 }
 
-/// Coalesces later changes to a file into entry `number`, which could not absorb them while it counted as
-/// sent.
+/// Coalesces later changes to a file into entry `number`, which could not absorb them while it
+/// counted as sent.
 ///
-/// Without this, every failed upload of a busy file would leave one more version to send, and deleting a file
-/// that the server has no space for would have to wait for that space. The later entries may also count as
-/// sent, but the server applies a file's changes in order, so it cannot have any of them.
+/// Without this, every failed upload of a busy file would leave one more version to send, and
+/// deleting a file that the server has no space for would have to wait for that space. The later
+/// entries may also count as sent, but the server applies a file's changes in order, so it cannot
+/// have any of them.
 ///
-/// The entry moves to the position of the last content change, because that content may refer to files from
-/// the entries in between.
+/// The entry moves to the position of the last content change, because that content may refer to
+/// files from the entries in between.
 fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
     let Some(mut entry) = queue::get_entry(txn, number)? else {
         return Ok(());
@@ -241,8 +246,8 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
     dirty::set_last_entry(txn, id, entry.number)
 }
 
-/// Cancels a rejected entry that creates a file which has since been deleted. The deletion could not cancel
-/// the entry while it counted as sent. Returns true if the entry was canceled.
+/// Cancels a rejected entry that creates a file which has since been deleted. The deletion could
+/// not cancel the entry while it counted as sent. Returns true if the entry was canceled.
 fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> {
     let [OutboxStep::Create { node, .. }] = &creation.steps[..] else {
         return Ok(false);
@@ -276,9 +281,9 @@ fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> 
 
 /// Records that `node` is named `to` instead of `from` on the server.
 ///
-/// Later entries that use the old name are rewritten, and the node is renamed locally unless it has since
-/// left the old name. If one of those entries replaces the node with another, the other node gets the new
-/// name instead.
+/// Later entries that use the old name are rewritten, and the node is renamed locally unless it has
+/// since left the old name. If one of those entries replaces the node with another, the other node
+/// gets the new name instead.
 fn move_queued(
     txn: &mut Txn<'_>,
     number: u64,
@@ -310,7 +315,8 @@ fn move_queued(
             rewrite(txn, number, steps)?;
         }
     }
-    // If the folder has been deleted locally, skip the rename. The server's changes will correct the name.
+    // If the folder has been deleted locally, skip the rename. The server's changes will correct
+    // the name.
     if let Some(node) = occupant
         && txn.entry(from.0, &from.1)? == Some(node)
         && txn.is_alive(from.0)?
@@ -346,20 +352,21 @@ fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs
         }
     }
     for name in txn.names_in(from, usize::MAX)? {
-        // If `to` already contains this name, the existing node keeps it. The server's changes will correct
-        // the rest.
+        // If `to` already contains this name, the existing node keeps it. The server's changes will
+        // correct the rest.
         if txn.entry(id, &name)?.is_none() {
             move_entry(txn, (from, name.clone()), (id, name))?;
         }
     }
-    // The moves raised the versions of both folders, but the server's next states must count as newer.
+    // The moves raised the versions of both folders, but the server's next states must count as
+    // newer.
     dirty::mark_stale(txn, from)?;
     dirty::mark_stale(txn, id)
 }
 
-/// Moves a node out of a folder that may have been deleted locally. The node keeps its version and ctime,
-/// because the server did not change it. If the folder is restored on the server, the server's state of the
-/// node must not count as older.
+/// Moves a node out of a folder that may have been deleted locally. The node keeps its version and
+/// ctime, because the server did not change it. If the folder is restored on the server, the
+/// server's state of the node must not count as older.
 fn move_entry(txn: &mut Txn<'_>, from: Location, to: Location) -> Result<()> {
     if txn.lookup(from.0, &from.1)?.draft {
         // A draft has no outbox entry, so its name's dirty flag has to be moved explicitly.
@@ -369,8 +376,8 @@ fn move_entry(txn: &mut Txn<'_>, from: Location, to: Location) -> Result<()> {
     txn.move_untracked(from, to)
 }
 
-/// Redirects a file's later content changes to another file, which entry `number` creates from it. Locally,
-/// that other file gets the newest content right away.
+/// Redirects a file's later content changes to another file, which entry `number` creates from it.
+/// Locally, that other file gets the newest content right away.
 fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result<()> {
     let Redirect {
         from,
@@ -416,8 +423,8 @@ fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result
     {
         txn.set_content(to, manifest_root, mtime, None)?;
     }
-    // Apply the server's content explicitly. Other changes to the file may be queued, and until they are
-    // sent, the mirror ignores the server's updates to the file.
+    // Apply the server's content explicitly. Other changes to the file may be queued, and until
+    // they are sent, the mirror ignores the server's updates to the file.
     match server_content {
         Some((manifest_root, mtime)) if txn.find_node(from)?.is_some() => {
             txn.set_content(from, manifest_root, mtime, None)
@@ -426,9 +433,9 @@ fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result
     }
 }
 
-/// Iterates in order over the entries after a given entry that touch a node. The node's dirty flag gives
-/// their count, so the search can stop at the last one. This matters because the outbox may be long and
-/// mostly rejected.
+/// Iterates in order over the entries after a given entry that touch a node. The node's dirty flag
+/// gives their count, so the search can stop at the last one. This matters because the outbox may
+/// be long and mostly rejected.
 struct LaterEntries {
     node: NodeId,
     number: u64,
@@ -453,8 +460,8 @@ impl LaterEntries {
 
     /// Continues with the entries that touch another node.
     fn switch_to(&mut self, node: NodeId) {
-        // Some of the new node's entries may come before this point, so the number of remaining steps is
-        // unknown.
+        // Some of the new node's entries may come before this point, so the number of remaining
+        // steps is unknown.
         (self.node, self.remaining) = (node, u32::MAX);
     }
 
@@ -507,8 +514,8 @@ enum NameChange {
     TakenBy(NodeId),
 }
 
-/// Rewrites a step that refers to `id` by the name `from` to use `to`. Returns the change that the step makes
-/// to the name.
+/// Rewrites a step that refers to `id` by the name `from` to use `to`. Returns the change that the
+/// step makes to the name.
 fn rename_in_step(step: &mut OutboxStep, id: NodeId, from: &Location, to: &Location) -> NameChange {
     match step {
         OutboxStep::Unlink { at, node, .. } if *node == id && at == from => *at = to.clone(),

@@ -1,8 +1,8 @@
-//! Applies the server's state of nodes and names to a mirror, except where there are unacknowledged local
-//! changes.
+//! Applies the server's state of nodes and names to a mirror, except where there are unacknowledged
+//! local changes.
 //!
-//! `dirty` tracks those changes. A node with local changes keeps its last name even if the server has removed
-//! it, and the mirror is then reconciled with the server later.
+//! `dirty` tracks those changes. A node with local changes keeps its last name even if the server
+//! has removed it, and the mirror is then reconciled with the server later.
 
 use super::{dirty, file_removal, keys, known_entries, link_counts, queue, times};
 use larder_core::{ErrorKind, Location, Name, Node, NodeContent, NodeId, NodeWithXattrs, Result};
@@ -10,12 +10,12 @@ use larder_device_proto::RemoteChange;
 use larder_store::catalog::{CatalogChange, RawTable};
 use larder_store::kv_catalog::Txn;
 
-/// Maximum number of nodes under a restored folder that one commit marks as stale, about 10 MB. Beyond this,
-/// the whole mirror is reconciled instead.
+/// Maximum number of nodes under a restored folder that one commit marks as stale, about 10 MB.
+/// Beyond this, the whole mirror is reconciled instead.
 const MAX_STALE_NODES: usize = 30_000;
 
-/// Applies a change from the server. Node versions older than the stored one are ignored, as are names in
-/// folders that are unknown locally.
+/// Applies a change from the server. Node versions older than the stored one are ignored, as are
+/// names in folders that are unknown locally.
 pub fn apply_remote(txn: &mut Txn<'_>, change: RemoteChange) -> Result<()> {
     match change {
         RemoteChange::Name { parent, name, node } => {
@@ -26,8 +26,8 @@ pub fn apply_remote(txn: &mut Txn<'_>, change: RemoteChange) -> Result<()> {
     }
 }
 
-/// Stores a node. A node that is unknown locally is stored only if `is_new` is set. Returns true if the node
-/// was added.
+/// Stores a node. A node that is unknown locally is stored only if `is_new` is set. Returns true if
+/// the node was added.
 pub(super) fn apply_node(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Result<bool> {
     let mut node = remote.node.clone();
     let before = txn.find_node(node.id)?;
@@ -83,15 +83,16 @@ pub(super) fn apply_node(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool
             .as_ref()
             .is_some_and(|before| node.was_purged_since(before))
         {
-            // Request reconciliation, because lookups would find purged names until the folder is listed
-            // again.
+            // Request reconciliation, because lookups would find purged names until the folder is
+            // listed again.
             queue::request_reconcile(txn)?;
         }
     }
     Ok(before.is_none())
 }
 
-/// Returns true if a folder had been deleted, directly or through an ancestor, rather than just moved.
+/// Returns true if a folder had been deleted, directly or through an ancestor, rather than just
+/// moved.
 fn was_deleted(txn: &Txn<'_>, before: &Node, updated: &Node) -> Result<bool> {
     // A purge implies that the folder was deleted, even if this device missed the deletion.
     if updated.was_purged_since(before) {
@@ -109,8 +110,8 @@ fn was_deleted(txn: &Txn<'_>, before: &Node, updated: &Node) -> Result<bool> {
     Ok(is_same_location(&before_commit) || !txn.was_alive(before_commit.id)?)
 }
 
-/// Marks everything under a restored folder as stale, because its contents may have changed since the folder
-/// was deleted.
+/// Marks everything under a restored folder as stale, because its contents may have changed since
+/// the folder was deleted.
 fn mark_tree_stale(txn: &mut Txn<'_>, top: NodeId) -> Result<()> {
     let mut folders = vec![top];
     let mut budget = MAX_STALE_NODES;
@@ -140,8 +141,8 @@ fn mark_tree_stale(txn: &mut Txn<'_>, top: NodeId) -> Result<()> {
     Ok(())
 }
 
-/// Removes the old name of a node that now has only one. The old name may have stayed because of a local
-/// change that the server had not acknowledged.
+/// Removes the old name of a node that now has only one. The old name may have stayed because of a
+/// local change that the server had not acknowledged.
 fn drop_old_name(txn: &mut Txn<'_>, before: &Node, updated: &Node) -> Result<()> {
     let (Some(old), Some(new)) = (&before.name, &updated.name) else {
         return Ok(());
@@ -158,8 +159,9 @@ fn drop_old_name(txn: &mut Txn<'_>, before: &Node, updated: &Node) -> Result<()>
     Ok(())
 }
 
-/// Stores a node's extended attributes, keeping the local values of attributes that are `damaged` on the
-/// server. `is_new` means that the node has none stored yet. Returns true if any attribute changed.
+/// Stores a node's extended attributes, keeping the local values of attributes that are `damaged`
+/// on the server. `is_new` means that the node has none stored yet. Returns true if any attribute
+/// changed.
 fn apply_xattrs(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Result<bool> {
     let NodeWithXattrs {
         node: Node { id, .. },
@@ -192,7 +194,8 @@ fn apply_xattrs(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Resu
     Ok(is_changed)
 }
 
-/// Stores the node that a name refers to on the server. `None` means that the name does not exist there.
+/// Stores the node that a name refers to on the server. `None` means that the name does not exist
+/// there.
 fn apply_name(
     txn: &mut Txn<'_>,
     parent: NodeId,
@@ -209,8 +212,9 @@ fn apply_name(
         .find_node(parent)?
         .is_some_and(|folder| folder.is_folder());
     if dirty::is_name_dirty(txn, parent, &name)? || !is_known_folder {
-        // The name has pending changes or its folder is unknown, so skip it. Still update the node, which may
-        // be known under another name and must not appear deleted when it loses that name.
+        // The name has pending changes or its folder is unknown, so skip it. Still update the node,
+        // which may be known under another name and must not appear deleted when it loses that
+        // name.
         return remote.map_or(Ok(()), |remote| apply_node(txn, remote, false).map(drop));
     }
     let before = txn.entry(parent, &name)?;
@@ -243,8 +247,8 @@ fn apply_name(
     }
 }
 
-/// Removes a name that no longer exists on the server. A node with local changes keeps its last name until
-/// the server has acknowledged them.
+/// Removes a name that no longer exists on the server. A node with local changes keeps its last
+/// name until the server has acknowledged them.
 fn apply_name_removal(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId) -> Result<()> {
     if let Some(node) = txn.find_node(id)?
         && !link_counts::has_other_names(txn, &node)?
@@ -263,8 +267,8 @@ fn apply_name_removal(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId)
     drop_name(txn, parent, name, id)
 }
 
-/// Returns true if local changes refer to a folder's current name. The folder keeps that name until the
-/// server has acknowledged them, because with two names it could be moved into itself.
+/// Returns true if local changes refer to a folder's current name. The folder keeps that name until
+/// the server has acknowledged them, because with two names it could be moved into itself.
 fn has_pending_name(txn: &mut Txn<'_>, id: NodeId) -> Result<bool> {
     let node = txn.node(id)?;
     let Some(name) = node.name.as_ref().filter(|_| node.is_folder()) else {
@@ -273,8 +277,8 @@ fn has_pending_name(txn: &mut Txn<'_>, id: NodeId) -> Result<bool> {
     Ok(txn.entry(node.parent, name)? == Some(id) && dirty::is_name_dirty(txn, node.parent, name)?)
 }
 
-/// Gives a node with local changes the name that it has on the server, either replacing its current name or
-/// as an additional hard link.
+/// Gives a node with local changes the name that it has on the server, either replacing its current
+/// name or as an additional hard link.
 fn move_dirty_node(txn: &mut Txn<'_>, remote: &Node, to: Location) -> Result<()> {
     let id = remote.id;
     let nlink = remote.nlink;
@@ -282,7 +286,8 @@ fn move_dirty_node(txn: &mut Txn<'_>, remote: &Node, to: Location) -> Result<()>
     if node.nlink == 0
         && let Some(manifest_root) = file_removal::server_content_of_removed(txn, id)?
     {
-        // Unsent local content was dropped along with the deletion, and now exists only in the history.
+        // Unsent local content was dropped along with the deletion, and now exists only in the
+        // history.
         let before = node.clone();
         node.content = NodeContent::File(manifest_root);
         txn.update_totals(Some(&before), &node);
@@ -308,7 +313,8 @@ fn move_dirty_node(txn: &mut Txn<'_>, remote: &Node, to: Location) -> Result<()>
     Ok(())
 }
 
-/// Removes a name. A node without another name moves to the history, where open files still find it.
+/// Removes a name. A node without another name moves to the history, where open files still find
+/// it.
 fn drop_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId) -> Result<()> {
     let Some(mut node) = txn.find_node(id)? else {
         txn.remove_entry(parent, name, id);
@@ -319,7 +325,8 @@ fn drop_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId) -> Resul
     link_counts::remove_name(txn, parent, name.clone(), &node)?;
     if !is_recorded_name || has_other_names {
         if !has_other_names && node.name.is_none() {
-            // The server does not report which hard link was removed last, so the history shows this one.
+            // The server does not report which hard link was removed last, so the history shows
+            // this one.
             (node.parent, node.name) = (parent, Some(name));
             txn.save(&node);
         }
@@ -366,8 +373,8 @@ fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
             (node.parent, node.name) = (parent, Some(name));
         }
     }
-    // If the last name is unknown, the id stands in for it, so that the history has a record that can
-    // expire.
+    // If the last name is unknown, the id stands in for it, so that the history has a record that
+    // can expire.
     let name = node
         .name
         .clone()
@@ -380,8 +387,8 @@ fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether the content differs, and whether any other user-visible field differs. The version is
-/// ignored, because no frontend shows it.
+/// Returns whether the content differs, and whether any other user-visible field differs. The
+/// version is ignored, because no frontend shows it.
 fn differences(before: &Node, updated: &Node) -> (bool, bool) {
     let with_content = Node {
         content: updated.content.clone(),

@@ -1,5 +1,5 @@
-//! Preserves the timestamps that local changes gave to nodes, and remembers the server's ctime for those
-//! nodes.
+//! Preserves the timestamps that local changes gave to nodes, and remembers the server's ctime for
+//! those nodes.
 //!
 //! See `docs/decisions/0030-preserve-device-timestamps.md`.
 
@@ -44,12 +44,13 @@ pub(super) fn forget_server_ctime(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
 /// Returns the node to store for the server's state `remote`.
 ///
 /// If the local changes were made on top of exactly that state, the local times are kept as long as
-/// `may_differ` allows, for example in a folder with a new file that is still being written. A restored node
-/// gets the server's times, which may be older.
+/// `may_differ` allows, for example in a folder with a new file that is still being written. A
+/// restored node gets the server's times, which may be older.
 ///
-/// If another client changed a folder in which this device has a draft, neither side has seen the combined
-/// result, so the folder gets the time of this commit. Otherwise the draft's name would reach the server with
-/// the time of the other change, and applications that watch the folder's mtime would miss it.
+/// If another client changed a folder in which this device has a draft, neither side has seen the
+/// combined result, so the folder gets the time of this commit. Otherwise the draft's name would
+/// reach the server with the time of the other change, and applications that watch the folder's
+/// mtime would miss it.
 pub(super) fn with_local_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -> Result<Node> {
     let is_same_state =
         server_ctime(txn, remote.id)? == Some(remote.ctime) && before.ctime != remote.ctime;
@@ -77,12 +78,13 @@ pub(super) fn with_local_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -
     })
 }
 
-/// Returns true if a node without queued changes may keep different times than the server has. This is
-/// allowed if a draft in the folder will send them later, or if the server rejected them because its clock is
-/// too far behind.
+/// Returns true if a node without queued changes may keep different times than the server has. This
+/// is allowed if a draft in the folder will send them later, or if the server rejected them because
+/// its clock is too far behind.
 ///
-/// In all other cases, the server accepted a change that had no effect, and no entry would ever send the
-/// times. For example, the server may have restored a file elsewhere before this device restored it here.
+/// In all other cases, the server accepted a change that had no effect, and no entry would ever
+/// send the times. For example, the server may have restored a file elsewhere before this device
+/// restored it here.
 fn may_differ(txn: &Txn<'_>, local: &Node, remote: &Node) -> Result<bool> {
     Ok(
         local.ctime.0.saturating_sub(remote.ctime.0) > MAX_CLOCK_SKEW_NS
@@ -90,8 +92,8 @@ fn may_differ(txn: &Txn<'_>, local: &Node, remote: &Node) -> Result<bool> {
     )
 }
 
-/// Returns true if a folder has a draft. The folder must have no queued changes, so that any dirty name in it
-/// belongs to a draft.
+/// Returns true if a folder has a draft. The folder must have no queued changes, so that any dirty
+/// name in it belongs to a draft.
 fn has_draft(txn: &Txn<'_>, folder: NodeId) -> Result<bool> {
     Ok(!txn
         .keys_with_prefix(&keys::dirty_names_in(folder), 1)?

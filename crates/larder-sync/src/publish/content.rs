@@ -1,5 +1,5 @@
-//! Reads chunks of published files on request. Every chunk is verified, because the file may have changed
-//! since it was published. If it has, the next scan rereads the file.
+//! Reads chunks of published files on request. Every chunk is verified, because the file may have
+//! changed since it was published. If it has, the next scan rereads the file.
 
 use super::PublishState;
 use super::records::item_by_node;
@@ -10,8 +10,8 @@ use std::os::unix::fs::FileExt;
 
 /// Maximum number of files whose chunk lists are cached.
 const MAX_OPEN_FILES: usize = 64;
-/// Maximum total number of cached chunks, unless they belong to a single file. This takes about 200 MB and
-/// covers 1 TB.
+/// Maximum total number of cached chunks, unless they belong to a single file. This takes about
+/// 200 MB and covers 1 TB.
 const MAX_CACHED_CHUNKS: usize = 4 << 20;
 
 /// Finds chunks in local files.
@@ -31,7 +31,8 @@ struct OpenFile {
 }
 
 impl ChunkFinder {
-    /// Appends a chunk of a published file to `buffer`, or nothing if the file no longer contains the chunk.
+    /// Appends a chunk of a published file to `buffer`, or nothing if the file no longer contains
+    /// the chunk.
     pub(super) fn find(
         &mut self,
         shared: &PublishState,
@@ -82,8 +83,8 @@ impl ChunkFinder {
         }
         buffer.truncate(start);
         self.open_files.retain(|file| file.node != node);
-        // Force the next scan to reread the file, even if two changes were too close together to alter its
-        // timestamp.
+        // Force the next scan to reread the file, even if two changes were too close together to
+        // alter its timestamp.
         shared.stale_files.lock().insert(node);
         if let Some(path) = shared.path_of(node)? {
             shared.changes.mark_changed(

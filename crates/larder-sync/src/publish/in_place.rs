@@ -1,7 +1,8 @@
-//! Shows a folder on the server's own disk in place. Scans commit directly to the project's drive, and the
-//! drive reads chunks directly from the files.
+//! Shows a folder on the server's own disk in place. Scans commit directly to the project's drive,
+//! and the drive reads chunks directly from the files.
 //!
-//! Unlike a device, a server lets its disks sleep, so it scans periodically only where inotify is not enough.
+//! Unlike a device, a server lets its disks sleep, so it scans periodically only where inotify is
+//! not enough.
 
 use super::records::last_folder;
 use super::scan::PublishScan;
@@ -18,13 +19,14 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-/// How often to check whether a disk was mounted at the folder, which inotify does not report. The kernel
-/// serves the check from its cache.
+/// How often to check whether a disk was mounted at the folder, which inotify does not report. The
+/// kernel serves the check from its cache.
 const MOUNT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval between full scans of a folder whose changes may go unreported, and the maximum retry delay.
+/// The interval between full scans of a folder whose changes may go unreported, and the maximum
+/// retry delay.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(3600);
-/// Magic numbers of the file systems that can change without this kernel's knowledge: NFS, CIFS, SMB2, FUSE,
-/// 9P and Ceph. See statfs(2).
+/// Magic numbers of the file systems that can change without this kernel's knowledge: NFS, CIFS,
+/// SMB2, FUSE, 9P and Ceph. See statfs(2).
 const REMOTE_FILE_SYSTEMS: [u32; 6] = [
     0x6969,
     0xff53_4d42,
@@ -35,8 +37,9 @@ const REMOTE_FILE_SYSTEMS: [u32; 6] = [
 ];
 
 impl Publication {
-    /// Starts showing `dir`, without [`PublishSettings::excluded`], as the whole of a server's `drive`.
-    /// `attach` receives the source from which the drive must fetch its chunks. Does not access the folder.
+    /// Starts showing `dir`, without [`PublishSettings::excluded`], as the whole of a server's
+    /// `drive`. `attach` receives the source from which the drive must fetch its chunks. Does not
+    /// access the folder.
     ///
     /// # Errors
     /// Errors from spawning a thread.
@@ -71,7 +74,8 @@ impl Publication {
         })
     }
 
-    /// Returns true if the last scan of a shown folder found its disk missing. Does not access the folder.
+    /// Returns true if the last scan of a shown folder found its disk missing. Does not access the
+    /// folder.
     pub fn is_missing(&self) -> bool {
         self.shared.is_missing.load(Ordering::Relaxed)
     }
@@ -116,7 +120,8 @@ impl PublishState {
         }
     }
 
-    /// Waits until files change, the folder is no longer `folder_id`, a full scan is due, or scanning stops.
+    /// Waits until files change, the folder is no longer `folder_id`, a full scan is due, or
+    /// scanning stops.
     fn wait_for_changes(
         &self,
         folder_id: Option<FolderId>,
@@ -145,7 +150,8 @@ impl PublishState {
     }
 }
 
-/// Reads chunks from a folder that is shown in place. The reference is weak because the drive owns its source.
+/// Reads chunks from a folder that is shown in place. The reference is weak because the drive owns
+/// its source.
 struct FolderChunks(Weak<PublishState>);
 
 impl FolderChunks {

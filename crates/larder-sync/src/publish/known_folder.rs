@@ -1,5 +1,6 @@
-//! Detects when the published folder is no longer the same folder as in the last scan. Its disk may be
-//! unmounted, and a stray file in the mount point must not make all the other files look deleted.
+//! Detects when the published folder is no longer the same folder as in the last scan. Its disk may
+//! be unmounted, and a stray file in the mount point must not make all the other files look
+//! deleted.
 
 use super::PublishState;
 use super::records::{items, last_folder, set_last_folder};
@@ -10,8 +11,9 @@ use larder_policy::folder_sync::{MaxDelete, TreePath};
 use std::collections::HashSet;
 
 impl PublishState {
-    /// Returns true if the local folder is the same as in the last scan. A different folder that has most of
-    /// the published files, for example after a move to a larger disk, is accepted as the replacement.
+    /// Returns true if the local folder is the same as in the last scan. A different folder that
+    /// has most of the published files, for example after a move to a larger disk, is accepted as
+    /// the replacement.
     ///
     /// # Errors
     /// Same as [`PublishState::check_missing`], or any local I/O error.
@@ -28,13 +30,13 @@ impl PublishState {
     /// Checks that the local folder has most of the published files.
     ///
     /// # Errors
-    /// `Unavailable` if too many files are missing or publishing has stopped, or any error from the index.
-    /// For a folder that is shown in place, missing files are `NotFound`.
+    /// `Unavailable` if too many files are missing or publishing has stopped, or any error from the
+    /// index. For a folder that is shown in place, missing files are `NotFound`.
     pub(super) fn check_missing(&self, tree: &LocalTree, root_node: NodeId) -> Result<()> {
         let [mut files, mut missing] = [0_u64; 2];
         let mut folders = vec![(TreePath::new(), root_node)];
-        // Guard against cycles, which the records can form if another client moved a folder into a former
-        // descendant.
+        // Guard against cycles, which the records can form if another client moved a folder into a
+        // former descendant.
         let mut seen = HashSet::from([root_node]);
         while let Some((path, folder)) = folders.pop() {
             self.check_stopped()?;

@@ -1,14 +1,15 @@
-//! Publishes a local folder in a project. The server gets names, attributes and manifests, while the content
-//! stays on this device, which serves chunks on demand.
+//! Publishes a local folder in a project. The server gets names, attributes and manifests, while
+//! the content stays on this device, which serves chunks on demand.
 //!
-//! - `scan` compares the folder with the published items and commits the differences to the device's drive,
-//!   whose outbox sends them. `wanted_item` builds the operations. Publishing is one-way: changes that others
-//!   make in the project are never applied locally.
+//! - `scan` compares the folder with the published items and commits the differences to the
+//!   device's drive, whose outbox sends them. `wanted_item` builds the operations. Publishing is
+//!   one-way: changes that others make in the project are never applied locally.
 //! - `in_place` runs the publisher inside a server, for a folder on the server's own disk.
 //! - `known_folder` detects when the local folder has been replaced by a different one.
 //! - `content` reads the chunks that others request, and `records` stores the published items.
 //!
-//! See `docs/design/published-folders.md` and `docs/decisions/0373-publishers-report-file-hashes.md`.
+//! See `docs/design/published-folders.md` and
+//! `docs/decisions/0373-publishers-report-file-hashes.md`.
 
 mod content;
 mod in_place;
@@ -60,8 +61,9 @@ const STABLE_CONNECTION: Duration = Duration::from_secs(60);
 pub struct PublishSettings {
     /// The local folder, as an absolute path.
     pub dir: PathBuf,
-    /// Paths to exclude, relative to the local folder. Their items stay excluded if they are moved. An
-    /// absolute path excludes an outside item that also appears inside, through a bind mount or a hard link.
+    /// Paths to exclude, relative to the local folder. Their items stay excluded if they are moved.
+    /// An absolute path excludes an outside item that also appears inside, through a bind mount or
+    /// a hard link.
     pub excluded: Vec<PathBuf>,
     /// The folder in the project. It is created if it does not exist.
     pub folder: DrivePath,
@@ -69,8 +71,8 @@ pub struct PublishSettings {
     pub keep: KeepHosted,
     /// A hash that changes each time this machine logs in.
     pub login_hash: ChunkId,
-    /// The limit on missing published files when the folder is empty or has been replaced. After the first
-    /// full scan, the default limit applies.
+    /// The limit on missing published files when the folder is empty or has been replaced. After
+    /// the first full scan, the default limit applies.
     pub max_delete: MaxDelete,
 }
 
@@ -83,8 +85,9 @@ pub struct PublishStatus {
     pub is_complete: bool,
     /// Bytes read to build manifests since startup.
     pub read_bytes: u64,
-    /// The number of items skipped because their name is taken in the project, their folder was deleted
-    /// there, they cannot be read, or the project cannot store them. The log lists each item and the reason.
+    /// The number of items skipped because their name is taken in the project, their folder was
+    /// deleted there, they cannot be read, or the project cannot store them. The log lists each
+    /// item and the reason.
     #[serde(rename = "skipped")]
     pub skipped_count: u64,
     /// The error from the last scan, if it failed.
@@ -92,8 +95,8 @@ pub struct PublishStatus {
     pub last_error: Option<String>,
 }
 
-/// Appends a chunk of a published file to the buffer, or nothing if this device does not serve the chunk. May
-/// block on disk I/O.
+/// Appends a chunk of a published file to the buffer, or nothing if this device does not serve the
+/// chunk. May block on disk I/O.
 pub(crate) type FindChunk = Box<dyn Fn(NodeId, &ChunkId, &mut Vec<u8>) + Send + Sync>;
 
 /// Publishes a folder until it is dropped.
@@ -105,7 +108,8 @@ pub struct Publication {
 struct PublishDeps {
     drive: Arc<Drive>,
     actor: Actor,
-    /// The server that `drive` mirrors, or `None` if this is the server, which shows the folder in place.
+    /// The server that `drive` mirrors, or `None` if this is the server, which shows the folder in
+    /// place.
     origin: Option<Arc<dyn Origin>>,
 }
 
@@ -121,7 +125,8 @@ struct PublishState {
     /// Finds the chunks that peers request directly, or that the server reads in place.
     peer_finder: Mutex<ChunkFinder>,
     read_bytes: AtomicU64,
-    /// True if the last scan of a folder that is shown in place did not find the folder or its files.
+    /// True if the last scan of a folder that is shown in place did not find the folder or its
+    /// files.
     is_missing: AtomicBool,
     /// The number of skipped items per folder. Folders with none are omitted.
     skipped: Mutex<HashMap<NodeId, u64>>,
@@ -185,8 +190,9 @@ impl Publication {
         })
     }
 
-    /// Signals publishing to stop, which happens once the pending calls to the server have returned. The
-    /// files remain in the project, and become readable again when this device is back online.
+    /// Signals publishing to stop, which happens once the pending calls to the server have
+    /// returned. The files remain in the project, and become readable again when this device is
+    /// back online.
     pub fn stop(&self) {
         self.shared.changes.stop();
     }
@@ -265,7 +271,8 @@ impl PublishState {
                 outcome
             });
             if outcome.is_err() {
-                // It is unknown which folders the failed scan compared, so the next scan covers all of them.
+                // It is unknown which folders the failed scan compared, so the next scan covers all
+                // of them.
                 changed_folders = ChangedFolders::All;
                 self.changes
                     .pause(retry.next_delay(self.deps.drive.jitter()));
@@ -281,9 +288,9 @@ impl PublishState {
         }
     }
 
-    /// Registers this device as the host of files that were already in the project before it published them.
-    /// No change is pushed for these files, so the server would not otherwise learn that this device has
-    /// them.
+    /// Registers this device as the host of files that were already in the project before it
+    /// published them. No change is pushed for these files, so the server would not otherwise learn
+    /// that this device has them.
     fn register_preexisting_files(&self) -> Result<()> {
         let Some(origin) = &self.deps.origin else {
             return Ok(());
@@ -318,16 +325,16 @@ impl PublishState {
         }
     }
 
-    /// Registers all published files with the server again after a login. This machine may now count as a new
-    /// device, and the server would otherwise look for the files on the old one.
+    /// Registers all published files with the server again after a login. This machine may now
+    /// count as a new device, and the server would otherwise look for the files on the old one.
     fn register_again_after_login(&self, origin: &dyn Origin) -> Result<()> {
         let PublishState { deps, settings, .. } = self;
         let catalog = deps.drive.catalog();
         if records::last_login(catalog)?.as_deref() == Some(&settings.login_hash.0[..]) {
             return Ok(());
         }
-        // No hashes are sent and nothing is asked to be kept, because the server already knows the hashes of
-        // the files, and continues to keep the content that it has.
+        // No hashes are sent and nothing is asked to be kept, because the server already knows the
+        // hashes of the files, and continues to keep the content that it has.
         let report = |files: &[HostedFile]| origin.register_hosted(files, KeepHosted::Never);
         let mut files = Vec::new();
         for item in records::files(catalog) {
@@ -445,7 +452,8 @@ impl PublishState {
         Ok(id)
     }
 
-    /// Returns true if a local file is known to differ from another user's file, so that it need not be read.
+    /// Returns true if a local file is known to differ from another user's file, so that it need
+    /// not be read.
     fn differs(&self, change_token: ChangeToken, remote: &Node) -> bool {
         let difference = FileDifference {
             local: change_token,
@@ -496,7 +504,8 @@ impl PublishState {
         }
     }
 
-    /// Returns the path of a published node within the local folder, or `None` if it is no longer published.
+    /// Returns the path of a published node within the local folder, or `None` if it is no longer
+    /// published.
     fn path_of(&self, node: NodeId) -> Result<Option<TreePath>> {
         let root_node = self.root_node()?;
         let mut path = TreePath::new();
@@ -521,7 +530,8 @@ impl PublishState {
         Ok(None)
     }
 
-    /// Returns the node for a subfolder of the local folder, or `None` if it has not been published.
+    /// Returns the node for a subfolder of the local folder, or `None` if it has not been
+    /// published.
     fn node_at(&self, path: &[u8]) -> Option<NodeId> {
         let mut current = *self.root_node.get()?;
         for name in path

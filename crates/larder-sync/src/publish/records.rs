@@ -1,8 +1,9 @@
-//! Records of the items that a device has published from a local folder. They are indexed by folder and name
-//! for scans, and by node for requests from the server.
+//! Records of the items that a device has published from a local folder. They are indexed by folder
+//! and name for scans, and by node for requests from the server.
 //!
-//! To *report* a file is to register this device with the server as the file's host. This is needed for files
-//! that were already in the project before the device published them, and for all files after a login.
+//! To *report* a file is to register this device with the server as the file's host. This is needed
+//! for files that were already in the project before the device published them, and for all files
+//! after a login.
 //!
 //! | key in [`RawTable::Published`] | value |
 //! |---|---|
@@ -177,7 +178,8 @@ pub(super) fn set_last_folder(folder: &FolderId) -> Op {
     set(FOLDER_KEY.to_vec(), Some(encode(folder)))
 }
 
-/// Returns the parent folder and the item of a published node, or `None` if the node is no longer published.
+/// Returns the parent folder and the item of a published node, or `None` if the node is no longer
+/// published.
 ///
 /// # Errors
 /// Errors from the index; `Corrupt` for a damaged record.

@@ -1,8 +1,8 @@
 //! Compares the local folder with the published items, and publishes the changes.
 //!
-//! New items are held back until all missing items are known, so that renames and moves can be detected. A
-//! moved item keeps its node, and its content is not read again. Files that are really new are read last,
-//! because that may take a long time.
+//! New items are held back until all missing items are known, so that renames and moves can be
+//! detected. A moved item keeps its node, and its content is not read again. Files that are really
+//! new are read last, because that may take a long time.
 
 use super::PublishState;
 use super::records::{PublishedItem, item_by_node, items, set_unreported};
@@ -26,10 +26,11 @@ use std::sync::atomic::Ordering;
 const MAX_READ_ATTEMPTS: u32 = 3;
 /// Maximum number of new items held back, and of missing items remembered, for rename detection.
 const MAX_HELD_BACK: usize = 10_000;
-/// The reason given for skipping an item when other clients have created or changed something under its name.
+/// The reason given for skipping an item when other clients have created or changed something under
+/// its name.
 const OTHER_FILE: &str = "the project has another file there";
-/// The reason given for skipping a folder when other clients have moved a project folder to its name, and
-/// that folder was published from a different local folder.
+/// The reason given for skipping a folder when other clients have moved a project folder to its
+/// name, and that folder was published from a different local folder.
 const OTHER_FOLDER: &str = "the project has a folder there that was published from elsewhere";
 
 /// A single scan of the published folder.
@@ -59,8 +60,8 @@ impl<'a> PublishScan<'a> {
     /// Prepares to scan the changed folders, or all folders if the local folder has been replaced.
     ///
     /// # Errors
-    /// `Unavailable` if a replacement folder is missing too many published files. Any error from reading the
-    /// folder, or from creating its counterpart in the project.
+    /// `Unavailable` if a replacement folder is missing too many published files. Any error from
+    /// reading the folder, or from creating its counterpart in the project.
     pub(super) fn new(
         shared: &'a PublishState,
         watcher: &'a FolderWatcher,
@@ -78,7 +79,8 @@ impl<'a> PublishScan<'a> {
                     let folder = shared.node_at(&path)?;
                     Some((path, folder, false))
                 };
-                // The list is processed from the end, so reversing it puts each folder before its subfolders.
+                // The list is processed from the end, so reversing it puts each folder before its
+                // subfolders.
                 changed.iter().rev().filter_map(resolve).collect()
             }
             _ => vec![(TreePath::new(), root_node, true)],
@@ -98,7 +100,8 @@ impl<'a> PublishScan<'a> {
     /// Publishes the changes. Items that cannot be read remain as they were published.
     ///
     /// # Errors
-    /// `Unavailable` if the local folder has become empty, or any error from the server or the store.
+    /// `Unavailable` if the local folder has become empty, or any error from the server or the
+    /// store.
     pub(super) fn run(mut self) -> Result<()> {
         loop {
             if let Some((path, folder, recursive)) = self.folders.pop() {
@@ -173,7 +176,8 @@ impl<'a> PublishScan<'a> {
                 self.new_files.push(item);
             }
         }
-        // A file replaced during the listing may be missing from it. The watcher will report that change.
+        // A file replaced during the listing may be missing from it. The watcher will report that
+        // change.
         if published
             .keys()
             .any(|name| self.tree.exists(&join(path, name.as_bytes())))
@@ -200,8 +204,8 @@ impl<'a> PublishScan<'a> {
         Ok(())
     }
 
-    /// Publishes an item, given its previous record `previous`. A folder is then queued for comparison,
-    /// unless it was already known and the scan is not recursive.
+    /// Publishes an item, given its previous record `previous`. A folder is then queued for
+    /// comparison, unless it was already known and the scan is not recursive.
     fn publish_item(
         &mut self,
         item: FoundItem,
@@ -226,8 +230,8 @@ impl<'a> PublishScan<'a> {
                     self.skip(folder, &path, "its folder was deleted in the project");
                     None
                 }
-                // The item is nested too deeply, or a rule on this device hides its name. Retrying would not
-                // help.
+                // The item is nested too deeply, or a rule on this device hides its name. Retrying
+                // would not help.
                 Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied) => {
                     self.skip(folder, &path, error.message());
                     None
@@ -244,9 +248,9 @@ impl<'a> PublishScan<'a> {
         Ok(())
     }
 
-    /// If `entry` in `folder` is a missing published item at a new path, renames its node and returns the new
-    /// record. Returns `None` if `entry` is a new item, or if others have changed the node or taken the new
-    /// name.
+    /// If `entry` in `folder` is a missing published item at a new path, renames its node and
+    /// returns the new record. Returns `None` if `entry` is a new item, or if others have changed
+    /// the node or taken the new name.
     fn try_rename(
         &mut self,
         folder: NodeId,
@@ -255,7 +259,8 @@ impl<'a> PublishScan<'a> {
         let Some((from, item)) = self.missing.get(&entry.change_token.id) else {
             return Ok(None);
         };
-        // Of these attributes, a rename changes only the ctime. A folder is compared next in any case.
+        // Of these attributes, a rename changes only the ctime. A folder is compared next in any
+        // case.
         let is_same = item.is_folder
             || ChangeToken {
                 ctime: entry.change_token.ctime,
@@ -323,7 +328,8 @@ impl<'a> PublishScan<'a> {
         *self.shared.skipped.lock().entry(folder).or_default() += 1;
     }
 
-    /// Publishes the entry at `path` in `folder` if it has changed. Returns its node if it is a folder.
+    /// Publishes the entry at `path` in `folder` if it has changed. Returns its node if it is a
+    /// folder.
     fn publish(
         &self,
         path: &[u8],
@@ -379,7 +385,8 @@ impl<'a> PublishScan<'a> {
                     change_token,
                 })) => (NodeContent::File(manifest_root), Some(hash), change_token),
                 Ok(None) => return Ok(None),
-                // The file was temporary or has been renamed. Either way, its folder will be compared again.
+                // The file was temporary or has been renamed. Either way, its folder will be
+                // compared again.
                 Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
                 // The store is full, so the scan has to be repeated later.
                 Err(error) if error.kind() == ErrorKind::NoSpace => return Err(error),
@@ -404,8 +411,8 @@ impl<'a> PublishScan<'a> {
         )
     }
 
-    /// Publishes a change to the permissions of an already published folder, and records its current change
-    /// token so that its next rename can be detected.
+    /// Publishes a change to the permissions of an already published folder, and records its
+    /// current change token so that its next rename can be detected.
     fn update_folder(
         &self,
         folder: NodeId,
@@ -467,7 +474,8 @@ impl<'a> PublishScan<'a> {
         Ok(None)
     }
 
-    /// Commits an item to the drive, which sends it to the server. Returns its node if it is a folder.
+    /// Commits an item to the drive, which sends it to the server. Returns its node if it is a
+    /// folder.
     fn commit(&self, path: &[u8], wanted: &WantedItem<'_>) -> Result<Option<NodeId>> {
         let WantedItem {
             folder,
@@ -575,11 +583,12 @@ impl<'a> PublishScan<'a> {
         Ok(is_folder.then_some(node))
     }
 
-    /// Removes a locally deleted item from the project, leaving anything that others have put there.
+    /// Removes a locally deleted item from the project, leaving anything that others have put
+    /// there.
     fn withdraw(&self, folder: NodeId, item: &PublishedItem) -> Result<()> {
         let drive = &self.shared.deps.drive;
-        // Another client may have renamed the node, and a scan may since have published it under that new
-        // name.
+        // Another client may have renamed the node, and a scan may since have published it under
+        // that new name.
         let current = item_by_node(drive.catalog(), item.node)?;
         let is_renamed =
             current.is_some_and(|(parent, current)| parent != folder || current.name != item.name);

@@ -49,7 +49,8 @@ impl WantedItem<'_> {
         }
     }
 
-    /// Like [`WantedItem::host_op`], for content that the server reads in place. Its record lists no hosts.
+    /// Like [`WantedItem::host_op`], for content that the server reads in place. Its record lists
+    /// no hosts.
     pub(super) fn in_place_op(&self, drive: &Drive) -> Option<Op> {
         let NodeContent::File(manifest_root) = &self.content else {
             return None;
@@ -64,8 +65,8 @@ impl WantedItem<'_> {
         (manifest_root.size_bytes > 0).then(|| hosted.to_op(manifest_root))
     }
 
-    /// Returns the operation that records this device as a host of the item's content, where `node` is the
-    /// item's node. Returns `None` for an item without chunks.
+    /// Returns the operation that records this device as a host of the item's content, where `node`
+    /// is the item's node. Returns `None` for an item without chunks.
     ///
     /// # Errors
     /// `Corrupt` if a record is corrupt, or any error from the index.

@@ -1,11 +1,11 @@
-//! Tracks when outbox entries were queued, since the outbox stores no times. The times are only used to
-//! display an age in `PushStatus`, and never affect behavior.
+//! Tracks when outbox entries were queued, since the outbox stores no times. The times are only
+//! used to display an age in `PushStatus`, and never affect behavior.
 
 use std::collections::VecDeque;
 use std::time::Instant;
 
-/// Maximum number of times tracked. Beyond this, consecutive entries share the time of the first, so an entry
-/// may appear older by up to a few percent of the age of the whole outbox.
+/// Maximum number of times tracked. Beyond this, consecutive entries share the time of the first,
+/// so an entry may appear older by up to a few percent of the age of the whole outbox.
 const MAX_RANGES: usize = 64;
 
 /// Arrival times of entries, by their numbers.
@@ -13,8 +13,8 @@ const MAX_RANGES: usize = 64;
 pub(super) struct QueueTimes {
     /// The arrival of the first entry that is not in `times` yet.
     first_new: Option<Instant>,
-    /// Each element covers the entries from the previous element's number up to, but excluding, its own.
-    /// Those entries arrived at or after its time.
+    /// Each element covers the entries from the previous element's number up to, but excluding, its
+    /// own. Those entries arrived at or after its time.
     times: VecDeque<(u64, Instant)>,
 }
 
@@ -24,8 +24,8 @@ impl QueueTimes {
         self.first_new.get_or_insert(now);
     }
 
-    /// Records that the next entry will have the number `next`. Entries that predate this process count as
-    /// having arrived at `now`.
+    /// Records that the next entry will have the number `next`. Entries that predate this process
+    /// count as having arrived at `now`.
     pub(super) fn record_next_number(&mut self, next: u64, now: Instant) {
         let at = self.first_new.take().unwrap_or(now);
         if self.times.back().is_some_and(|(last, _)| *last >= next) {
@@ -37,8 +37,8 @@ impl QueueTimes {
         self.times.push_back((next, at));
     }
 
-    /// Merges the two adjacent ranges that together span the shortest time. `end` is the end of the last
-    /// range.
+    /// Merges the two adjacent ranges that together span the shortest time. `end` is the end of the
+    /// last range.
     fn merge_closest(&mut self, end: Instant) {
         let start = |index: usize| self.times.get(index).map_or(end, |(_, at)| *at);
         if let Some(index) = (0..self.times.len() - 1)

@@ -1,10 +1,11 @@
-//! Selects the entries of the current cut for the next request, before they are claimed (frozen for sending).
-//! An entry never overtakes an earlier entry that touches the same name or node.
+//! Selects the entries of the current cut for the next request, before they are claimed (frozen for
+//! sending). An entry never overtakes an earlier entry that touches the same name or node.
 //!
-//! The server applies each request as one commit, so if all pending entries fit in one request, other clients
-//! see them atomically. Otherwise, the leading entries are sent first as long as they only add files. The
-//! outbox is ordered by last write, so those entries cannot refer to anything later. If the remainder is
-//! still too large, new files go first, then modifications, and deletions last.
+//! The server applies each request as one commit, so if all pending entries fit in one request,
+//! other clients see them atomically. Otherwise, the leading entries are sent first as long as they
+//! only add files. The outbox is ordered by last write, so those entries cannot refer to anything
+//! later. If the remainder is still too large, new files go first, then modifications, and
+//! deletions last.
 //!
 //! See `docs/decisions/0420-push-point-in-time-snapshots.md`.
 
@@ -30,15 +31,17 @@ pub(super) struct Batch {
     pub(super) entries: Vec<QueuedEntry>,
     /// The numbers of the entries that were read but skipped.
     pub(super) skipped: Vec<u64>,
-    /// The numbers of the skipped entries that must not be sent now, regardless of the request size.
+    /// The numbers of the skipped entries that must not be sent now, regardless of the request
+    /// size.
     pub(super) blocked: Vec<u64>,
     /// Whether this is the last batch that can be sent.
     pub(super) is_last: bool,
 }
 
 impl Batch {
-    /// Selects up to `max_len` entries, searching from the start of `outbox`. If any are found, they may
-    /// refer to files in folders whose changes are being held back, so those folders are added to the cut.
+    /// Selects up to `max_len` entries, searching from the start of `outbox`. If any are found,
+    /// they may refer to files in folders whose changes are being held back, so those folders are
+    /// added to the cut.
     pub(super) fn next(
         outbox: &MirrorStore,
         schedule: &mut PushSchedule,
@@ -155,8 +158,8 @@ impl Batch {
         }
     }
 
-    /// Keeps up to `max_len` entries, preferring entries that only add files, then entries that delete
-    /// nothing.
+    /// Keeps up to `max_len` entries, preferring entries that only add files, then entries that
+    /// delete nothing.
     fn prioritize(&mut self, max_len: usize) {
         let deletes_nothing = |entry: &QueuedEntry| {
             !entry
@@ -191,8 +194,8 @@ impl Batch {
     }
 }
 
-/// Returns true if the entry's file has since been deleted locally. The deletion would free up space, but has
-/// to wait for the server's response to this entry.
+/// Returns true if the entry's file has since been deleted locally. The deletion would free up
+/// space, but has to wait for the server's response to this entry.
 fn is_removed(entry: &QueuedEntry, outbox: &MirrorStore) -> bool {
     let [step] = &entry.steps[..] else {
         return false;
@@ -201,9 +204,9 @@ fn is_removed(entry: &QueuedEntry, outbox: &MirrorStore) -> bool {
     node.is_some_and(|node| node.is_ok_and(|node| node.is_none_or(|node| node.nlink == 0)))
 }
 
-/// Returns the held-back folders that have added or removed names, or all held-back folders if the outbox is
-/// too long to check. Outbox position cannot be used for this, because a later write moves a new file's entry
-/// to the end.
+/// Returns the held-back folders that have added or removed names, or all held-back folders if the
+/// outbox is too long to check. Outbox position cannot be used for this, because a later write
+/// moves a new file's entry to the end.
 fn folders_with_name_changes(cut: &Cut, outbox: &MirrorStore) -> Result<BTreeSet<NodeId>> {
     let end = cut.end.unwrap_or(u64::MAX);
     let mut found = BTreeSet::new();
@@ -258,7 +261,8 @@ pub(super) fn changed_folders(entry: &QueuedEntry, outbox: &MirrorStore) -> Resu
         | OutboxStep::Attrs { node, .. }
         | OutboxStep::Xattr { node, .. } = step
         {
-            // A folder's times change along with its entries, so they count as a change in that folder.
+            // A folder's times change along with its entries, so they count as a change in that
+            // folder.
             let node = existing(outbox.catalog().node(*node))?;
             folders.extend(node.map(|node| {
                 if node.is_folder() {

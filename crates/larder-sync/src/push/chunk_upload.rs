@@ -1,5 +1,5 @@
-//! Uploads the chunks that the server is missing. This happens before the entries that refer to them are
-//! pushed, because the server rejects an entry with missing chunks.
+//! Uploads the chunks that the server is missing. This happens before the entries that refer to
+//! them are pushed, because the server rejects an entry with missing chunks.
 
 use bytes::Bytes;
 use larder_core::{
@@ -83,13 +83,13 @@ impl ChunkUploader {
         }
     }
 
-    /// Uploads the chunks of these entries that the server is missing. For device-hosted content, this
-    /// uploads only the manifest pages, and registers this device as the host.
+    /// Uploads the chunks of these entries that the server is missing. For device-hosted content,
+    /// this uploads only the manifest pages, and registers this device as the host.
     ///
     /// # Errors
-    /// `Corrupt` if a chunk is neither local nor on the server, returned after all other chunks have been
-    /// sent. `Unavailable` if uploads are paused or stopped. `NoSpace` if one of the entries would exceed a
-    /// quota. Any error from the server.
+    /// `Corrupt` if a chunk is neither local nor on the server, returned after all other chunks
+    /// have been sent. `Unavailable` if uploads are paused or stopped. `NoSpace` if one of the
+    /// entries would exceed a quota. Any error from the server.
     pub(super) fn upload_missing(&self, entries: &[QueuedEntry]) -> Result<()> {
         // Each entry is committed separately, so only the largest matters for the quota check.
         let growth_bytes = entries
@@ -127,14 +127,14 @@ impl ChunkUploader {
         read_error.map_or(Ok(()), Err)
     }
 
-    /// Returns the hosting record if this device hosts the content, in which case the server does not need
-    /// the chunks.
+    /// Returns the hosting record if this device hosts the content, in which case the server does
+    /// not need the chunks.
     fn hosted_content(&self, manifest_root: &ManifestRoot) -> Result<Option<HostedContent>> {
         HostedContent::read(self.drive.catalog(), manifest_root)
     }
 
-    /// Supplies what the server was missing when it rejected an entry: either the chunks `ids`, or a renewed
-    /// registration of device-hosted content that the server has forgotten.
+    /// Supplies what the server was missing when it rejected an entry: either the chunks `ids`, or
+    /// a renewed registration of device-hosted content that the server has forgotten.
     ///
     /// # Errors
     /// As for [`ChunkUploader::upload_missing`].
@@ -149,8 +149,9 @@ impl ChunkUploader {
         read_error.map_or(Ok(()), Err)
     }
 
-    /// Collects the ids of a file's manifest pages and, unless `is_hosted` is set, of its chunks. A page that
-    /// is missing locally was not created here, so the server already has that page and all chunks below it.
+    /// Collects the ids of a file's manifest pages and, unless `is_hosted` is set, of its chunks. A
+    /// page that is missing locally was not created here, so the server already has that page and
+    /// all chunks below it.
     fn add_chunks(
         &self,
         manifest_root: &ManifestRoot,
@@ -172,8 +173,8 @@ impl ChunkUploader {
         Ok(())
     }
 
-    /// Uploads the chunks in `ids` that the server is missing, and clears `ids`. `growth_bytes` is the amount
-    /// by which the files grow, and is used to check the quota.
+    /// Uploads the chunks in `ids` that the server is missing, and clears `ids`. `growth_bytes` is
+    /// the amount by which the files grow, and is used to check the quota.
     fn send_missing(
         &self,
         ids: &mut Vec<ChunkId>,
@@ -194,8 +195,9 @@ impl ChunkUploader {
         Ok(())
     }
 
-    /// Uploads chunks in batches. The error for the first unreadable chunk is stored in `read_error` rather
-    /// than returned, because the server may be able to do without that chunk but still needs the others.
+    /// Uploads chunks in batches. The error for the first unreadable chunk is stored in
+    /// `read_error` rather than returned, because the server may be able to do without that chunk
+    /// but still needs the others.
     fn send(&self, ids: &[ChunkId], read_error: &mut Option<Error>) -> Result<()> {
         let mut bodies: Vec<Bytes> = Vec::new();
         let mut bytes = 0;

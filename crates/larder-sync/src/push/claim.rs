@@ -1,5 +1,6 @@
-//! Uploads the chunks of a batch and claims its entries, which freezes them until the server has responded.
-//! The mirror persists the claims, and `uploader` then sends the entries. Outbox stage: open → claimed.
+//! Uploads the chunks of a batch and claims its entries, which freezes them until the server has
+//! responded. The mirror persists the claims, and `uploader` then sends the entries. Outbox stage:
+//! open → claimed.
 
 use super::batch::Batch;
 use super::uploader::Uploader;
@@ -9,10 +10,11 @@ use larder_policy::push::PushEvent;
 impl Uploader {
     /// Uploads the missing chunks for the entries in `batch`, and claims those entries.
     ///
-    /// A batch of only new files is claimed after the upload, so that a deletion can still cancel them. This
-    /// matters if the server has no space for them. If the batch contains anything else, or all of its files
-    /// were rewritten in the meantime, the whole outbox is first claimed atomically and the batch is selected
-    /// again. If the upload then fails, the entries are reopened.
+    /// A batch of only new files is claimed after the upload, so that a deletion can still cancel
+    /// them. This matters if the server has no space for them. If the batch contains anything else,
+    /// or all of its files were rewritten in the meantime, the whole outbox is first claimed
+    /// atomically and the batch is selected again. If the upload then fails, the entries are
+    /// reopened.
     pub(super) fn claim(&mut self, batch: &mut Batch) -> Result<Vec<QueuedEntry>> {
         let open = self.mirror.open_entries()?;
         if !batch.has_replacements() {
@@ -30,8 +32,8 @@ impl Uploader {
         let claimed = self.mirror.claim(&batch.entries, &batch.skipped)?;
         let uploaded = self.chunk_upload.upload_missing(&claimed);
         if uploaded.is_err() && batch.is_last {
-            // The server has not received the entries that were open until now, so reopen them. Later changes
-            // can then still be coalesced into them.
+            // The server has not received the entries that were open until now, so reopen them.
+            // Later changes can then still be coalesced into them.
             let newly_claimed: Vec<QueuedEntry> = claimed
                 .iter()
                 .filter(|entry| open.contains(entry.number))

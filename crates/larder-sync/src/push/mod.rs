@@ -1,13 +1,14 @@
-//! Pushes the outbox, taking entries from *open* (unsent and still modifiable) to *acknowledged*. Missing
-//! chunks are uploaded first, followed by the entries in order. An entry that the server rejects is
-//! *deferred* (retried later) or *rewritten*, and never dropped.
+//! Pushes the outbox, taking entries from *open* (unsent and still modifiable) to *acknowledged*.
+//! Missing chunks are uploaded first, followed by the entries in order. An entry that the server
+//! rejects is *deferred* (retried later) or *rewritten*, and never dropped.
 //!
-//! [`larder_policy::PushSchedule`] decides when entries are sent. This file contains the thread that follows
-//! that schedule.
+//! [`larder_policy::PushSchedule`] decides when entries are sent. This file contains the thread
+//! that follows that schedule.
 //!
 //! - `uploader` sends one request per step and handles the response.
 //! - `batch` selects the entries for a request, and `claim` and `chunk_upload` upload their chunks.
-//! - `superseded` avoids uploading superseded content, and `salvage` uploads what remains of damaged content.
+//! - `superseded` avoids uploading superseded content, and `salvage` uploads what remains of
+//!   damaged content.
 //! - `arrivals` and `unsent` describe the pending changes for users.
 //!
 //! See `docs/design/sync.md` and `docs/decisions/0111-devices-send-operations.md`.
@@ -57,8 +58,8 @@ pub struct PushStatus {
     pub resolved: u64,
     /// How many of those were recorded as conflicts.
     pub conflicts: u64,
-    /// The number of files and folders moved to a recovery folder since startup, because the server would not
-    /// accept them anywhere else.
+    /// The number of files and folders moved to a recovery folder since startup, because the server
+    /// would not accept them anywhere else.
     pub recovered: u64,
 }
 
@@ -116,8 +117,8 @@ impl Pusher {
         let weak = Arc::downgrade(&shared);
         shared.mirror.set_queue_listener(Box::new(move || {
             if let Some(shared) = weak.upgrade() {
-                // Notify the thread only for the first entry since it last read the outbox, rather than for
-                // each of thousands of new files.
+                // Notify the thread only for the first entry since it last read the outbox, rather
+                // than for each of thousands of new files.
                 let mut state = shared.state.lock();
                 state.queue_times.add(Instant::now());
                 if !std::mem::replace(&mut state.has_new_entries, true) {
@@ -161,18 +162,19 @@ impl Pusher {
         })
     }
 
-    /// Waits up to `timeout` for the outbox to drain. Returns true if the outbox is empty and all files are
-    /// stored on this device.
+    /// Waits up to `timeout` for the outbox to drain. Returns true if the outbox is empty and all
+    /// files are stored on this device.
     ///
-    /// If some files cannot be stored ([`larder_drive::UnsavedFiles`]), this retries a few times and then
-    /// returns false without waiting for the full `timeout`.
+    /// If some files cannot be stored ([`larder_drive::UnsavedFiles`]), this retries a few times
+    /// and then returns false without waiting for the full `timeout`.
     pub fn wait(&self, timeout: Duration) -> Result<bool> {
         let deadline = Instant::now() + timeout;
         let _waiter = Waiter::new(&self.shared);
         let drive = &self.shared.chunk_upload.drive;
         let mut retries = 0..MAX_UNSAVED_RETRIES;
         loop {
-            // Lock before reading the outbox, so that an upload that finishes afterward wakes this thread.
+            // Lock before reading the outbox, so that an upload that finishes afterward wakes this
+            // thread.
             let mut state = self.shared.state.lock();
             let is_sent = self.shared.mirror.queue_state()?.len == 0;
             if is_sent && drive.unsaved().is_empty() {
@@ -197,8 +199,8 @@ impl Pusher {
         }
     }
 
-    /// Immediately sends the entries that are waiting for their folders to go quiet, then waits up to
-    /// `timeout` for the outbox to drain or stall. Returns true if entries are still being sent.
+    /// Immediately sends the entries that are waiting for their folders to go quiet, then waits up
+    /// to `timeout` for the outbox to drain or stall. Returns true if entries are still being sent.
     pub fn flush(&self, timeout: Duration) -> Result<bool> {
         let deadline = Instant::now() + timeout;
         let mut state = self.shared.state.lock();
@@ -225,14 +227,15 @@ impl Pusher {
         self.shared.resolutions.lock().policy = policy;
     }
 
-    /// Retries failed work immediately. Call this when the cause of a failure may have been resolved.
+    /// Retries failed work immediately. Call this when the cause of a failure may have been
+    /// resolved.
     pub fn retry_now(&self) {
         self.shared.state.lock().retry_requested = true;
         self.shared.wakeup.notify_all();
     }
 
-    /// Prevents further steps from starting. Call this before canceling calls to the server, so that the
-    /// cancellation is not reported as a failure.
+    /// Prevents further steps from starting. Call this before canceling calls to the server, so
+    /// that the cancellation is not reported as a failure.
     pub fn stop(&self) {
         self.shared.state.lock().stopped = true;
     }
@@ -252,7 +255,8 @@ impl Stoppable for PushTask {
     }
 }
 
-/// A guard held by a caller that is waiting for the outbox to drain. No entry is delayed while it exists.
+/// A guard held by a caller that is waiting for the outbox to drain. No entry is delayed while it
+/// exists.
 struct Waiter<'a>(&'a PushTask);
 
 impl<'a> Waiter<'a> {
@@ -311,7 +315,8 @@ impl PushTask {
                 }
                 StepOutcome::Failed(error, wait) => {
                     self.record_stall(&error);
-                    // The delay starts now, however long the attempt took. New entries do not shorten it.
+                    // The delay starts now, however long the attempt took. New entries do not
+                    // shorten it.
                     let mut state = self.state.lock();
                     self.wakeup.wait_while_for(
                         &mut state,
@@ -325,7 +330,8 @@ impl PushTask {
 
     /// Records how far entry numbers have advanced, and returns the length of the outbox.
     fn update_queue_times(&self) -> Result<(u64, MutexGuard<'_, PushState>)> {
-        // Lock before reading the outbox, so that an entry added afterward reports its arrival later.
+        // Lock before reading the outbox, so that an entry added afterward reports its arrival
+        // later.
         let mut state = self.state.lock();
         let QueueState {
             len, next_number, ..
@@ -361,7 +367,8 @@ impl PushTask {
             self.wakeup
                 .wait_while_for(&mut state, |state| !is_urgent(state), BATCH_WINDOW);
         }
-        // Clear this flag last, so that entries added during the wait above do not wake this thread.
+        // Clear this flag last, so that entries added during the wait above do not wake this
+        // thread.
         state.has_new_entries = false;
     }
 

@@ -1,16 +1,16 @@
-//! Handles entries whose content is neither on this device nor on the server. Outbox stage: deferred →
-//! rewritten.
+//! Handles entries whose content is neither on this device nor on the server. Outbox stage:
+//! deferred → rewritten.
 //!
-//! Another device may have the content, for example the host of a published file that was modified or copied
-//! here without being read. The server then accepts the entry without those chunks.
+//! Another device may have the content, for example the host of a published file that was modified
+//! or copied here without being read. The server then accepts the entry without those chunks.
 //!
-//! A damaged disk may also lose chunks that exist nowhere else. An entry that needs them can never be sent as
-//! it is, and every entry that depends on it would wait forever. The surviving content is therefore uploaded
-//! as a separate file in the recovery folder, with zeros in place of the lost bytes. It never replaces an
-//! intact file: the original file reverts to the server's version.
+//! A damaged disk may also lose chunks that exist nowhere else. An entry that needs them can never
+//! be sent as it is, and every entry that depends on it would wait forever. The surviving content
+//! is therefore uploaded as a separate file in the recovery folder, with zeros in place of the lost
+//! bytes. It never replaces an intact file: the original file reverts to the server's version.
 //!
-//! A chunk counts as lost only if the server explicitly reports it missing. Any error may be transient, so
-//! errors leave the entry unchanged.
+//! A chunk counts as lost only if the server explicitly reports it missing. Any error may be
+//! transient, so errors leave the entry unchanged.
 
 use super::chunk_upload::ChunkUploader;
 use super::uploader::Uploader;
@@ -30,11 +30,12 @@ use std::collections::HashSet;
 use std::slice;
 
 impl Uploader {
-    /// Sends an entry without uploading its chunks. If `sources` is given, the server does not require chunks
-    /// that a device hosts as part of the files being changed, or as part of the files in `sources`.
+    /// Sends an entry without uploading its chunks. If `sources` is given, the server does not
+    /// require chunks that a device hosts as part of the files being changed, or as part of the
+    /// files in `sources`.
     ///
-    /// Returns false if the server did not apply the entry because it needs chunks. Returns true if the entry
-    /// was applied, or was rejected for another reason and handled accordingly.
+    /// Returns false if the server did not apply the entry because it needs chunks. Returns true if
+    /// the entry was applied, or was rejected for another reason and handled accordingly.
     pub(super) fn push_without_chunks(
         &mut self,
         entry: &QueuedEntry,
@@ -75,8 +76,8 @@ impl Uploader {
         }
     }
 
-    /// Rewrites an entry to upload its surviving content, or defers it if it is unclear what has been lost.
-    /// Returns false if nothing is lost, in which case the entry can be sent later.
+    /// Rewrites an entry to upload its surviving content, or defers it if it is unclear what has
+    /// been lost. Returns false if nothing is lost, in which case the entry can be sent later.
     pub(super) fn salvage(&mut self, entry: &QueuedEntry) -> Result<bool> {
         let sources = self.source_files(entry)?;
         if !sources.is_empty() && self.push_without_chunks(entry, Some(&sources))? {
@@ -109,8 +110,8 @@ impl Uploader {
         self.mirror.rewrite(rewrite, Vec::new()).map(|()| true)
     }
 
-    /// Returns the files that contain an entry's locally missing chunks. An application must have copied the
-    /// chunks from those files without reading them.
+    /// Returns the files that contain an entry's locally missing chunks. An application must have
+    /// copied the chunks from those files without reading them.
     fn source_files(&self, entry: &QueuedEntry) -> Result<Vec<NodeId>> {
         let drive = self.drive();
         let mut absent = HashSet::new();
@@ -163,8 +164,8 @@ impl ChunkUploader {
     ) -> Result<u64> {
         let mut lost_bytes = 0;
         for step in &mut entry.steps {
-            // Only an existing file can be searched for chunks on the server, which does not have a new file
-            // yet.
+            // Only an existing file can be searched for chunks on the server, which does not have a
+            // new file yet.
             let existing_file = if let OutboxStep::Content { node, .. } = step {
                 Some(*node)
             } else {
@@ -184,8 +185,8 @@ impl ChunkUploader {
         Ok(lost_bytes)
     }
 
-    /// Returns `manifest_root` with holes in place of the chunks that neither this device nor the server has.
-    /// `files` are the files on the server that may contain them.
+    /// Returns `manifest_root` with holes in place of the chunks that neither this device nor the
+    /// server has. `files` are the files on the server that may contain them.
     fn without_lost(
         &self,
         files: &[NodeId],
@@ -225,12 +226,12 @@ impl ChunkUploader {
         }
     }
 
-    /// Returns a manifest page, fetching it from the server's `files` if it is not stored locally. Returns
-    /// `None` if the page is lost.
+    /// Returns a manifest page, fetching it from the server's `files` if it is not stored locally.
+    /// Returns `None` if the page is lost.
     ///
     /// # Errors
-    /// `Unavailable` if the server has the page but not in any of `files`, or any error from the store or the
-    /// server.
+    /// `Unavailable` if the server has the page but not in any of `files`, or any error from the
+    /// store or the server.
     fn load_page(&self, files: &[NodeId], id: &ChunkId) -> Result<Option<Bytes>> {
         let local = self
             .drive
@@ -252,9 +253,9 @@ impl ChunkUploader {
         Ok(page)
     }
 
-    /// Returns the chunks that are unreadable locally and that the server has neither in the project nor in
-    /// any of `files`. Chunks available only through one of those files are downloaded, because they have to
-    /// be uploaded to the project.
+    /// Returns the chunks that are unreadable locally and that the server has neither in the
+    /// project nor in any of `files`. Chunks available only through one of those files are
+    /// downloaded, because they have to be uploaded to the project.
     fn lost_chunks(
         &self,
         files: &[NodeId],
@@ -287,12 +288,12 @@ impl ChunkUploader {
             .collect())
     }
 
-    /// Looks for the chunks `ids` in `files` on the server. Passes each chunk that it finds to `on_chunk`,
-    /// and returns the ids of the rest.
+    /// Looks for the chunks `ids` in `files` on the server. Passes each chunk that it finds to
+    /// `on_chunk`, and returns the ids of the rest.
     ///
     /// # Errors
-    /// Any error from the server or from `on_chunk`. A single corrupt page on the server causes `Corrupt`,
-    /// which says nothing about the other chunks in the request.
+    /// Any error from the server or from `on_chunk`. A single corrupt page on the server causes
+    /// `Corrupt`, which says nothing about the other chunks in the request.
     fn fetch_from_files(
         &self,
         files: &[NodeId],
@@ -315,9 +316,9 @@ impl ChunkUploader {
                 let response = self.origin.chunks(*file, wanted, &Cancel::new(), &mut take);
                 match response {
                     Err(error) if error.kind() == ErrorKind::NotFound && !callback_failed => {
-                        // The server does not have the file, though peers may have sent some chunks. A user
-                        // who has lost access gets the same error, so check that the project is still
-                        // accessible.
+                        // The server does not have the file, though peers may have sent some
+                        // chunks. A user who has lost access gets the same error, so check that the
+                        // project is still accessible.
                         self.origin.project()?;
                     }
                     response => response?,

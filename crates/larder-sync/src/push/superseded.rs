@@ -1,9 +1,9 @@
 //! Avoids uploading content that has since been replaced or deleted. Outbox stage: claimed → open.
 //!
-//! Later changes are not coalesced into an entry that the server may have applied, and after a restart that
-//! means every entry. An entry with superseded content is therefore first sent without its chunks. If the
-//! server has not applied the entry yet, it rejects the entry, and the later changes can be coalesced into it
-//! after all.
+//! Later changes are not coalesced into an entry that the server may have applied, and after a
+//! restart that means every entry. An entry with superseded content is therefore first sent without
+//! its chunks. If the server has not applied the entry yet, it rejects the entry, and the later
+//! changes can be coalesced into it after all.
 
 use super::batch::Batch;
 use super::uploader::Uploader;
@@ -12,13 +12,13 @@ use larder_store::catalog::OutboxStep;
 
 /// Content smaller than this is simply uploaded, which costs about as much as the extra request.
 const MIN_PROBE_BYTES: u64 = 64 << 10;
-/// The age at which the server may have forgotten that it applied an entry. The server remembers entries for
-/// 30 days, and one day is subtracted for clock skew.
+/// The age at which the server may have forgotten that it applied an entry. The server remembers
+/// entries for 30 days, and one day is subtracted for clock skew.
 const IDEMPOTENCY_WINDOW_NS: i64 = 29 * DAY_NS;
 
 impl Uploader {
-    /// Sends entries of `batch` that have superseded content, without their chunks. Returns true if that
-    /// changed the outbox, in which case the batch must be selected again.
+    /// Sends entries of `batch` that have superseded content, without their chunks. Returns true if
+    /// that changed the outbox, in which case the batch must be selected again.
     pub(super) fn probe_superseded(&mut self, batch: &Batch) -> Result<bool> {
         for entry in &batch.entries {
             if !self.is_superseded(entry)? {
@@ -33,8 +33,8 @@ impl Uploader {
         Ok(false)
     }
 
-    /// Returns true if the entry's file has since been overwritten or deleted, the server may have applied
-    /// the entry, and the entry can be sent ahead of the others.
+    /// Returns true if the entry's file has since been overwritten or deleted, the server may have
+    /// applied the entry, and the entry can be sent ahead of the others.
     fn is_superseded(&self, entry: &QueuedEntry) -> Result<bool> {
         let [step] = &entry.steps[..] else {
             return Ok(false);
@@ -49,8 +49,8 @@ impl Uploader {
         if current.is_some_and(|node| node.manifest_root() == Some(manifest_root)) {
             return Ok(false);
         }
-        // By now the server may have forgotten that it applied this entry. It does not create the same file
-        // twice, so a change coalesced into this step would be lost.
+        // By now the server may have forgotten that it applied this entry. It does not create the
+        // same file twice, so a change coalesced into this step would be lost.
         if let OutboxStep::Create { node, .. } = step
             && self.drive().now().0.saturating_sub(node.node.ctime.0) > IDEMPOTENCY_WINDOW_NS
         {

@@ -22,7 +22,8 @@ pub struct UnsentFiles {
 }
 
 impl Pusher {
-    /// Flushes the outbox for up to `timeout`, giving up early if uploads stall. Returns what remains unsent.
+    /// Flushes the outbox for up to `timeout`, giving up early if uploads stall. Returns what
+    /// remains unsent.
     pub fn finish(&self, timeout: Duration) -> Result<UnsentFiles> {
         self.flush(timeout)?;
         let outbox = &self.shared.mirror.store;

@@ -1,5 +1,5 @@
-//! Sends entries and handles the server's response. Outbox stage: claimed → acknowledged, deferred or
-//! rewritten.
+//! Sends entries and handles the server's response. Outbox stage: claimed → acknowledged, deferred
+//! or rewritten.
 //!
 //! This module makes no timing decisions. It reports events to the [`PushSchedule`] and follows its
 //! instructions. Rewrites for rejected entries come from `conflict`.
@@ -21,17 +21,18 @@ use std::slice;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Maximum number of times that an entry is resent unchanged when the reason for its rejection is unknown.
+/// Maximum number of times that an entry is resent unchanged when the reason for its rejection is
+/// unknown.
 const MAX_UNRESOLVED_RETRIES: u32 = 3;
-/// Maximum number of rewrites of an entry. One more is allowed for each step in the entry, because recreating
-/// a deleted folder takes a rewrite.
+/// Maximum number of rewrites of an entry. One more is allowed for each step in the entry, because
+/// recreating a deleted folder takes a rewrite.
 const MAX_REWRITES: u32 = 64;
-/// The number of retries for unreadable content before the readable part is salvaged. The retries take about
-/// a minute, which gives a disk time to come back. If it is still unclear what is lost, another round of
-/// retries follows.
+/// The number of retries for unreadable content before the readable part is salvaged. The retries
+/// take about a minute, which gives a disk time to come back. If it is still unclear what is lost,
+/// another round of retries follows.
 const RETRIES_BEFORE_SALVAGE: u32 = 10;
-/// Maximum number of times that the server may reject one entry for missing chunks that have already been
-/// uploaded.
+/// Maximum number of times that the server may reject one entry for missing chunks that have
+/// already been uploaded.
 const MAX_MISSING_CHUNK_REJECTIONS: u32 = 4096;
 
 /// The outcome of a step.
@@ -66,13 +67,13 @@ struct Rejections {
 pub(super) struct Resolutions {
     pub(super) policy: ConflictPolicy,
     pub(super) resolved: u64,
-    /// Resolutions that were recorded as conflicts. Many rejections need no record, such as rejections of
-    /// identical files.
+    /// Resolutions that were recorded as conflicts. Many rejections need no record, such as
+    /// rejections of identical files.
     pub(super) conflicts: u64,
 }
 
-/// Pushes a mirror's outbox one step at a time, with the caller controlling the timing. [`crate::Pusher`]
-/// drives it from a thread.
+/// Pushes a mirror's outbox one step at a time, with the caller controlling the timing.
+/// [`crate::Pusher`] drives it from a thread.
 pub struct Uploader {
     pub(super) chunk_upload: Arc<ChunkUploader>,
     pub(super) mirror: Arc<Mirror>,
@@ -87,9 +88,9 @@ pub struct Uploader {
     first_unreported: u64,
     /// Rejection counts, keyed by entry number.
     rejections: BTreeMap<u64, Rejections>,
-    /// Maximum number of entries per request: twice the number accepted before the last rejection. If another
-    /// device has uploaded the same tree, every entry is rejected, and a fixed size would resend all the
-    /// following entries each time.
+    /// Maximum number of entries per request: twice the number accepted before the last rejection.
+    /// If another device has uploaded the same tree, every entry is rejected, and a fixed size
+    /// would resend all the following entries each time.
     max_batch_len: usize,
 }
 
@@ -141,8 +142,8 @@ impl Uploader {
         self.now = Tick(0).after(now.saturating_duration_since(self.started_at));
         let sent_bytes = self.sent_bytes();
         let outcome = self.try_step();
-        // Uploaded chunks stay on the server, so a large upload makes progress even if it is interrupted
-        // repeatedly.
+        // Uploaded chunks stay on the server, so a large upload makes progress even if it is
+        // interrupted repeatedly.
         if self.sent_bytes() > sent_bytes || matches!(outcome, Ok(StepOutcome::Sent)) {
             self.report(PushEvent::Progressed);
         }
@@ -166,7 +167,8 @@ impl Uploader {
         match outcome {
             StepOutcome::Sent => match reconcile() {
                 Ok(_) => {}
-                // Pushing takes priority. Once the outbox is idle, this is retried and its error is reported.
+                // Pushing takes priority. Once the outbox is idle, this is retried and its error is
+                // reported.
                 Err(error) => tracing::debug!(%error, "reconciling failed; retrying later"),
             },
             StepOutcome::Idle | StepOutcome::Deferred(_) if !reconcile()? => {
@@ -319,8 +321,8 @@ impl Uploader {
         }
     }
 
-    /// Rewrites or defers a rejected entry. Every rejection is counted to guarantee termination: after too
-    /// many rewrites, the content goes to the recovery folder.
+    /// Rewrites or defers a rejected entry. Every rejection is counted to guarantee termination:
+    /// after too many rewrites, the content goes to the recovery folder.
     fn resolve(
         &mut self,
         entry: &QueuedEntry,
@@ -368,7 +370,8 @@ impl Uploader {
         resolutions.resolved += 1;
         resolutions.conflicts += conflict_count;
         drop(resolutions);
-        // Even the recovery folder was rejected. From now on, retry the entry like any other failure.
+        // Even the recovery folder was rejected. From now on, retry the entry like any other
+        // failure.
         let is_exhausted = rewrites >= max_rewrites.saturating_mul(2);
         Ok(if is_exhausted {
             self.defer(entry, error)
@@ -399,8 +402,8 @@ impl Uploader {
         StepOutcome::Skipped
     }
 
-    /// Defers the entries whose own chunks cannot be uploaded. `attempted_bytes` is the counter value from
-    /// before the attempt that failed with `error`.
+    /// Defers the entries whose own chunks cannot be uploaded. `attempted_bytes` is the counter
+    /// value from before the attempt that failed with `error`.
     ///
     /// # Errors
     /// Returns `error` itself if it is not specific to individual entries.
@@ -440,8 +443,8 @@ impl Uploader {
         }
     }
 
-    /// Defers an entry whose chunks cannot be uploaded. If the server has no space for them, the entry is
-    /// reopened, so that later writes are merged into it and a deletion cancels it.
+    /// Defers an entry whose chunks cannot be uploaded. If the server has no space for them, the
+    /// entry is reopened, so that later writes are merged into it and a deletion cancels it.
     fn defer_content(
         &mut self,
         entry: &QueuedEntry,

@@ -1,5 +1,5 @@
-//! Tests downloads into regular files, including interrupted downloads and downloads that replace an earlier
-//! copy.
+//! Tests downloads into regular files, including interrupted downloads and downloads that replace
+//! an earlier copy.
 
 use larder_core::{ChunkId, Chunker, Error, ErrorKind, Manifest, ManifestRoot, NodeId};
 use larder_device_proto::Cancel;
@@ -32,7 +32,8 @@ fn store_manifest(server: &Server, manifest: &Manifest) -> ManifestRoot {
     manifest.to_root(put).expect("the manifest root is built")
 }
 
-/// Fetches missing chunks until the file is complete. Returns the number of bytes received from the server.
+/// Fetches missing chunks until the file is complete. Returns the number of bytes received from the
+/// server.
 fn download_to_completion(download: &Download<'_>, file: &File) -> u64 {
     for _ in 0..3 {
         if download.find_missing(file).expect("the file is readable") {
@@ -74,7 +75,8 @@ fn an_interrupted_download_receives_only_the_rest() {
     let first_bytes = download.received_bytes();
     assert!(first_bytes > 0 && download.done_bytes() == first_bytes);
 
-    // A new process resumes with no state except the file, part of which was corrupted in the meantime.
+    // A new process resumes with no state except the file, part of which was corrupted in the
+    // meantime.
     file.write_all_at(b"damage", 5)
         .expect("the file is written");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");

@@ -44,7 +44,8 @@ struct Device {
 fn server() -> Arc<Server> {
     let server = Server::new();
     server.stores_chunks.store(true, Ordering::Relaxed);
-    // Otherwise, the device clocks would be so far ahead that the server would ignore their timestamps.
+    // Otherwise, the device clocks would be so far ahead that the server would ignore their
+    // timestamps.
     server.set_clock(Clock::system().now());
     server
 }

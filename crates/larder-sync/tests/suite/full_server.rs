@@ -1,5 +1,5 @@
-//! Tests that a device keeps sending changes to a server that is almost full, if they fit or if they free up
-//! space.
+//! Tests that a device keeps sending changes to a server that is almost full, if they fit or if
+//! they free up space.
 
 use super::salvage::Device;
 use larder_core::{
@@ -143,8 +143,8 @@ fn deletion_overtakes_content_that_does_not_fit() {
     exhaust_quota(&server);
     create_videos(&device);
     device.write(old, &manifest_root(VIDEO_BYTES));
-    // Simulates a restart. The server may already have applied these entries, so the deletion cannot cancel
-    // them.
+    // Simulates a restart. The server may already have applied these entries, so the deletion
+    // cannot cancel them.
     device
         .deps
         .mirror

@@ -1,5 +1,5 @@
-//! Tests the device side: a project's mirror and its disk usage, downloads, synced and published folders, and
-//! a simulation of two devices and their server on a virtual clock.
+//! Tests the device side: a project's mirror and its disk usage, downloads, synced and published
+//! folders, and a simulation of two devices and their server on a virtual clock.
 
 mod download;
 mod eviction;

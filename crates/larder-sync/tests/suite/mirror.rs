@@ -1,5 +1,5 @@
-//! Tests that a mirror shows the same tree as its server after any change there, using as few requests as
-//! possible.
+//! Tests that a mirror shows the same tree as its server after any change there, using as few
+//! requests as possible.
 
 mod attributes;
 mod claimed;
@@ -255,7 +255,8 @@ fn deleted_files_can_be_found_while_they_are_open() {
     assert_eq!(mirror.node(file).expect("the node is still known").nlink, 0);
 }
 
-/// Collects the changes reported by a drive on top of the mirror, until the second return value is dropped.
+/// Collects the changes reported by a drive on top of the mirror, until the second return value is
+/// dropped.
 fn listen(
     mirror: &Arc<Mirror>,
     server: &Arc<Server>,

@@ -24,8 +24,8 @@ fn files_do_not_overtake_renames_when_the_disk_is_full() {
             replace: Replace::Nothing,
         });
     }
-    // On the server, the name "b" is free until the first rename arrives, so a file sent too early would take
-    // it.
+    // On the server, the name "b" is free until the first rename arrives, so a file sent too early
+    // would take it.
     let extents = vec![Extent {
         id: ChunkId([1; 32]),
         len_bytes: 9,

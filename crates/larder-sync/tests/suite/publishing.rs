@@ -1,5 +1,6 @@
-//! Tests published folders: which files a device withdraws from a project when the folder's disk may be
-//! unmounted, which files it reports to the server, and how it handles a file that the project rejects.
+//! Tests published folders: which files a device withdraws from a project when the folder's disk
+//! may be unmounted, which files it reports to the server, and how it handles a file that the
+//! project rejects.
 
 use super::salvage::Device;
 use larder_core::{
@@ -85,7 +86,8 @@ fn possibly_unmounted_folder_withdraws_nothing() {
         .and_then(|metadata| metadata.created())
         .is_err()
     {
-        // Without creation times, a folder is identified only by its disk, and the test has no second disk.
+        // Without creation times, a folder is identified only by its disk, and the test has no
+        // second disk.
         larder_testkit::skip("the file system does not record creation times");
         return;
     }
@@ -112,8 +114,8 @@ fn possibly_unmounted_folder_withdraws_nothing() {
     assert_eq!(publish(&device, &dir, None), None);
     assert_eq!(listed(&device), file_names);
 
-    // A different folder with most of the files is accepted as a replacement. One without them is accepted
-    // only if the user agrees.
+    // A different folder with most of the files is accepted as a replacement. One without them is
+    // accepted only if the user agrees.
     fs::rename(&dir, &disk).expect("the folder is renamed");
     create_dir_with(&dir, &file_names[1..]);
     assert_eq!(publish(&device, &dir, None), None);
@@ -203,7 +205,8 @@ fn project_folder_maps_to_only_one_local_folder() {
     create_dir_with(&dir.join("old"), &["film"]);
     assert_eq!(publish(&device, &dir, None), None);
 
-    // Another user moves the published folder, and the host creates an empty local folder at the new path.
+    // Another user moves the published folder, and the host creates an empty local folder at the
+    // new path.
     let name = |text: &str| Name::new(text).expect("the name is valid");
     let find = |folder, text| {
         device
@@ -246,11 +249,13 @@ fn recreated_folder_is_published_once() {
     let publication = start(&device, &dir, None);
     assert_eq!(wait_for_scan(&publication).last_error, None);
 
-    // Delete and recreate a folder, as build tools do. This changes both `build` and its parent folder.
+    // Delete and recreate a folder, as build tools do. This changes both `build` and its parent
+    // folder.
     fs::remove_dir_all(dir.join("build")).expect("the folder is deleted");
     create_dir_with(&dir.join("build"), &[]);
     create_dir_with(&dir.join("build/new"), &[]);
-    // New files are published after new folders, so this file signals that the scan has handled the folders.
+    // New files are published after new folders, so this file signals that the scan has handled the
+    // folders.
     fs::write(dir.join("last"), "last").expect("the file is written");
     let started = Instant::now();
     while !listed(&device).contains(&"last".to_owned()) {

@@ -63,8 +63,8 @@ impl World {
         }
     }
 
-    /// Brings the device up to date, and then makes the server reject its cursor. The test then undoes the
-    /// changes that the backup lacks.
+    /// Brings the device up to date, and then makes the server reject its cursor. The test then
+    /// undoes the changes that the backup lacks.
     fn begin_restore(&self) {
         catch_up(&self.device.deps).expect("the device catches up");
         files(&*self.device.deps.mirror, ROOT, "");

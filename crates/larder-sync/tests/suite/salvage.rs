@@ -1,5 +1,5 @@
-//! Tests how a device handles content that it does not have locally and that its server reports as missing.
-//! Another device may be hosting that content.
+//! Tests how a device handles content that it does not have locally and that its server reports as
+//! missing. Another device may be hosting that content.
 
 use larder_core::{
     ChunkId, Error, ErrorKind, Manifest, ManifestRoot, Name, NodeContent, NodeId, NodeKind,
@@ -30,9 +30,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// More chunks than one request returns.
 const CHUNK_COUNT: usize = MAX_FETCH_CHUNKS + 1;
 
-/// Creates a file with [`CHUNK_COUNT`] chunks on the server. Returns the file, the manifest root of a longer
-/// version that contains the same chunks, and the ids of those shared chunks. `device` gets only the manifest
-/// pages, as if it had written the longer version.
+/// Creates a file with [`CHUNK_COUNT`] chunks on the server. Returns the file, the manifest root of
+/// a longer version that contains the same chunks, and the ids of those shared chunks. `device`
+/// gets only the manifest pages, as if it had written the longer version.
 fn create_remote_file(
     server: &Server,
     device: &MemoryChunks,
@@ -202,8 +202,8 @@ fn remote_content(server: &Server, file: NodeId) -> Option<ManifestRoot> {
         .cloned()
 }
 
-/// Makes `file` device-hosted, so that the server accepts content derived from it without the `shared`
-/// chunks, which no device is currently serving.
+/// Makes `file` device-hosted, so that the server accepts content derived from it without the
+/// `shared` chunks, which no device is currently serving.
 fn make_hosted(server: &Server, file: NodeId, shared: &[ChunkId]) {
     shared.iter().for_each(|id| _ = server.chunks.lose(id));
     server.missing_chunks.lock().extend(shared);

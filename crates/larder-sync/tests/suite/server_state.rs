@@ -1,4 +1,5 @@
-//! Tests what a device's catalog keeps of nodes that the server has deleted, has moved or cannot read.
+//! Tests what a device's catalog keeps of nodes that the server has deleted, has moved or cannot
+//! read.
 
 use larder_core::{ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp};
 use larder_device_proto::RemoteChange;
@@ -136,7 +137,8 @@ fn folders_that_form_a_cycle_are_purged() {
     let fixture = Fixture::new();
     let outer = fixture.create_node(ROOT, "outer", NodeKind::Folder);
     let inner = fixture.create_node(outer, "inner", NodeKind::Folder);
-    // The server moved both folders, but the device learns of only one move before they are deleted.
+    // The server moved both folders, but the device learns of only one move before they are
+    // deleted.
     let node = fixture.0.catalog().node(outer).expect("the folder exists");
     let node = Node {
         parent: inner,
@@ -192,7 +194,8 @@ fn file_moved_to_a_locally_taken_name_is_not_removed() {
             1,
             "{reports_new_name_first}"
         );
-        // The file appears once the name is free, and is unlinked when the server removes that name.
+        // The file appears once the name is free, and is unlinked when the server removes that
+        // name.
         let unlink = Op::Unlink {
             parent: ROOT,
             name: name("b"),

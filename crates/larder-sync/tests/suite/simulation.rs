@@ -1,17 +1,17 @@
 //! Simulates two devices and a server with random histories on a virtual clock, one step at a time.
 //!
-//! Requests and responses are lost, and stores fail. Devices crash, lose power, stay offline for long
-//! periods, or are restored from backups. On the server itself, folders are deleted, moved and restored, and
-//! history is purged. At the end of a history, these invariants must hold:
+//! Requests and responses are lost, and stores fail. Devices crash, lose power, stay offline for
+//! long periods, or are restored from backups. On the server itself, folders are deleted, moved and
+//! restored, and history is purged. At the end of a history, these invariants must hold:
 //!
 //! - Every outbox is empty, and all trees are identical.
-//! - Every accepted content still exists somewhere, unless it was deleted or replaced on the server and
-//!   purged from its history, or existed only on a device that was then restored.
+//! - Every accepted content still exists somewhere, unless it was deleted or replaced on the server
+//!   and purged from its history, or existed only on a device that was then restored.
 //! - A device that works alone never has a conflict.
 //! - Two devices that save the same file with the same content have no conflict over it.
 //!
-//! The simulation is deterministic, so each seed produces exactly one trace. `LARDER_TEST_SEED` sets the
-//! first seed.
+//! The simulation is deterministic, so each seed produces exactly one trace. `LARDER_TEST_SEED`
+//! sets the first seed.
 
 mod content;
 mod device;
@@ -41,13 +41,13 @@ const ROOT: NodeId = NodeId::ROOT;
 const HISTORIES: u64 = 30;
 /// Maximum number of steps in a history.
 const MAX_STEPS: u64 = 120;
-/// Number of fault-free seconds within which all changes must have propagated. An entry may be deferred for
-/// 15 s several times.
+/// Number of fault-free seconds within which all changes must have propagated. An entry may be
+/// deferred for 15 s several times.
 const SETTLE_SECS: usize = 4000;
 /// Maximum number of steps for which a device is offline.
 const MAX_OFFLINE_STEPS: u64 = 40;
-/// In the middle of an upload step, a user acts after a random number of reads from the outbox. This is the
-/// exclusive upper bound on that number.
+/// In the middle of an upload step, a user acts after a random number of reads from the outbox.
+/// This is the exclusive upper bound on that number.
 const MAX_OUTBOX_READS: u64 = 8;
 
 thread_local! {
@@ -120,9 +120,9 @@ struct History {
     /// Number of times that a device has been started.
     sessions: u64,
     now: Duration,
-    /// The contents that a device has accepted from its user, keyed by content number, each with its file and
-    /// the index of the device. Content that a user replaces or deletes on the same device may disappear,
-    /// because the outbox may coalesce both changes.
+    /// The contents that a device has accepted from its user, keyed by content number, each with
+    /// its file and the index of the device. Content that a user replaces or deletes on the same
+    /// device may disappear, because the outbox may coalesce both changes.
     accepted: BTreeMap<u64, (NodeId, usize)>,
     /// The step until which each device is offline.
     offline_until: [u64; 2],
@@ -266,8 +266,8 @@ impl History {
         );
     }
 
-    /// Has both users save the same file the way many applications do, by writing it under a temporary name
-    /// and renaming it.
+    /// Has both users save the same file the way many applications do, by writing it under a
+    /// temporary name and renaming it.
     fn save_identical(&mut self, number: u64) -> String {
         let mut outcomes = Vec::new();
         for index in 0..2 {
@@ -319,14 +319,16 @@ impl History {
         format!("crashes, with a power cut: {power_cut}")
     }
 
-    /// Makes a device's disk lose chunks. Content that exists nowhere else is no longer expected to survive.
+    /// Makes a device's disk lose chunks. Content that exists nowhere else is no longer expected to
+    /// survive.
     fn lose_chunks(&mut self, index: usize) -> String {
         self.devices[index].lose_chunks(&mut self.rng);
         self.forget_lost();
         "loses chunks".into()
     }
 
-    /// Restores a device from its backup. Content that exists nowhere else is no longer expected to survive.
+    /// Restores a device from its backup. Content that exists nowhere else is no longer expected to
+    /// survive.
     fn restore(&mut self, index: usize) -> String {
         let Some(backup) = &self.backups[index] else {
             return "has no backup".into();

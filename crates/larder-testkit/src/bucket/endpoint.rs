@@ -1,5 +1,5 @@
-//! A minimal S3 server that keeps its objects in memory. It implements only the requests that backups use,
-//! with one thread per connection.
+//! A minimal S3 server that keeps its objects in memory. It implements only the requests that
+//! backups use, with one thread per connection.
 
 use super::{Bucket, BucketServer};
 use crate::objects::MemoryObjects;
@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// How often the listener is polled. It must not block in `accept`, because waking it would require a
-/// connection to its address, which may no longer exist when it has to stop.
+/// How often the listener is polled. It must not block in `accept`, because waking it would require
+/// a connection to its address, which may no longer exist when it has to stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct Endpoint {

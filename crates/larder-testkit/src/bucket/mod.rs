@@ -1,5 +1,5 @@
-//! An S3 store for tests that run real processes. It uses Garage if that is on the `PATH`, and an in-memory
-//! store otherwise.
+//! An S3 store for tests that run real processes. It uses Garage if that is on the `PATH`, and an
+//! in-memory store otherwise.
 //!
 //! None of its processes outlive the test, even if the test is killed.
 
@@ -15,8 +15,8 @@ use parking_lot::Mutex;
 use process::ServerProcess;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-/// An S3 store with one bucket and one access key, served over plain HTTP. Its objects are deleted when it is
-/// dropped.
+/// An S3 store with one bucket and one access key, served over plain HTTP. Its objects are deleted
+/// when it is dropped.
 ///
 /// # Panics
 /// Every method panics if the operation fails.
@@ -26,7 +26,8 @@ pub struct Bucket {
     objects: Option<MemoryObjects>,
 }
 
-/// The server behind a bucket. Each method does nothing if the server is already in the requested state.
+/// The server behind a bucket. Each method does nothing if the server is already in the requested
+/// state.
 trait BucketServer: Send {
     fn start(&mut self);
     fn kill(&mut self);
@@ -62,8 +63,8 @@ impl Bucket {
         Self::spawn(S3Server::Garage, ip)
     }
 
-    /// Starts `server` on the loopback address. If it is not installed, reports the test as skipped and
-    /// returns `None`.
+    /// Starts `server` on the loopback address. If it is not installed, reports the test as skipped
+    /// and returns `None`.
     pub fn start_real(server: S3Server) -> Option<Self> {
         if !server.is_installed() {
             crate::skip(&format!("{} is not installed", server.binary()));
@@ -81,8 +82,8 @@ impl Bucket {
         }
     }
 
-    /// Starts a store that serves `objects`, including their fault injection and counters. Object names
-    /// include the prefix. This store checks the access key ID, but not signatures.
+    /// Starts a store that serves `objects`, including their fault injection and counters. Object
+    /// names include the prefix. This store checks the access key ID, but not signatures.
     pub fn in_memory(ip: IpAddr, objects: MemoryObjects) -> Self {
         let address = SocketAddr::new(ip, free_port());
         let server = Box::new(Endpoint::new(address, objects.clone()));
@@ -122,7 +123,8 @@ impl Bucket {
         self.server.lock().kill();
     }
 
-    /// Kills the store if it is running, restarts it at the same address, and waits until it responds.
+    /// Kills the store if it is running, restarts it at the same address, and waits until it
+    /// responds.
     pub fn restart(&self) {
         let mut server = self.server.lock();
         server.kill();

@@ -13,8 +13,9 @@ use tempfile::TempDir;
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often to poll during startup.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// A supervisor script that runs the server, prints its process ID, and kills it on reading a line of input.
-/// If the input closes without a line, the test has died, and the script also removes the folder.
+/// A supervisor script that runs the server, prints its process ID, and kills it on reading a line
+/// of input. If the input closes without a line, the test has died, and the script also removes the
+/// folder.
 const SUPERVISOR: &str = "trap '' INT TERM HUP PIPE; \"$@\" >>log 2>&1 & echo $!; \
                           read line; kill -9 $!; wait; [ \"$line\" ] || rm -rf \"$0\"";
 
@@ -186,7 +187,8 @@ impl BucketServer for ServerProcess {
                 // Accept a data folder on the root file system.
                 .env("MINIO_CI_CD", "on"),
         };
-        // Use a separate process group, because a test that times out is killed along with its whole group.
+        // Use a separate process group, because a test that times out is killed along with its
+        // whole group.
         supervisor
             .process_group(0)
             .stdin(Stdio::piped())

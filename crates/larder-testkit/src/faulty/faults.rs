@@ -1,5 +1,5 @@
-//! Controls which faults a test injects, and when. Also counts reads, so that a test can assert a bound on
-//! them.
+//! Controls which faults a test injects, and when. Also counts reads, so that a test can assert a
+//! bound on them.
 
 use larder_core::{Error, ErrorKind, Result};
 use parking_lot::Mutex;
@@ -17,7 +17,8 @@ pub enum StoreCall {
     Sync,
     /// [`Catalog::commit`](larder_store::Catalog::commit), before it has any effect.
     Commit,
-    /// A commit, after it has taken effect. The caller gets an error even though the commit succeeded.
+    /// A commit, after it has taken effect. The caller gets an error even though the commit
+    /// succeeded.
     CommitResponse,
     /// Catalog calls that read neither nodes nor records, such as
     /// [`latest_cursor`](larder_store::catalog::CatalogFeed::latest_cursor).
@@ -34,7 +35,8 @@ struct Rule {
     kind: ErrorKind,
 }
 
-/// The injected faults. Clones share them, so that a test can change them while the store is in use.
+/// The injected faults. Clones share them, so that a test can change them while the store is in
+/// use.
 #[derive(Clone, Debug, Default)]
 pub struct Faults {
     rules: Arc<Mutex<Vec<Rule>>>,
@@ -79,14 +81,14 @@ impl Faults {
         });
     }
 
-    /// Runs `hook` once, right after a mirror has next read its outbox. Simulates a concurrent change between
-    /// that read and the caller's next step.
+    /// Runs `hook` once, right after a mirror has next read its outbox. Simulates a concurrent
+    /// change between that read and the caller's next step.
     pub fn after_next_outbox_read(&self, hook: Box<dyn FnOnce() + Send>) {
         *self.after_outbox_read.0.lock() = Some(hook);
     }
 
-    /// Runs `hook` once, right before the next [`Catalog::commit`](larder_store::Catalog::commit). Simulates
-    /// a concurrent change between the caller's reads and its commit.
+    /// Runs `hook` once, right before the next [`Catalog::commit`](larder_store::Catalog::commit).
+    /// Simulates a concurrent change between the caller's reads and its commit.
     pub fn before_next_commit(&self, hook: Box<dyn FnOnce() + Send>) {
         *self.before_commit.0.lock() = Some(hook);
     }
@@ -96,8 +98,8 @@ impl Faults {
         self.rules.lock().clear();
     }
 
-    /// Returns the number of items read so far. Each catalog read, each entry or record in a page, and each
-    /// chunk existence check counts as one.
+    /// Returns the number of items read so far. Each catalog read, each entry or record in a page,
+    /// and each chunk existence check counts as one.
     pub fn items_read(&self) -> u64 {
         self.items_read.load(Ordering::Relaxed)
     }

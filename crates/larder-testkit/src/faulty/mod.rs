@@ -1,7 +1,7 @@
 //! A decorator that injects errors into a store or catalog, to test callers against a failing disk.
 //!
-//! Note that the compiler does not flag missing trait methods that have a default implementation. Any that a
-//! store overrides must be forwarded here explicitly.
+//! Note that the compiler does not flag missing trait methods that have a default implementation.
+//! Any that a store overrides must be forwarded here explicitly.
 
 mod faults;
 

@@ -1,5 +1,5 @@
-//! Applies a device's outbox entries as a real server does: all in one commit, unless one of them is
-//! rejected.
+//! Applies a device's outbox entries as a real server does: all in one commit, unless one of them
+//! is rejected.
 
 use super::{ROOT, Request, Server};
 use larder_core::{Error, NodeId, Result, Timestamp};
@@ -8,9 +8,11 @@ use larder_store::{Catalog, Commit, Durability, Op};
 use std::sync::atomic::Ordering;
 
 impl Server {
-    /// Applies entries until one is rejected. Returns the number applied, and the error if there was one.
+    /// Applies entries until one is rejected. Returns the number applied, and the error if there
+    /// was one.
     pub(super) fn apply_entries(&self, entries: &[OutboxEntry]) -> (usize, Option<Error>) {
-        // A server does not recheck an entry that it has already applied, so a retry cannot be rejected.
+        // A server does not recheck an entry that it has already applied, so a retry cannot be
+        // rejected.
         let is_applied =
             |entry: &OutboxEntry| self.catalog.is_applied(entry.op_id).unwrap_or(false);
         let fault = |entry| {
@@ -99,7 +101,8 @@ impl Server {
         Ok(())
     }
 
-    /// Returns true if a node is in the tree, or was deleted only because it or an ancestor is in `removed`.
+    /// Returns true if a node is in the tree, or was deleted only because it or an ancestor is in
+    /// `removed`.
     fn is_reachable(&self, id: NodeId, removed: &[NodeId]) -> bool {
         let parent = || self.catalog.node(id).map_or(ROOT, |node| node.parent);
         self.is_alive(id)

@@ -48,8 +48,8 @@ pub struct Server {
     pub catalog: KvCatalog,
     time: AtomicU64,
     request_count: AtomicUsize,
-    /// The maximum number of entries in a page of the tree. The default is so low that small trees take
-    /// several pages.
+    /// The maximum number of entries in a page of the tree. The default is so low that small trees
+    /// take several pages.
     pub tree_page_entries: AtomicUsize,
     /// Runs once, between reading a page and returning it.
     pub after_listing: Mutex<Option<ServerHook>>,
@@ -61,7 +61,8 @@ pub struct Server {
     pub locked: Mutex<Vec<NodeId>>,
     /// Decides which requests fail. If `None`, no request fails.
     pub fault: Mutex<Option<Fault>>,
-    /// If set, name lookups and listings fail, and requests for ID ranges are told to retry in an hour.
+    /// If set, name lookups and listings fail, and requests for ID ranges are told to retry in an
+    /// hour.
     pub is_unreachable: AtomicBool,
     /// The feed rejects this cursor as too old.
     pub expired_cursor: Mutex<Option<Cursor>>,
@@ -72,10 +73,11 @@ pub struct Server {
     pub created: Mutex<Vec<NodeId>>,
     /// The content of files.
     pub chunks: ServedChunks,
-    /// Chunks that are reported as missing until a device uploads them, even though files refer to them.
+    /// Chunks that are reported as missing until a device uploads them, even though files refer to
+    /// them.
     pub missing_chunks: Mutex<Vec<ChunkId>>,
-    /// A file that is hosted by another device. Content derived from it may refer to chunks that the server
-    /// lacks.
+    /// A file that is hosted by another device. Content derived from it may refer to chunks that
+    /// the server lacks.
     pub hosted_file: Mutex<Option<NodeId>>,
     /// The files that devices have reported hosting.
     pub hosted_files: Mutex<Vec<HostedFile>>,
@@ -123,7 +125,8 @@ impl Server {
         })
     }
 
-    /// Sets the clock, which starts at the Unix epoch and advances by one nanosecond with each change.
+    /// Sets the clock, which starts at the Unix epoch and advances by one nanosecond with each
+    /// change.
     pub fn set_clock(&self, now: Timestamp) {
         self.time.store(now.0 as u64, Ordering::Relaxed);
     }
@@ -178,7 +181,8 @@ impl Server {
         .expect("the change is committed");
     }
 
-    /// Purges up to `limit` old versions and deleted nodes: the versions first, then the deepest nodes.
+    /// Purges up to `limit` old versions and deleted nodes: the versions first, then the deepest
+    /// nodes.
     pub fn purge(&self, limit: usize) {
         let before = Timestamp(i64::MAX);
         let purge = Op::PurgeHistory {
@@ -242,8 +246,8 @@ impl Server {
         id == ROOT || names().iter().any(|(folder, _)| self.is_alive(*folder))
     }
 
-    /// Returns the current state of the given names and nodes. A node that is already reported with a name is
-    /// not repeated.
+    /// Returns the current state of the given names and nodes. A node that is already reported with
+    /// a name is not repeated.
     fn current_state(
         &self,
         names: BTreeSet<Location>,
@@ -459,14 +463,16 @@ impl Origin for Server {
             return Err(Error::unavailable("the response was lost"));
         }
         let mut changes = self.current_state(names, nodes.clone())?;
-        // Unlike the change feed, the response also reports nodes whose ancestor folder was deleted.
+        // Unlike the change feed, the response also reports nodes whose ancestor folder was
+        // deleted.
         changes.extend(
             nodes
                 .into_iter()
                 .filter(|id| !self.is_alive(*id))
                 .map(RemoteChange::Gone),
         );
-        // These cursors do not identify a run of the server, so a device takes each new one for a restart.
+        // These cursors do not identify a run of the server, so a device takes each new one for a
+        // restart.
         let cursor = if self.lost_cursor.lock().is_some() {
             Some(self.catalog.latest_cursor()?)
         } else {

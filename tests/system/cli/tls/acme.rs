@@ -1,5 +1,5 @@
-//! Tests certificates issued over ACME. Pebble acts as the CA: like Let's Encrypt, it connects to the server
-//! before it issues a certificate. Source: <https://github.com/letsencrypt/pebble>
+//! Tests certificates issued over ACME. Pebble acts as the CA: like Let's Encrypt, it connects to
+//! the server before it issues a certificate. Source: <https://github.com/letsencrypt/pebble>
 
 use super::make_certificate;
 use crate::support::server::{LineProcess, TestEnv};
@@ -11,9 +11,9 @@ use std::process::Command;
 
 /// The name in the certificate. The CA uses a DNS server that resolves every name to this machine.
 const DOMAIN: &str = "drive.example";
-/// Lifetime of a certificate that is renewed during a test. Renewal starts after two thirds of this time. If
-/// the machine stalls for longer than that while the certificate is being fetched, the server does not retry
-/// for 12 minutes.
+/// Lifetime of a certificate that is renewed during a test. Renewal starts after two thirds of this
+/// time. If the machine stalls for longer than that while the certificate is being fetched, the
+/// server does not retry for 12 minutes.
 const VALIDITY_S: u64 = 18;
 /// The log message when the CA does not issue a certificate.
 const FAILURE_MESSAGE: &str = "failed to renew the certificate";
@@ -27,8 +27,8 @@ struct AcmeFixture {
 }
 
 impl AcmeFixture {
-    /// Starts a CA whose certificates are valid for `validity_s` seconds. If Pebble or another required tool
-    /// is missing, records the test as skipped and returns `None`.
+    /// Starts a CA whose certificates are valid for `validity_s` seconds. If Pebble or another
+    /// required tool is missing, records the test as skipped and returns `None`.
     fn new(validity_s: u64) -> Option<AcmeFixture> {
         if let Some(why) =
             missing_requirement(false, &["pebble", "pebble-challtestsrv", "openssl", "curl"])

@@ -19,7 +19,8 @@ fn cold_device(world: &World) -> (Device, Vec<u8>) {
     (world.device(), content)
 }
 
-/// Copies `video` with cp(1), and returns the number of bytes that the device has received meanwhile.
+/// Copies `video` with cp(1), and returns the number of bytes that the device has received
+/// meanwhile.
 fn copy(world: &World, device: &Device) -> u64 {
     let before = world.proxy.bytes_to_devices();
     let [from, to] = ["video", "copy"].map(|name| device.path(name).display().to_string());

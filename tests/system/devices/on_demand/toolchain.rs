@@ -1,5 +1,6 @@
-//! Tests the main use case with real data: a server holds the Rust toolchain and a large file. A device in
-//! another network shows everything at once, and fetches only what is read, requested or changed.
+//! Tests the main use case with real data: a server holds the Rust toolchain and a large file. A
+//! device in another network shows everything at once, and fetches only what is read, requested or
+//! changed.
 
 use crate::support::process::ok;
 use crate::support::remote::{MIB, RemoteWorld, names};
@@ -21,8 +22,8 @@ const TIMEOUT_SECS: u64 = 300;
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time limit of a fetch.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(120);
-/// Allowance for data that is fetched twice when a fetch is interrupted. It is more than the chunks of the
-/// interrupted request plus the chunks of the concurrent requests.
+/// Allowance for data that is fetched twice when a fetch is interrupted. It is more than the chunks
+/// of the interrupted request plus the chunks of the concurrent requests.
 const SLACK_BYTES: u64 = 24 * MIB;
 /// Maximum traffic on idle connections, including reconnects. Less than one chunk.
 const MAX_IDLE_BYTES: u64 = 8 << 10;
@@ -108,8 +109,8 @@ fn hash_file(path: &Path) -> blake3::Hash {
     }
 }
 
-/// Mounts on a device without local data, up to three times. Returns the last mount, and the time until its
-/// top folder was listed.
+/// Mounts on a device without local data, up to three times. Returns the last mount, and the time
+/// until its top folder was listed.
 fn timed_mount(world: &RemoteWorld) -> (Server, Duration) {
     for _ in 0..2 {
         let (device, elapsed) = timed_mount_once(world);
@@ -134,8 +135,8 @@ fn timed_mount_once(world: &RemoteWorld) -> (Server, Duration) {
     (device, elapsed)
 }
 
-/// Returns what `ls -lR` shows of everything below `top`, except for block counts and access times of
-/// folders.
+/// Returns what `ls -lR` shows of everything below `top`, except for block counts and access times
+/// of folders.
 fn listing(top: &Path) -> Vec<String> {
     let format = "%P %M %U %G %s %T@ %l\n";
     let output = ok("find", &[&path_str(top), "-printf", format], TIMEOUT_SECS).stdout;
@@ -176,9 +177,9 @@ fn state(world: &RemoteWorld, name: &str) -> String {
         .to_owned()
 }
 
-/// Fetches a file until `bytes` have arrived, then runs the command `command`. Traffic is stalled meanwhile,
-/// so the fetch cannot finish first. Returns the total bytes that the device has received once traffic has
-/// stopped.
+/// Fetches a file until `bytes` have arrived, then runs the command `command`. Traffic is stalled
+/// meanwhile, so the fetch cannot finish first. Returns the total bytes that the device has
+/// received once traffic has stopped.
 #[track_caller]
 fn fetch_until(world: &RemoteWorld, name: &str, bytes: u64, command: &str) -> u64 {
     world

@@ -1,6 +1,6 @@
-//! Tests that real applications can use their files on a second device, no matter when the first device loses
-//! its connection while they write. The check runs on a copy of the files, because opening a database
-//! modifies it.
+//! Tests that real applications can use their files on a second device, no matter when the first
+//! device loses its connection while they write. The check runs on a copy of the files, because
+//! opening a database modifies it.
 
 use super::rounds;
 use crate::support::process::{run, start};
@@ -18,12 +18,12 @@ use std::time::{Duration, Instant};
 const STATES_PER_ROUND: u64 = 6;
 /// Time limit of a round, in seconds.
 const TIMEOUT_SECS: u64 = 500;
-/// Maximum time that the first device stays connected, in milliseconds. The test doubles this limit after
-/// each disconnect at which the second device has seen no new state.
+/// Maximum time that the first device stays connected, in milliseconds. The test doubles this limit
+/// after each disconnect at which the second device has seen no new state.
 const MAX_CONNECTED_MS: u64 = 400;
 
-/// An application, as two shell scripts. Both run in the application's folder, and can use `$HOME` for other
-/// files.
+/// An application, as two shell scripts. Both run in the application's folder, and can use `$HOME`
+/// for other files.
 struct Application {
     required_programs: &'static [&'static str],
     /// Takes at least one step, and continues until the file `$HOME/stop` exists.
@@ -51,7 +51,8 @@ assert keys == list(range(len(keys))), keys
 print(len(keys))'"#,
 };
 
-/// Each transaction changes a database with a rollback journal, and then one with a write-ahead log.
+/// Each transaction changes a database with a rollback journal, and then one with a write-ahead
+/// log.
 const SQLITE: Application = Application {
     required_programs: &["sqlite3"],
     write_script: r#"/usr/bin/python3 -c '
@@ -125,7 +126,8 @@ while os.path.exists(os.environ["HOME"] + "/.config/libreoffice/4/.lock"): time.
         echo ${words##* }"#,
 };
 
-/// One folder holds the photos, each with a sidecar file for its edits. Another folder holds the catalog.
+/// One folder holds the photos, each with a sidecar file for its edits. Another folder holds the
+/// catalog.
 const DARKTABLE: Application = Application {
     required_programs: &["darktable-cli", "ffmpeg", "sqlite3"],
     write_script: r#"
@@ -170,8 +172,8 @@ fn copy_from(second: &Device, world: &World, copy: &Path) {
                 .arg(copy),
             TIMEOUT_SECS,
         );
-        // Compare the copy with the server, because a request may still have been in flight when the first
-        // device was disconnected.
+        // Compare the copy with the server, because a request may still have been in flight when
+        // the first device was disconnected.
         copied.code() == 0 && tree(copy) == tree(&world.server_env.mount_point().join("work"))
     };
     assert!(
@@ -223,8 +225,8 @@ fn check_consistent_after_any_disconnect(app: &Application) {
             "only {seen:?} arrived\n{}",
             first.env.log()
         );
-        // Changes in a busy folder are held back for up to five minutes. Querying the unsent changes makes
-        // the device send them sooner.
+        // Changes in a busy folder are held back for up to five minutes. Querying the unsent
+        // changes makes the device send them sooner.
         first.push_status();
         within(
             Duration::from_millis(random.below(max_connected_ms)),
@@ -243,7 +245,8 @@ fn check_consistent_after_any_disconnect(app: &Application) {
     stop();
     writing.finish(TIMEOUT_SECS).ok();
 
-    // Once the application has exited and the first device has unmounted, all steps must have arrived.
+    // Once the application has exited and the first device has unmounted, all steps must have
+    // arrived.
     let steps = count(&first.path("work"));
     first
         .env

@@ -19,8 +19,8 @@ fn documents_saved_by_renaming_cause_no_conflict_copies() {
     let Some(world) = World::new() else { return };
     let device = world.device();
     for save in 0..SAVES * rounds() {
-        // Like LibreOffice: create a lock file, rename a new file over the document, and keep a backup as a
-        // hard link.
+        // Like LibreOffice: create a lock file, rename a new file over the document, and keep a
+        // backup as a hard link.
         let lock = device.path(".~lock.letter.odt#");
         let new = device.path(&format!("lu{save}.tmp"));
         fs::write(&lock, b"me, here").expect("the file is locked");
@@ -41,8 +41,8 @@ fn documents_saved_by_renaming_cause_no_conflict_copies() {
                 .expect("the link is created");
         }
         fs::rename(&new, device.path("letter.odt")).expect("the file is renamed");
-        // A program that has the old file open keeps using it. Writes through the handle of the new file
-        // still reach it after the rename.
+        // A program that has the old file open keeps using it. Writes through the handle of the new
+        // file still reach it after the rename.
         (&old).write_all(b"late").expect("the data is written");
         file.write_all_at(b"and more", 5)
             .expect("the data is written");

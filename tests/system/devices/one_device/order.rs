@@ -15,8 +15,8 @@ fn assert_last_segment_exists(world: &World) {
         let response = response.expect("the server responds");
         (response.status == 200).then(|| response.text())
     };
-    // The server may still be applying a request that arrived before the connection was cut. A missing
-    // segment is a fault only if the manifest has not changed in the meantime.
+    // The server may still be applying a request that arrived before the connection was cut. A
+    // missing segment is a fault only if the manifest has not changed in the meantime.
     while let Some(manifest) = get("MANIFEST") {
         let segment = manifest
             .lines()

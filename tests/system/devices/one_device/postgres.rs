@@ -13,8 +13,8 @@ use std::time::Duration;
 
 /// Time limit of a command, in seconds.
 const TIMEOUT_SECS: u64 = 200;
-/// Time limit for starting or stopping PostgreSQL, in seconds. After a kill, PostgreSQL first syncs all its
-/// files, which may take longer than `pg_ctl`'s default of one minute.
+/// Time limit for starting or stopping PostgreSQL, in seconds. After a kill, PostgreSQL first syncs
+/// all its files, which may take longer than `pg_ctl`'s default of one minute.
 const PG_CTL_TIMEOUT_SECS: &str = "180";
 /// Duration of the load before the kill, in seconds.
 const LOAD_SECS: &str = "3";
@@ -109,8 +109,8 @@ impl Cluster<'_> {
             .to_owned()
     }
 
-    /// Kills all PostgreSQL processes at once, and waits until they are gone, because none may still be
-    /// running when a new server starts.
+    /// Kills all PostgreSQL processes at once, and waits until they are gone, because none may
+    /// still be running when a new server starts.
     fn kill(&self) {
         let file = fs::read_to_string(self.data().join("postmaster.pid")).expect("PostgreSQL runs");
         let postmaster: i32 = file

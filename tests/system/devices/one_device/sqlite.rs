@@ -1,4 +1,5 @@
-//! Tests SQLite: concurrent processes, killed writers, and the traffic that many small commits cause.
+//! Tests SQLite: concurrent processes, killed writers, and the traffic that many small commits
+//! cause.
 
 use super::{assert_converged, rounds};
 use crate::support::process::{ProcessOutput, RunningProcess, run, start};
@@ -15,8 +16,8 @@ use std::time::Instant;
 const WRITERS: usize = 4;
 /// Number of rows that each writer inserts, with a new process for each row.
 const ROWS: usize = 30;
-/// Number of databases with a write-ahead log that are created one after another. Several are needed: when a
-/// bug made the device send changes in the wrong order, only half of them lost rows.
+/// Number of databases with a write-ahead log that are created one after another. Several are
+/// needed: when a bug made the device send changes in the wrong order, only half of them lost rows.
 const WAL_DATABASES: usize = 4;
 /// Time limit of a statement, in seconds. Most of this allows for waiting on other writers.
 const STATEMENT_TIMEOUT_SECS: u64 = 120;
@@ -73,8 +74,8 @@ fn rows(device: &Device, file: &str) -> usize {
         .expect("the text is a number")
 }
 
-/// Inserts rows with processes that open and close the database for each row, so that the last close removes
-/// its -wal and -shm files. Returns how many inserts were acknowledged.
+/// Inserts rows with processes that open and close the database for each row, so that the last
+/// close removes its -wal and -shm files. Returns how many inserts were acknowledged.
 fn insert_from_short_lived_processes(file: &Path) -> usize {
     let insert = |writer: usize| {
         let row =
@@ -194,7 +195,8 @@ fn many_small_commits_send_at_most_three_times_the_database() {
     let Some(world) = world() else { return };
     let device = world.device();
     let commits = scaled(COMMITS).min(2000);
-    // Use `larder status`, because `larder push` would immediately send the changes that are held back.
+    // Use `larder status`, because `larder push` would immediately send the changes that are held
+    // back.
     let status = || device.env.json(&["status"], 30)["unsent"].clone();
     let sent = || {
         status()["sent_bytes"]

@@ -12,8 +12,8 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::time::Instant;
 
-/// Minimum video size for asserting on speeds, in MiB. With a smaller video, the test checks only where the
-/// data came from.
+/// Minimum video size for asserting on speeds, in MiB. With a smaller video, the test checks only
+/// where the data came from.
 const MIN_BENCHMARK_MIB: u64 = 1024;
 /// How much of the video is read to measure the rate-limited server.
 const SAMPLE_BYTES: u64 = 8 << 20;
@@ -131,8 +131,9 @@ fn read(device: &TestEnv, part: Range<u64>) {
     io::copy(&mut part, &mut io::sink()).unwrap_or_else(|e| panic!("{e}\n{}", device.log()));
 }
 
-/// Waits until a device has Bloom filters that cover the video up to each offset in `ends`. A device requests
-/// filters only while it fetches, so this reads backward from each offset until the server is not needed.
+/// Waits until a device has Bloom filters that cover the video up to each offset in `ends`. A
+/// device requests filters only while it fetches, so this reads backward from each offset until the
+/// server is not needed.
 #[track_caller]
 fn wait_for_filters(device: &TestEnv, mut ends: [u64; 2]) {
     let is_served_by_peers = eventually(|| {

@@ -11,7 +11,8 @@ use std::os::unix::fs::{FileExt, symlink};
 /// Time limit for copying a small tree, in seconds.
 const COPY_TIMEOUT_SECS: u64 = 120;
 
-/// Makes two devices write the same file while they are offline. The second device sends its change last.
+/// Makes two devices write the same file while they are offline. The second device sends its change
+/// last.
 fn write_conflicting_changes(world: &World, one: &Device, two: &mut Device) {
     world
         .server()
@@ -303,8 +304,8 @@ fn open_files_are_saved_with_the_chunks_they_need() {
         .write(true)
         .open(device.path("big"))
         .expect("the file opens");
-    // Write in the middle of chunks that are not on the device. The new chunks need both the old data and
-    // these writes.
+    // Write in the middle of chunks that are not on the device. The new chunks need both the old
+    // data and these writes.
     file.write_all_at(b"changed", 5 * MIB as u64 + 12_345)
         .expect("the data is written");
     file.write_all_at(b"changed", 11 * MIB as u64 + 54_321)

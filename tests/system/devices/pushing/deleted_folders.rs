@@ -1,5 +1,5 @@
-//! Tests files that are written below folders which the server deletes at the same time, with and without a
-//! history.
+//! Tests files that are written below folders which the server deletes at the same time, with and
+//! without a history.
 
 use crate::support::within;
 use crate::support::world::{Device, World};
@@ -8,8 +8,8 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::time::Duration;
 
-/// Maximum time to receive a change. It allows for a device that has been offline for a while, which retries
-/// only every 15 s.
+/// Maximum time to receive a change. It allows for a device that has been offline for a while,
+/// which retries only every 15 s.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// State of the device while it is offline.
@@ -19,8 +19,8 @@ enum OfflineState {
     Killed,
 }
 
-/// Writes below folders that the server deletes while the device is offline, and then connects the device
-/// again.
+/// Writes below folders that the server deletes while the device is offline, and then connects the
+/// device again.
 fn write_below_deleted_folders(mut world: World, purge: bool, state: OfflineState) {
     let mut client = world.server().client();
     for folder in ["D1", "D1/s1", "D1/s1/t"] {

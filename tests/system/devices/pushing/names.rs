@@ -1,5 +1,5 @@
-//! Tests that names are bytes: names that differ only in case or Unicode normalization are different files in
-//! every frontend.
+//! Tests that names are bytes: names that differ only in case or Unicode normalization are
+//! different files in every frontend.
 
 use crate::support::eventually;
 use crate::support::world::{Device, World};
@@ -130,8 +130,8 @@ fn names_differing_in_case_or_unicode_form_stay_separate() {
     let mut files = Files::new();
     for (i, name) in SIMILAR_NAMES.iter().enumerate() {
         let body = format!("{i}: {name}").into_bytes();
-        // Alternate between the device and WebDAV. Always create the decomposed Å on the device, because over
-        // WebDAV a differently normalized name would resolve to the existing file.
+        // Alternate between the device and WebDAV. Always create the decomposed Å on the device,
+        // because over WebDAV a differently normalized name would resolve to the existing file.
         if i % 2 == 0 || *name == "A\u{30a}" {
             one.write(&format!("alike/{name}"), &body);
         } else {

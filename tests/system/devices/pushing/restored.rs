@@ -1,5 +1,5 @@
-//! Tests a server or a device that is restored from a backup. State that the other side acquired after the
-//! backup was taken must not get mixed up with changes made after the restore.
+//! Tests a server or a device that is restored from a backup. State that the other side acquired
+//! after the backup was taken must not get mixed up with changes made after the restore.
 
 use crate::support::process::ok;
 use crate::support::server::TestEnv;
@@ -9,8 +9,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Maximum time to receive a change. It allows for a device that has been offline for a while, which retries
-/// only every 15 s.
+/// Maximum time to receive a change. It allows for a device that has been offline for a while,
+/// which retries only every 15 s.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(60);
 /// The URL suffix of a mount's change feed requests. See `CHANGES` in larder-sync/src/follower.rs.
 const FEED_URL_SUFFIX: &str = "&limit=1000";
@@ -58,7 +58,8 @@ fn stop_device_and_back_up_server(world: &mut World, device: &mut Device) -> Pat
     backup
 }
 
-/// Waits until the device shows a recovery folder and the names `others`. Returns the folder's name.
+/// Waits until the device shows a recovery folder and the names `others`. Returns the folder's
+/// name.
 fn wait_for_recovery(device: &Device, others: &[&str]) -> String {
     let is_done = || match device.names().split_first() {
         Some((first, rest)) => first.starts_with("Recovered from ") && rest == others,
@@ -89,7 +90,8 @@ fn device_follows_a_restored_server() {
     let mut device = world.device();
     assert_eq!(device.read("changes"), b"first");
     let backup = stop_device_and_back_up_server(&mut world, &mut device);
-    // The restore will also make the server forget everything that it assigns to the device from here on.
+    // The restore will also make the server forget everything that it assigns to the device from
+    // here on.
     device.mount(&world);
     // The restore will lose all of these changes.
     for round in 0..20 {
@@ -153,7 +155,8 @@ fn device_keeps_pushed_files_that_a_restored_server_lost() {
     world.server.take().expect("the server is running").stop();
     let backup = back_up(&world.server_env);
     world.server = Some(world.server_env.start());
-    // Drop the device's change feed requests, so that its position in the feed stays older than the backup.
+    // Drop the device's change feed requests, so that its position in the feed stays older than the
+    // backup.
     world.proxy.drop_requests_to(Some(FEED_URL_SUFFIX));
     world.reconnect();
     device.write("new", b"only here");

@@ -1,5 +1,5 @@
-//! Tests a server that has no space for one file: all other files still arrive, and the device reports which
-//! file is pending and why.
+//! Tests a server that has no space for one file: all other files still arrive, and the device
+//! reports which file is pending and why.
 
 use crate::support::disk::{DISK_MIB, SmallDisk};
 use crate::support::server::TestEnv;

@@ -1,8 +1,9 @@
-//! Bookkeeping for one writer: counts its operations, and tracks which contents must exist at the end. A
-//! *content* is the data of one write: a sequence of records that all carry the same unique id.
+//! Bookkeeping for one writer: counts its operations, and tracks which contents must exist at the
+//! end. A *content* is the data of one write: a sequence of records that all carry the same unique
+//! id.
 //!
-//! Every acknowledged content must exist somewhere, unless its own author replaced or removed it on the
-//! machine where it was created. In that case it may never have reached any other machine.
+//! Every acknowledged content must exist somewhere, unless its own author replaced or removed it on
+//! the machine where it was created. In that case it may never have reached any other machine.
 
 use super::record::{self, Id};
 use std::collections::{BTreeMap, HashMap};
@@ -17,8 +18,8 @@ pub struct Written {
     pub note: String,
 }
 
-/// Returns true if a failed operation may have taken effect anyway, because its mount died or the error is
-/// ambiguous.
+/// Returns true if a failed operation may have taken effect anyway, because its mount died or the
+/// error is ambiguous.
 fn may_have_taken_effect(error: &io::Error) -> bool {
     let ambiguous = [
         libc::ENOTCONN,
@@ -71,8 +72,8 @@ impl Author {
         (id, record::content(id, records))
     }
 
-    /// Runs an operation that changes or removes the file `inode`. If it fails, the content of the file must
-    /// still exist, unless the outcome is unclear.
+    /// Runs an operation that changes or removes the file `inode`. If it fails, the content of the
+    /// file must still exist, unless the outcome is unclear.
     pub fn overwrite<T>(
         &mut self,
         inode: u64,
@@ -85,8 +86,9 @@ impl Author {
         outcome
     }
 
-    /// Like [`Author::overwrite`], for a conflict copy with this content. The drive moved the content into
-    /// the copy, so its inode differs from the inode of the file that this writer wrote.
+    /// Like [`Author::overwrite`], for a conflict copy with this content. The drive moved the
+    /// content into the copy, so its inode differs from the inode of the file that this writer
+    /// wrote.
     pub fn overwrite_copy<T>(
         &mut self,
         body: &[u8],
@@ -101,8 +103,8 @@ impl Author {
         outcome
     }
 
-    /// Stops requiring the contents of files whose inode numbers match `matches`. Such numbers are valid only
-    /// for one mount, and the next mount may assign them to other files.
+    /// Stops requiring the contents of files whose inode numbers match `matches`. Such numbers are
+    /// valid only for one mount, and the next mount may assign them to other files.
     pub fn forget(&mut self, matches: impl Fn(u64) -> bool) {
         let inodes: Vec<u64> = self
             .by_inode
@@ -119,8 +121,8 @@ impl Author {
         }
     }
 
-    /// Records that a content was acknowledged. `inode` is the inode number of its file, if the file has one
-    /// on this machine.
+    /// Records that a content was acknowledged. `inode` is the inode number of its file, if the
+    /// file has one on this machine.
     pub fn record_write(&mut self, inode: Option<u64>, id: Id, records: u64, note: String) {
         self.acknowledged += 1;
         self.required.insert(id, Written { records, note });

@@ -1,4 +1,5 @@
-//! A WebDAV client of the server. Content that it replaces or removes must always remain in the history.
+//! A WebDAV client of the server. Content that it replaces or removes must always remain in the
+//! history.
 
 use super::author::{Author, FOLDERS, NAMES};
 use crate::support::http::{Client, TestResponse};

@@ -1,5 +1,5 @@
-//! A git repository on a device that receives commits until the test stops. In the end, every commit that git
-//! acknowledged must be on every device, and `git fsck` must find no errors.
+//! A git repository on a device that receives commits until the test stops. In the end, every
+//! commit that git acknowledged must be on every device, and `git fsck` must find no errors.
 
 use crate::support::process::{ProcessOutput, run};
 use std::fs;
@@ -13,7 +13,8 @@ use std::time::Duration;
 pub const FOLDER: &str = "repository";
 /// Number of files that commits change.
 const FILES: u64 = 7;
-/// Time limit of a command, in seconds. After it the command is killed, as an impatient user would do.
+/// Time limit of a command, in seconds. After it the command is killed, as an impatient user would
+/// do.
 const COMMAND_TIMEOUT_S: u64 = 30;
 /// Time limit of a check, in seconds.
 const CHECK_TIMEOUT_S: u64 = 120;

@@ -1,4 +1,5 @@
-//! A program that works in the mount of a device until the test stops, whatever happens to the device.
+//! A program that works in the mount of a device until the test stops, whatever happens to the
+//! device.
 
 use super::author::{Author, FOLDERS, NAMES};
 use super::record::RECORD_BYTES;
@@ -17,7 +18,8 @@ use std::time::Duration;
 const BURST_FILES: u64 = 12;
 /// Number of records in a large file.
 const LARGE_FILE_RECORDS: u64 = 1500;
-/// The first inode number that a mount gives to replaced content. Source: larder-drive, mount/inodes.rs.
+/// The first inode number that a mount gives to replaced content. Source: larder-drive,
+/// mount/inodes.rs.
 const FIRST_RENUMBERED_INODE: u64 = 0xFF_FFFF << 40;
 /// Pause while the mount does not exist.
 const UNMOUNTED_PAUSE: Duration = Duration::from_millis(20);
@@ -39,14 +41,14 @@ fn close(file: File) -> io::Result<()> {
     }
 }
 
-/// Given the results of looking up the inodes of a rename's source and target, returns the inode that the
-/// rename replaces, or `None` if it replaces nothing.
+/// Given the results of looking up the inodes of a rename's source and target, returns the inode
+/// that the rename replaces, or `None` if it replaces nothing.
 fn replaced_inode(from: io::Result<u64>, to: io::Result<u64>) -> io::Result<Option<u64>> {
     let from = from?;
     match to {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        // Propagate any other error, so that the rename is skipped. A device that was paused may fail this
-        // lookup and still carry out the rename.
+        // Propagate any other error, so that the rename is skipped. A device that was paused may
+        // fail this lookup and still carry out the rename.
         to => to.map(|to| (to != from).then_some(to)),
     }
 }
@@ -102,8 +104,8 @@ impl MountWriter {
         self.mount_root = None;
     }
 
-    /// Returns a path to the mount that goes through a file descriptor. Once a dead mount is detached, the
-    /// ordinary path leads to the underlying folder, where no guarantees hold.
+    /// Returns a path to the mount that goes through a file descriptor. Once a dead mount is
+    /// detached, the ordinary path leads to the underlying folder, where no guarantees hold.
     fn root(&mut self) -> Option<PathBuf> {
         if self.mount_root.is_none() {
             let mount_root = File::open(&self.mount).ok()?;
@@ -169,7 +171,8 @@ impl MountWriter {
         }
     }
 
-    /// Writes `body`, sometimes with fsync, and closes the file. After that, the content is acknowledged.
+    /// Writes `body`, sometimes with fsync, and closes the file. After that, the content is
+    /// acknowledged.
     fn finish(&mut self, mut file: File, body: &[u8]) -> io::Result<()> {
         body.chunks(50 * RECORD_BYTES)
             .try_for_each(|block| file.write_all(block))?;
@@ -256,7 +259,8 @@ impl MountWriter {
         }
     }
 
-    /// Changes the permissions. Setting the same mode again would change the ctime on this device only.
+    /// Changes the permissions. Setting the same mode again would change the ctime on this device
+    /// only.
     fn set_mode(&mut self, path: &Path) -> io::Result<()> {
         let mode = 0o600 | self.random.below(64) as u32;
         if path.metadata()?.permissions().mode() & 0o7777 == mode {
@@ -278,8 +282,8 @@ impl MountWriter {
     }
 
     fn remove(&mut self, path: &Path) -> io::Result<()> {
-        // Only read a conflict copy if it is cached. If its content is not on this device, it has already
-        // been sent to the server.
+        // Only read a conflict copy if it is cached. If its content is not on this device, it has
+        // already been sent to the server.
         if is_conflict_copy(path) && is_cached(path) {
             let body = fs::read(path)?;
             return self.author.overwrite_copy(&body, || fs::remove_file(path));

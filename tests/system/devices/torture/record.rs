@@ -1,5 +1,5 @@
-//! Self-identifying contents: each record names its author, operation and position, and all its other bytes
-//! are derived from those.
+//! Self-identifying contents: each record names its author, operation and position, and all its
+//! other bytes are derived from those.
 
 use larder_testkit::Random;
 use std::collections::BTreeMap;
@@ -59,8 +59,8 @@ fn parse_header(bytes: &[u8]) -> Option<(Id, u64)> {
     ))
 }
 
-/// Returns the operations that wrote records in `body`, with the number of records from each. An all-zero
-/// record is a hole, left when the file was truncated before a write past its end.
+/// Returns the operations that wrote records in `body`, with the number of records from each. An
+/// all-zero record is a hole, left when the file was truncated before a write past its end.
 ///
 /// # Errors
 /// A description, if any byte differs from what was written.

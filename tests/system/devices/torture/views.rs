@@ -84,14 +84,14 @@ pub fn differences(
         .collect()
 }
 
-/// Everything that a server's drive stores: the tree as other devices must show it, and the records in each
-/// content.
+/// Everything that a server's drive stores: the tree as other devices must show it, and the records
+/// in each content.
 #[derive(Default)]
 pub struct StoredState {
     /// The tree.
     pub tree: BTreeMap<PathBuf, EntryState>,
-    /// For each operation, the maximum number of its records that any one version of a file contains, now or
-    /// in the history.
+    /// For each operation, the maximum number of its records that any one version of a file
+    /// contains, now or in the history.
     pub records: BTreeMap<Id, u64>,
     /// Descriptions of the files that contain bytes that no client wrote.
     pub corrupt: Vec<String>,
@@ -168,8 +168,8 @@ impl StoredState {
         }
     }
 
-    /// Reads a file's content and returns its hash. The first time that this content is seen, also checks its
-    /// records.
+    /// Reads a file's content and returns its hash. The first time that this content is seen, also
+    /// checks its records.
     fn check_content(
         &mut self,
         drive: &Arc<Drive>,
@@ -207,8 +207,8 @@ fn read_body(drive: &Arc<Drive>, node: &Node) -> larder_core::Result<Vec<u8>> {
     }
 }
 
-/// Returns true if the path contains the name of a conflict copy, of content that was kept beside a file, or
-/// of a recovery folder.
+/// Returns true if the path contains the name of a conflict copy, of content that was kept beside a
+/// file, or of a recovery folder.
 pub fn is_conflict_copy(path: &Path) -> bool {
     let is_marked = |name: &str| {
         name.contains("(conflict")

@@ -48,8 +48,8 @@ pub struct World {
     random: Random,
     /// Number of injected faults, by kind.
     pub faults: BTreeMap<&'static str, u64>,
-    /// True if the faults include restoring files on the server. Such a restore can conflict with a change on
-    /// a device.
+    /// True if the faults include restoring files on the server. Such a restore can conflict with a
+    /// change on a device.
     pub allow_restores: bool,
     /// Offset of the server's clock from the clocks of the devices, in seconds.
     pub offset_s: i64,
@@ -256,8 +256,8 @@ impl Device {
         self.env.mount_point()
     }
 
-    /// Runs a `larder` command with the device's mount point as its first argument. Returns true if it
-    /// succeeded.
+    /// Runs a `larder` command with the device's mount point as its first argument. Returns true if
+    /// it succeeded.
     fn larder(&self, arguments: &[&str]) -> bool {
         let mount = self.mount_point().display().to_string();
         let (first, rest) = arguments.split_first().expect("there is a command");

@@ -1,4 +1,5 @@
-//! Tests that changes which are blocked on a device's frozen server do not delay other requests to the mount.
+//! Tests that changes which are blocked on a device's frozen server do not delay other requests to
+//! the mount.
 
 use super::{freeze, spawn_blocked};
 use crate::support::eventually;
@@ -13,8 +14,8 @@ use std::thread::JoinHandle;
 
 /// Number of changes of each kind. It exceeds the number of request threads in a mount.
 const CHANGES_PER_KIND: usize = 12;
-/// How long changes wait for the server, in seconds. All of them start within this time, even on a busy
-/// machine.
+/// How long changes wait for the server, in seconds. All of them start within this time, even on a
+/// busy machine.
 const READER_DEADLINE_SECS: &str = "15";
 
 #[test]
@@ -109,8 +110,8 @@ fn blocked_creates_do_not_delay_a_listing() {
         )
         .ok();
     let listing = names(&mount);
-    // The kernel caches negative entries for these names, so it does not look them up again before creating
-    // them.
+    // The kernel caches negative entries for these names, so it does not look them up again before
+    // creating them.
     let files: Vec<_> = targets
         .iter()
         .map(|name| world.file(name).join("new"))

@@ -69,7 +69,8 @@ fn write_and_chown_clear_set_id_bits() {
     if !is_root() {
         return skip("only root can act as several users");
     }
-    // If the group execute bit is not set, root and members of the file's group keep the set-gid bit.
+    // If the group execute bit is not set, root and members of the file's group keep the set-gid
+    // bit.
     let nobody = 65_534;
     for (name, group, bits, after_write, after_chown) in [
         ("x", 0, 0o6777, 0o777, 0o777),
@@ -268,8 +269,8 @@ fn explicit_times_survive_the_last_close() {
     );
 }
 
-/// Returns true if the kernel asks FUSE file systems for birth times. This requires FUSE_STATX, which was
-/// added in Linux 6.6.
+/// Returns true if the kernel asks FUSE file systems for birth times. This requires FUSE_STATX,
+/// which was added in Linux 6.6.
 fn kernel_supports_birth_times() -> bool {
     let release = fs::read_to_string("/proc/sys/kernel/osrelease").expect("the version is read");
     release

@@ -272,8 +272,8 @@ fn a_replaced_open_file_stays_usable() {
     );
 }
 
-/// The environment variable that passes the path of the mapped file to the child process that the following
-/// test starts.
+/// The environment variable that passes the path of the mapped file to the child process that the
+/// following test starts.
 const MAPPED_PATH_VAR: &str = "LARDER_TEST_MAPPED";
 
 #[test]
@@ -288,8 +288,9 @@ fn shared_mappings_and_system_calls_see_the_same_bytes() {
     let Some(mount) = TestMount::new() else {
         return;
     };
-    // Run this in a separate process. A page fault holds the process's memory lock until the FUSE request is
-    // served, and a serving thread in the same process may need that lock to allocate memory.
+    // Run this in a separate process. A page fault holds the process's memory lock until the FUSE
+    // request is served, and a serving thread in the same process may need that lock to allocate
+    // memory.
     let test_name = "mounts::posix::files::shared_mappings_and_system_calls_see_the_same_bytes";
     let executable = std::env::current_exe().expect("the test binary has a path");
     let mut command = std::process::Command::new(executable);
@@ -317,7 +318,8 @@ fn map_and_call(path: &std::path::Path) {
     file.set_len(LEN as u64).expect("the file is extended");
     let prot = rustix::mm::ProtFlags::READ | rustix::mm::ProtFlags::WRITE;
     let flags = rustix::mm::MapFlags::SHARED;
-    // SAFETY: a new map of LEN bytes of a file with that length, used through one slice until it is unmapped.
+    // SAFETY: a new map of LEN bytes of a file with that length, used through one slice until it is
+    // unmapped.
     let address = unsafe { rustix::mm::mmap(std::ptr::null_mut(), LEN, prot, flags, &file, 0) }
         .expect("the file is mapped");
     // SAFETY: as above.
@@ -345,7 +347,8 @@ fn map_and_call(path: &std::path::Path) {
     map_and_append(&path.with_extension("log"));
 }
 
-/// Checks that a changed page is written back to its own offset, even if the handle was opened for appending.
+/// Checks that a changed page is written back to its own offset, even if the handle was opened for
+/// appending.
 fn map_and_append(path: &std::path::Path) {
     fs::write(path, "0123456789").expect("the file is written");
     let file = OpenOptions::new()

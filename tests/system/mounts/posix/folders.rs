@@ -1,4 +1,5 @@
-//! Tests listings: long ones, ones that change while they are read, and returning to an earlier position.
+//! Tests listings: long ones, ones that change while they are read, and returning to an earlier
+//! position.
 
 use crate::support::mount::TestMount;
 use larder_testkit::million::empty_file;
@@ -82,8 +83,8 @@ fn unchanged_entries_are_listed_once_during_changes() {
         seen.push(name);
         let at = seen.len();
         if at % 50 == 0 {
-            // Delete one name that was listed and one that was not, and create one on either side of the
-            // position.
+            // Delete one name that was listed and one that was not, and create one on either side
+            // of the position.
             let to_delete = [at / 3 * 2, NAMES - at / 3].map(|i| &names[i.min(NAMES - 1)]);
             to_delete
                 .iter()

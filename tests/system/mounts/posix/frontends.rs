@@ -157,8 +157,8 @@ fn readers_in_the_mount_see_only_whole_uploads() {
     let done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..2 {
-            // These readers keep the kernel's cached pages and size in use, and keep files open from one
-            // version to the next.
+            // These readers keep the kernel's cached pages and size in use, and keep files open
+            // from one version to the next.
             scope.spawn(|| {
                 while !done.load(Ordering::Acquire) {
                     let bytes = fs::read(mount.path("f")).expect("the file is read");

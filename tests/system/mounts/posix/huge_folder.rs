@@ -1,5 +1,5 @@
-//! Tests a folder with up to a million names: each is listed once and found quickly, while others are created
-//! and deleted.
+//! Tests a folder with up to a million names: each is listed once and found quickly, while others
+//! are created and deleted.
 
 use super::{errno, raw};
 use crate::support::mount::{TestMount, dav_actor};
@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 const MOUNT_TIMEOUT_SECS: u64 = 550;
 /// Number of names that are looked up, and number of changes during a listing.
 const SAMPLES: u64 = 500;
-/// Maximum average time of an operation on one name. Each takes tens of microseconds, regardless of the
-/// folder's size.
+/// Maximum average time of an operation on one name. Each takes tens of microseconds, regardless of
+/// the folder's size.
 const MAX_TIME_PER_OP: Duration = Duration::from_millis(2);
 
 fn name_count() -> u64 {
@@ -127,8 +127,8 @@ fn check_lookups(mount: &TestMount) {
     );
 }
 
-/// Deletes and creates names on both sides of the current position of a listing. Returns the numbers of the
-/// deleted names.
+/// Deletes and creates names on both sides of the current position of a listing. Returns the
+/// numbers of the deleted names.
 fn churn(mount: &TestMount, position: u64) -> [u64; 2] {
     let deleted = [position / 2, name_count() - 1 - position / 3];
     for number in deleted {

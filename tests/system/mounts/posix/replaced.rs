@@ -1,5 +1,5 @@
-//! Tests files that are replaced through another frontend while they are open in the mount: every handle
-//! keeps the content that it opened.
+//! Tests files that are replaced through another frontend while they are open in the mount: every
+//! handle keeps the content that it opened.
 
 use super::{errno, raw};
 use crate::support::mapping::Mapping;
@@ -19,8 +19,8 @@ use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::process::Command;
 
 const MIB: usize = 1 << 20;
-/// Number of copies that are made while a file is replaced repeatedly. In practice, about one copy in several
-/// hundred has coincided with a replacement.
+/// Number of copies that are made while a file is replaced repeatedly. In practice, about one copy
+/// in several hundred has coincided with a replacement.
 const COPIES: usize = 90;
 
 fn name(text: &str) -> Name {
@@ -36,8 +36,8 @@ fn version(number: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// Asserts that `file`, of which `read` bytes have been read so far, still has the content `expected`,
-/// whether it is accessed with read(2), pread(2) or mmap(2).
+/// Asserts that `file`, of which `read` bytes have been read so far, still has the content
+/// `expected`, whether it is accessed with read(2), pread(2) or mmap(2).
 #[track_caller]
 fn assert_rest_matches(file: &mut File, read: usize, mapping: &Mapping, expected: &[u8]) {
     assert_eq!(
@@ -362,7 +362,8 @@ fn writes_are_visible_to_all_handles_in_the_same_mount() {
     reader.read_to_end(&mut bytes).expect("the data is read");
     assert!(bytes == expected);
     drop(writer);
-    // A later change through another frontend creates a new version, which this handle does not see.
+    // A later change through another frontend creates a new version, which this handle does not
+    // see.
     mount.wait_until_closed("f");
     mount.upload("f", b"new");
     bytes.clear();
@@ -394,7 +395,8 @@ fn copies_of_a_constantly_replaced_file_are_never_torn() {
                 Command::new(program).args([&from, &to]).env("LC_ALL", "C"),
                 60,
             );
-            // GNU cp copies nothing if the inode changes between its stat(2) and open(2), as on a local disk.
+            // GNU cp copies nothing if the inode changes between its stat(2) and open(2), as on a
+            // local disk.
             let is_skipped = output.stderr.contains("replaced while being copied");
             assert!(output.code() == 0 || is_skipped, "{output}");
             !is_skipped

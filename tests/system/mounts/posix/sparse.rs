@@ -134,8 +134,8 @@ fn fallocate_extends_punches_and_zeroes() {
     assert_eq!(fs::metadata(&path).expect("the file exists").len(), MIB + 5);
 }
 
-/// The read must be complete even though it spans more fragments than the 1024 iovecs that the kernel accepts
-/// at once. Source: UIO_MAXIOV in include/uapi/linux/uio.h.
+/// The read must be complete even though it spans more fragments than the 1024 iovecs that the
+/// kernel accepts at once. Source: UIO_MAXIOV in include/uapi/linux/uio.h.
 #[test]
 fn read_spanning_thousands_of_fragments_is_complete() {
     let Some(mount) = TestMount::new() else {

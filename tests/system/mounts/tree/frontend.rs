@@ -30,8 +30,8 @@ pub trait Frontend: Sync {
     /// Returns the names in a folder, with the numbers of their nodes.
     fn names(&self, folder: &Self::Handle) -> BTreeMap<Name, u64>;
 
-    /// Runs `op`, looking up the nodes that it refers to in `handles`. Returns the number of the affected
-    /// node, if the call reports it.
+    /// Runs `op`, looking up the nodes that it refers to in `handles`. Returns the number of the
+    /// affected node, if the call reports it.
     fn call(
         &self,
         handles: &BTreeMap<u64, Self::Handle>,

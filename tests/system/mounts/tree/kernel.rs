@@ -69,14 +69,14 @@ fn make(folder: &OwnedFd, name: &[u8], inode: &Inode) -> Result<Option<u64>, Err
     Ok(None)
 }
 
-/// Creates a hard link through a descriptor. A path would not do: resolving it and creating the name are two
-/// separate steps.
+/// Creates a hard link through a descriptor. A path would not do: resolving it and creating the
+/// name are two separate steps.
 ///
-/// The kernel refuses to link a file if its own count of the file's names is zero. That count can be one too
-/// low, if one name is looked up while another is removed: the reply to the lookup already excludes the
-/// removed name, and fuse_entry_unlinked decrements the count once more. Measured: 1,744 of 20,000 links
-/// failed right after two such calls. So this function refreshes the count with fstat, and tries again. Other
-/// threads may lower the count again meanwhile.
+/// The kernel refuses to link a file if its own count of the file's names is zero. That count can
+/// be one too low, if one name is looked up while another is removed: the reply to the lookup
+/// already excludes the removed name, and fuse_entry_unlinked decrements the count once more.
+/// Measured: 1,744 of 20,000 links failed right after two such calls. So this function refreshes
+/// the count with fstat, and tries again. Other threads may lower the count again meanwhile.
 fn link(node: &OwnedFd, folder: BorrowedFd<'_>, name: &[u8]) -> Result<(), Errno> {
     let path = format!("/proc/self/fd/{}", node.as_raw_fd());
     let link = || fs::linkat(CWD, &path, folder, name, AtFlags::SYMLINK_FOLLOW);

@@ -9,15 +9,15 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::thread;
 
-/// Number of threads. It is more than a small machine has cores, so that some threads are also preempted in
-/// the middle of a call.
+/// Number of threads. It is more than a small machine has cores, so that some threads are also
+/// preempted in the middle of a call.
 pub const THREADS: usize = 3;
-/// Maximum number of calls by a thread in a round. Each further call multiplies the number of possible
-/// orders.
+/// Maximum number of calls by a thread in a round. Each further call multiplies the number of
+/// possible orders.
 const MAX_CALLS: usize = 6;
 const MAX_ROUNDS: usize = 12;
-/// Number of folders that the calls of a round use, and the names in each. There are few, so that calls
-/// collide.
+/// Number of folders that the calls of a round use, and the names in each. There are few, so that
+/// calls collide.
 const FOLDERS: usize = 5;
 const NAMES: [&str; 3] = ["a", "b", "c"];
 

@@ -6,8 +6,8 @@ use larder_core::{ErrorKind, Name, NodeKind};
 use larder_testkit::tree_model::{Inode, Model, Op};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-/// First placeholder number. Nodes created in a round use placeholders until their real numbers in the drive
-/// are known.
+/// First placeholder number. Nodes created in a round use placeholders until their real numbers in
+/// the drive are known.
 const FIRST_PLACEHOLDER: u64 = 1 << 63;
 
 /// A call that has returned.
@@ -26,7 +26,8 @@ pub struct Call {
 struct State {
     applied_calls: [usize; THREADS],
     tree: Model,
-    /// Maps the placeholders of new nodes to their real numbers in the drive, as far as those are known.
+    /// Maps the placeholders of new nodes to their real numbers in the drive, as far as those are
+    /// known.
     real_numbers: BTreeMap<u64, u64>,
 }
 
@@ -37,7 +38,8 @@ pub struct OrderSearch<'a> {
     after: &'a BTreeMap<u64, (NodeStat, BTreeMap<Name, u64>)>,
     /// Numbers that new nodes cannot have.
     used: &'a BTreeSet<u64>,
-    /// States that were already visited. Different orders of the same calls usually lead to the same state.
+    /// States that were already visited. Different orders of the same calls usually lead to the
+    /// same state.
     visited: HashSet<State>,
 }
 
@@ -57,10 +59,10 @@ impl<'a> OrderSearch<'a> {
         }
     }
 
-    /// Searches for a valid order. Returns the resulting tree, with placeholders replaced by the drive's real
-    /// node numbers, and the real numbers of the new nodes as far as they are known. If several orders are
-    /// valid, they all result in the same tree, because each must match the tree that was read after the
-    /// round.
+    /// Searches for a valid order. Returns the resulting tree, with placeholders replaced by the
+    /// drive's real node numbers, and the real numbers of the new nodes as far as they are known.
+    /// If several orders are valid, they all result in the same tree, because each must match the
+    /// tree that was read after the round.
     pub fn find(mut self) -> Option<(Model, BTreeSet<u64>)> {
         let start = State {
             applied_calls: [0; THREADS],
@@ -90,8 +92,8 @@ impl<'a> OrderSearch<'a> {
         self.calls[thread].get(state.applied_calls[thread])
     }
 
-    /// Applies the next call of `thread`. Returns `None` if another call must come first, or if the call's
-    /// actual result does not match the model.
+    /// Applies the next call of `thread`. Returns `None` if another call must come first, or if the
+    /// call's actual result does not match the model.
     fn step(&self, state: &State, thread: usize) -> Option<State> {
         let call = self.next(state, thread)?;
         let mut waiting = (0..THREADS).filter_map(|other| self.next(state, other));
@@ -154,8 +156,8 @@ impl<'a> OrderSearch<'a> {
     }
 }
 
-/// Returns the tree with placeholders replaced by the drive's real node numbers, and without nodes that have
-/// lost their last name.
+/// Returns the tree with placeholders replaced by the drive's real node numbers, and without nodes
+/// that have lost their last name.
 fn renumbered(state: &State) -> Model {
     let number = |node: &u64| state.real_numbers.get(node).copied().unwrap_or(*node);
     let is_reachable =

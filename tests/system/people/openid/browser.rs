@@ -82,8 +82,8 @@ impl Browser {
         response
     }
 
-    /// Starts a login, and authenticates at the provider. Returns the callback path that the browser is
-    /// redirected to.
+    /// Starts a login, and authenticates at the provider. Returns the callback path that the
+    /// browser is redirected to.
     #[track_caller]
     pub fn authorize(&mut self, provider: &Provider, to: &str) -> String {
         let provider_url = location(&self.open(&format!("/oidc/start?to={to}")));

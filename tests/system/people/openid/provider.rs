@@ -1,4 +1,5 @@
-//! A small fake OpenID provider. It asks for no password, and logs in whichever user the test has chosen.
+//! A small fake OpenID provider. It asks for no password, and logs in whichever user the test has
+//! chosen.
 
 use crate::support::process;
 use base64::Engine;
@@ -84,8 +85,8 @@ impl TokenKey {
         process::ok("openssl", &[&kind[..], &["-out", &path]].concat(), 60);
         let private = std::fs::read_to_string(file).expect("the key was written");
         let pair = KeyPair::from_pem(&private).expect("the key is made");
-        // The public key is a DER sequence of two integers, the modulus (257 bytes) and the exponent. Source:
-        // RFC 8017, appendix A.1.1.
+        // The public key is a DER sequence of two integers, the modulus (257 bytes) and the
+        // exponent. Source: RFC 8017, appendix A.1.1.
         let [n, e] =
             [9..265, 267..270].map(|part| URL_SAFE_NO_PAD.encode(&pair.public_key_raw()[part]));
         let public = json!({ "kty": "RSA", "alg": "RS256", "kid": "2", "n": n, "e": e });
@@ -244,11 +245,12 @@ impl State {
         )
     }
 
-    /// Redeems an authorization code. Returns `None` unless the code, the client credentials and the PKCE
-    /// verifier are valid.
+    /// Redeems an authorization code. Returns `None` unless the code, the client credentials and
+    /// the PKCE verifier are valid.
     fn redeem_code(&self, form: &HashMap<String, String>, authorization: &str) -> Option<Value> {
         let [id, secret] = CLIENT;
-        // The client id and secret are each percent-encoded before they are joined. Source: RFC 6749 § 2.3.1.
+        // The client id and secret are each percent-encoded before they are joined. Source:
+        // RFC 6749 § 2.3.1.
         let expected = format!("{id}:{}", secret.replace('&', "%26"));
         let is_known_client = authorization == format!("Basic {}", STANDARD.encode(expected));
         let PendingLogin { nonce, challenge } = self.pending.lock().remove(form.get("code")?)?;

@@ -1,6 +1,6 @@
-//! Tests changes to a published folder that are easy to miss: bursts that overflow the inotify queue, and
-//! edits to a file while it is being hashed. Also tests changes on the server while the owner is
-//! unresponsive.
+//! Tests changes to a published folder that are easy to miss: bursts that overflow the inotify
+//! queue, and edits to a file while it is being hashed. Also tests changes on the server while the
+//! owner is unresponsive.
 
 use super::{MOUNT_TIMEOUT_SECS, Sharing, VIDEO};
 use crate::support::process::{freeze, signal};
@@ -13,7 +13,8 @@ use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::time::{Duration, UNIX_EPOCH};
 
-/// The maximum length of the inotify event queue. The kernel drops any further events. Source: inotify(7).
+/// The maximum length of the inotify event queue. The kernel drops any further events. Source:
+/// inotify(7).
 const MAX_QUEUED_EVENTS_PATH: &str = "/proc/sys/fs/inotify/max_queued_events";
 /// Size of a video that takes tens of milliseconds to hash.
 const VIDEO_BYTES: usize = 64 << 20;
@@ -21,15 +22,18 @@ const VIDEO_BYTES: usize = 64 << 20;
 const EDIT: &[u8] = b"changed while it was read";
 /// Maximum number of attempts to stop the publisher while it reads the video.
 const ATTEMPTS: u64 = 20;
-/// How long the test tries to catch the publisher in the middle of a read before it checks whether the video
-/// has already been read. It cannot do both at once, because a stopped publisher does not respond.
+/// How long the test tries to catch the publisher in the middle of a read before it checks whether
+/// the video has already been read. It cannot do both at once, because a stopped publisher does not
+/// respond.
 const CATCH_WINDOW: Duration = Duration::from_secs(3);
-/// Number of published files that are changed concurrently. A server's mount has eight request threads.
+/// Number of published files that are changed concurrently. A server's mount has eight request
+/// threads.
 const NOTES: usize = 12;
 /// Number of ordinary files that are written on the server in the meantime.
 const OTHER_FILES: usize = 100;
 
-/// Returns true if a process has read part of the video, but not all of it. Source: proc_pid_fdinfo(5).
+/// Returns true if a process has read part of the video, but not all of it. Source:
+/// proc_pid_fdinfo(5).
 fn is_reading(id: i32) -> bool {
     let opened = fs::read_dir(format!("/proc/{id}/fd"))
         .into_iter()
@@ -51,8 +55,8 @@ fn is_reading(id: i32) -> bool {
     positions.any(|position| (1..VIDEO_BYTES).contains(&position))
 }
 
-/// Stops a process while it is reading the video. If it does not start reading within [`CATCH_WINDOW`],
-/// returns false and leaves it running.
+/// Stops a process while it is reading the video. If it does not start reading within
+/// [`CATCH_WINDOW`], returns false and leaves it running.
 fn stop_while_reading(id: i32) -> bool {
     within(CATCH_WINDOW, || {
         // The process runs for only a few milliseconds between two checks.
@@ -76,8 +80,8 @@ fn changes_are_published_after_an_inotify_overflow() {
 
     freeze(publisher.id());
     let temporary = sharing.folder.join("temporary");
-    // Overflow the queue. Each iteration causes three events: the file is created, closed after writing, and
-    // deleted.
+    // Overflow the queue. Each iteration causes three events: the file is created, closed after
+    // writing, and deleted.
     for _ in 0..=max_events / 2 {
         fs::write(&temporary, "")
             .and_then(|()| fs::remove_file(&temporary))

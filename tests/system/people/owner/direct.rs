@@ -1,5 +1,5 @@
-//! Tests that members on the owner's network fetch published files directly from the owner's machine. The
-//! server only tells them its address.
+//! Tests that members on the owner's network fetch published files directly from the owner's
+//! machine. The server only tells them its address.
 
 use crate::people::revoked::device_client;
 use crate::people::team::add_user;
@@ -15,8 +15,8 @@ use std::fs;
 const VIDEO_BYTES: usize = 32 << 20;
 /// Time limit of a command, in seconds.
 const TIMEOUT_SECS: u64 = 120;
-/// Number of download attempts, at least one of which must be direct. If the owner's machine stalls for 2 s,
-/// the rest of a download goes through the server.
+/// Number of download attempts, at least one of which must be direct. If the owner's machine stalls
+/// for 2 s, the rest of a download goes through the server.
 const ATTEMPTS: usize = 4;
 
 #[test]

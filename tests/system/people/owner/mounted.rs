@@ -1,5 +1,5 @@
-//! Tests the main use case for publishing: others mount the project, see a published folder with real data,
-//! and open individual files, while the owner's machine pauses, crashes and comes back.
+//! Tests the main use case for publishing: others mount the project, see a published folder with
+//! real data, and open individual files, while the owner's machine pauses, crashes and comes back.
 
 use super::{pause_around, stored_bytes};
 use crate::people::team::add_user;
@@ -30,8 +30,8 @@ const OTHER_FILES: usize = 20;
 const VIDEO_BYTES: usize = 32 << 20;
 /// The bytes that the member writes into the video.
 const EDIT: &[u8] = b"changed by a member";
-/// Time limit for reading all `OTHER_FILES` files on an idle machine. If each read had to wait for the owner,
-/// it would take more than twice as long.
+/// Time limit for reading all `OTHER_FILES` files on an idle machine. If each read had to wait for
+/// the owner, it would take more than twice as long.
 const OTHER_FILES_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Returns the names in a folder.
@@ -48,7 +48,8 @@ fn names(folder: &Path) -> Vec<String> {
         .collect()
 }
 
-/// A server, an owner behind a proxy, and a member with another account who has mounted the project.
+/// A server, an owner behind a proxy, and a member with another account who has mounted the
+/// project.
 struct World {
     server_env: TestEnv,
     server: Server,
@@ -75,7 +76,8 @@ impl World {
         let proxy = Proxy::start(server.address());
         let owner = TestEnv::new();
         owner.log_in(proxy.address());
-        // These tests count and stall the owner's traffic, so the member must not fetch from it directly.
+        // These tests count and stall the owner's traffic, so the member must not fetch from it
+        // directly.
         let member = TestEnv::new().with_mount(TIMEOUT_SECS).with_args(&[
             "--reader-deadline",
             deadline_secs,
@@ -240,8 +242,8 @@ fn mounted_read_survives_host_pauses_and_crashes() {
         world.allow(video.len() / 8);
         let _publisher = world.publish(&folder);
         world.wait_until_stalled();
-        // `wait_until_stalled` may have returned because of data from the killed publisher, so the new
-        // publisher may not accept commands yet.
+        // `wait_until_stalled` may have returned because of data from the killed publisher, so the
+        // new publisher may not accept commands yet.
         assert!(
             eventually(|| world.owner.run(&["pause", "--up"], 60).code() == 0),
             "the publisher does not pause"
@@ -364,8 +366,8 @@ fn read_times_out_if_the_owner_stays_offline() {
         "the owner may come back until the deadline"
     );
 
-    // Reads also time out during a scheduled upload pause. Use a second file, because the first arrives once
-    // the owner is back.
+    // Reads also time out during a scheduled upload pause. Use a second file, because the first
+    // arrives once the owner is back.
     let sound = world.file("sound");
     let _publisher = world.publish(&folder);
     assert!(
@@ -428,7 +430,8 @@ fn member_can_edit_a_video_while_its_owner_is_offline() {
         .find(|name| name.starts_with("Recovered"));
     assert_eq!(recovered, None);
 
-    // Once the owner is back, the server completes the changed file. The owner keeps the old version.
+    // Once the owner is back, the server completes the changed file. The owner keeps the old
+    // version.
     let publisher = world.publish(&folder);
     let is_complete = || world.video_meta()["residency"] == "available";
     assert!(

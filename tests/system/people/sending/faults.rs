@@ -1,5 +1,5 @@
-//! Tests that command-line transfers resume after every kind of interruption, and fail clearly if they
-//! cannot.
+//! Tests that command-line transfers resume after every kind of interruption, and fail clearly if
+//! they cannot.
 
 use super::{FILE_BYTES, TIMEOUT_S, World, last_event};
 use crate::support::disk::SmallDisk;
@@ -91,7 +91,8 @@ fn transfer_survives_dropped_connections_and_a_server_restart() {
 
 #[test]
 fn transfer_survives_a_suspend_at_each_end() {
-    // With the longer sleep of a scaled-up run, the server cancels the transfer because its sender has left.
+    // With the longer sleep of a scaled-up run, the server cancels the transfer because its sender
+    // has left.
     let sleep = Duration::from_secs(if is_scaled_up() { 200 } else { 1 });
     let world = World::new();
     world.create_file("film.mkv", 3 * FILE_BYTES);

@@ -1,5 +1,5 @@
-//! Tests that without the code, neither a third party nor the relay can read or modify a command-line
-//! transfer.
+//! Tests that without the code, neither a third party nor the relay can read or modify a
+//! command-line transfer.
 
 use super::{Sender, TIMEOUT_S, World, without_drive};
 use crate::support::http::{Client, TestResponse};
@@ -21,8 +21,8 @@ fn write_secret(world: &World) {
     .expect("it is written");
 }
 
-/// A room participant that knows only what the server knows: the proof that the sender presented to join the
-/// room, but not the code from which it is derived.
+/// A room participant that knows only what the server knows: the proof that the sender presented to
+/// join the room, but not the code from which it is derived.
 struct Relay {
     client: Client,
     room: String,

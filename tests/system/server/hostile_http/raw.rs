@@ -16,8 +16,8 @@ pub enum Disconnect {
     Never,
     /// After receiving a response.
     AfterResponse,
-    /// As soon as a response starts to arrive, or else after [`BRIEF_WAIT`], because an incomplete request
-    /// gets no response.
+    /// As soon as a response starts to arrive, or else after [`BRIEF_WAIT`], because an incomplete
+    /// request gets no response.
     Soon,
 }
 
@@ -57,8 +57,8 @@ pub fn valid_headers_for(address: SocketAddr) -> String {
     )
 }
 
-/// Sends `bytes` and reads responses until the server closes the connection, with a timeout of `timeout_secs`
-/// seconds.
+/// Sends `bytes` and reads responses until the server closes the connection, with a timeout of
+/// `timeout_secs` seconds.
 pub fn send_raw(
     address: SocketAddr,
     bytes: &[u8],
@@ -100,7 +100,8 @@ pub fn drain(stream: TcpStream, started: Instant, disconnect: Disconnect) -> Rep
             Err(e) if [ErrorKind::WouldBlock, ErrorKind::TimedOut].contains(&e.kind()) => {
                 break false;
             }
-            // The connection was closed or reset, or the data is not a response. Read whatever remains.
+            // The connection was closed or reset, or the data is not a response. Read whatever
+            // remains.
             Err(_) => {
                 break stream.read_to_end(&mut Vec::new()).is_ok_and(|_| true)
                     || was_reset(&mut stream);

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 /// Maximum time until a stalled client is disconnected, in seconds.
 const STALL_TIMEOUT_SECS: u64 = 240;
-/// Seconds after which a client that reads one byte per second must have been disconnected. This is twice the
-/// server's timeout.
+/// Seconds after which a client that reads one byte per second must have been disconnected. This is
+/// twice the server's timeout.
 const DRIP_SECS: u64 = 8;
 /// The number of downloads that one user may pause.
 const MAX_PAUSES_PER_USER: usize = 8;
@@ -121,7 +121,8 @@ fn paused_downloads_that_fit_in_the_send_buffer_keep_their_sockets() {
     );
 }
 
-/// Counts the server's sockets in the state `FIN_WAIT1`: those that are still open, and the orphaned ones.
+/// Counts the server's sockets in the state `FIN_WAIT1`: those that are still open, and the
+/// orphaned ones.
 fn half_closed_sockets(server: SocketAddr) -> [usize; 2] {
     let port = format!(":{:04X}", server.port());
     let mut counts = [0, 0];
@@ -154,7 +155,8 @@ fn assert_slow_sender_is_dropped(address: SocketAddr, request_start: &str, rest:
             started.elapsed() < Duration::from_secs(STALL_TIMEOUT_SECS),
             "a slow sender was not disconnected"
         );
-        // While the server is still waiting, this read times out after a second, which paces the loop.
+        // While the server is still waiting, this read times out after a second, which paces the
+        // loop.
         let open =
             matches!(stream.peek(&mut [0]), Err(e) if e.kind() == std::io::ErrorKind::WouldBlock);
         if !open || stream.write_all(&[*byte]).is_err() {

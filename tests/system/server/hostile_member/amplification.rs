@@ -1,5 +1,5 @@
-//! Amplification attacks: names, paths, properties and files for which a small request produces a huge
-//! response.
+//! Amplification attacks: names, paths, properties and files for which a small request produces a
+//! huge response.
 
 use super::target::Target;
 use crate::support::http::{Client, JSON, base64};
@@ -11,8 +11,8 @@ const DEPTH: u64 = 1500;
 /// Maximum size of a file.
 const MAX_FILE_BYTES: u64 = i64::MAX as u64;
 
-/// Returns the JSON of an outbox entry that creates a node in the folder `parent`. `extra_fields` holds
-/// further JSON fields of the node.
+/// Returns the JSON of an outbox entry that creates a node in the folder `parent`. `extra_fields`
+/// holds further JSON fields of the node.
 pub fn entry(id: u64, parent: u64, name: &str, extra_fields: &str) -> String {
     format!(
         r#"{{"op":"{id:032x}","steps":[{{"create":{{"at":{{"parent":"{parent}","name":"{name}"}},"node":{{
@@ -21,8 +21,9 @@ pub fn entry(id: u64, parent: u64, name: &str, extra_fields: &str) -> String {
     )
 }
 
-/// Creates nodes as one of the editor's devices. `entries` receives the first free node id and returns the
-/// outbox entries, which may refer to device-hosted content. Returns the number of entries applied.
+/// Creates nodes as one of the editor's devices. `entries` receives the first free node id and
+/// returns the outbox entries, which may refer to device-hosted content. Returns the number of
+/// entries applied.
 pub fn push_entries(target: &Target, entries: impl FnOnce(u64) -> Vec<String>) -> usize {
     let mut device = target.device(&mut target.editor()).0;
     let mut post = |path: &str, body: &str| {

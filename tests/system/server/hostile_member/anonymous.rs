@@ -36,9 +36,9 @@ fn connections_from_one_address_do_not_block_others() {
     });
 }
 
-/// Returns true if a client that connects after the attacker can write. Retries, because the client shares
-/// the attacker's address, and the server rejects connections from that address while it is still closing
-/// many others.
+/// Returns true if a client that connects after the attacker can write. Retries, because the client
+/// shares the attacker's address, and the server rejects connections from that address while it is
+/// still closing many others.
 fn is_eventually_served(target: &Target) -> bool {
     within(Duration::from_secs(20), || {
         let response = target.editor().send("PUT", "/dav/home/new", &[], b"new");
@@ -95,7 +95,8 @@ fn wrong_passwords_take_no_memory_and_block_no_user() {
                 });
             }
         });
-        // Adding a user clears the cache of verified passwords, so the viewer's password is checked again.
+        // Adding a user clears the cache of verified passwords, so the viewer's password is checked
+        // again.
         target.env.run(&["user", "add", "new"], 60).ok();
         assert_eq!(
             target

@@ -1,4 +1,5 @@
-//! Request body attacks: a member starts many large requests concurrently and completes none of them.
+//! Request body attacks: a member starts many large requests concurrently and completes none of
+//! them.
 
 use super::target::Target;
 use crate::support::http::{self, Client};

@@ -8,14 +8,15 @@ use std::time::{Duration, Instant};
 const NODES: usize = 5000;
 /// Number of copies that are requested at the same time.
 const COPIES: usize = 16;
-/// Maximum duration of the attack, much shorter than all copies take together. On a fast machine, the attack
-/// lasts only as long as one copy.
+/// Maximum duration of the attack, much shorter than all copies take together. On a fast machine,
+/// the attack lasts only as long as one copy.
 const MAX_ATTACK_DURATION: Duration = Duration::from_millis(100);
-/// Maximum number of attempts. If the machine stalls during an attack, all of its copies may complete.
+/// Maximum number of attempts. If the machine stalls during an attack, all of its copies may
+/// complete.
 const MAX_ATTEMPTS: usize = 5;
 
-/// Requests copies and disconnects after `duration`. Returns how many copies completed. The others must leave
-/// nothing behind.
+/// Requests copies and disconnects after `duration`. Returns how many copies completed. The others
+/// must leave nothing behind.
 fn count_completed_copies(target: &Target, attack: usize, duration: Duration) -> usize {
     let editor = target.editor();
     let path = |number: usize| format!("/dav/home/copy{attack}-{number}");

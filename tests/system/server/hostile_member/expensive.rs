@@ -1,5 +1,5 @@
-//! Attacks with small requests that are expensive to process: deep folders, symlink chains, many rules and
-//! many locks.
+//! Attacks with small requests that are expensive to process: deep folders, symlink chains, many
+//! rules and many locks.
 
 use super::amplification::{entry, push_entries};
 use super::locks::{EXCLUSIVE, lock};
@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 
 /// Number of nested folders.
 const DEPTH: usize = 1000;
-/// Number of rules for a device. This is the maximum that the cost limit allows for the pattern below.
+/// Number of rules for a device. This is the maximum that the cost limit allows for the pattern
+/// below.
 const RULES: usize = 95;
 /// Number of symlinks, each of which leads to the next.
 const LINKS: usize = 40;
@@ -21,7 +22,8 @@ const LOCKS: usize = 100;
 /// Maximum latency of one of these requests on an idle machine.
 const MAX_LATENCY: Duration = Duration::from_secs(1);
 
-/// Creates nested folders, all with the same name, as one of the editor's devices. Returns the deepest path.
+/// Creates nested folders, all with the same name, as one of the editor's devices. Returns the
+/// deepest path.
 fn deep_folder(target: &Target, name: &str) -> String {
     let folders = |first: u64| {
         let parents = std::iter::once(1).chain(first..);

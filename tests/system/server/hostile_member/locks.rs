@@ -24,8 +24,8 @@ pub fn lock(client: &mut Client, path: &str, body: &str, depth: &str) -> TestRes
         .expect("the server responds")
 }
 
-/// Repeatedly creates and deletes an empty folder. Returns the server's CPU time rather than wall time,
-/// because other processes can stall the disk for seconds.
+/// Repeatedly creates and deletes an empty folder. Returns the server's CPU time rather than wall
+/// time, because other processes can stall the disk for seconds.
 fn measure_write_cpu(target: &Target) -> Duration {
     let mut owner = target.owner();
     let before = target.cpu_time();

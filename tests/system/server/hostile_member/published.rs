@@ -1,4 +1,5 @@
-//! Attacks with published files, where the server has the manifest but some chunks exist only on a device.
+//! Attacks with published files, where the server has the manifest but some chunks exist only on a
+//! device.
 
 use super::amplification::{Manifest, create_file, extent, put_chunk};
 use super::target::Target;

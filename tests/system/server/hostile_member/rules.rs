@@ -1,4 +1,5 @@
-//! Selective sync attacks: a viewer gives a device rules that are as expensive to match as possible.
+//! Selective sync attacks: a viewer gives a device rules that are as expensive to match as
+//! possible.
 
 use super::target::Target;
 use crate::support::http::JSON;
@@ -6,7 +7,8 @@ use larder_testkit::load::assert_within;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-/// Number of rules for a device. This is the maximum that the cost limit allows for the pattern below.
+/// Number of rules for a device. This is the maximum that the cost limit allows for the pattern
+/// below.
 const RULES: usize = 88;
 /// Number of files in a folder, with names of 244 bytes.
 const FILES: usize = 1000;

@@ -1,4 +1,5 @@
-//! A server with members, and the checks that it must pass during and after an attack by one of them.
+//! A server with members, and the checks that it must pass during and after an attack by one of
+//! them.
 
 use crate::support::http::{Client, JSON, connect};
 use crate::support::process;
@@ -17,8 +18,8 @@ use std::time::{Duration, Instant};
 const MAX_RSS_GROWTH_KIB: u64 = 200 << 10;
 /// Maximum latency of a small PUT by the owner during an attack, on an idle machine.
 const MAX_OWNER_PUT_LATENCY: Duration = Duration::from_secs(1);
-/// CPU time budget after the attacker disconnects. It applies to each server thread, and the whole server
-/// gets this much per processor. The budget is scaled up on a slow machine.
+/// CPU time budget after the attacker disconnects. It applies to each server thread, and the whole
+/// server gets this much per processor. The budget is scaled up on a slow machine.
 const CPU_BUDGET_AFTER_ATTACK: Duration = Duration::from_secs(1);
 /// The server counts as idle if it uses less than a tenth of one processor in this time.
 const IDLE_WINDOW: Duration = Duration::from_millis(500);
@@ -75,8 +76,8 @@ impl Target {
         Client::new(self.server.address(), VIEWER.0, VIEWER.1)
     }
 
-    /// Registers a device through `user`, a password-authenticated client. Returns a client with the device's
-    /// token, and the device id.
+    /// Registers a device through `user`, a password-authenticated client. Returns a client with
+    /// the device's token, and the device id.
     pub fn device(&self, user: &mut Client) -> (Client, String) {
         let created = user
             .ok("POST", "/api/devices", &[JSON], br#"{"name":"laptop"}"#)
@@ -93,11 +94,11 @@ impl Target {
         )
     }
 
-    /// Sends a request on several connections at once, reads nothing for a while, and disconnects. `head` is
-    /// the request line without the HTTP version, followed by header lines.
+    /// Sends a request on several connections at once, reads nothing for a while, and disconnects.
+    /// `head` is the request line without the HTTP version, followed by header lines.
     ///
-    /// Returns the status of one response, so that the caller can check that the server did not simply reject
-    /// the attack.
+    /// Returns the status of one response, so that the caller can check that the server did not
+    /// simply reject the attack.
     pub fn send_and_abandon(&self, client: &Client, head: &str, body: &str) -> u16 {
         let open: Vec<_> = (0..CONCURRENT_REQUESTS)
             .map(|_| self.send_unread(client, head, body))
@@ -136,8 +137,8 @@ impl Target {
 
     /// Runs `attack` and panics unless the server withstands it.
     ///
-    /// The attack must drop its connections before it returns, because all server work after that point
-    /// counts as wasted.
+    /// The attack must drop its connections before it returns, because all server work after that
+    /// point counts as wasted.
     #[track_caller]
     pub fn attack<T>(&self, attack: impl FnOnce(&Target) -> T) -> T {
         let mut owner = self.owner();

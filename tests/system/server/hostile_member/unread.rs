@@ -1,5 +1,5 @@
-//! Attacks with responses that are never read and requests that are never completed. Neither may exhaust
-//! memory or connections.
+//! Attacks with responses that are never read and requests that are never completed. Neither may
+//! exhaust memory or connections.
 
 use super::target::Target;
 use crate::support::http::{self, Client};
@@ -45,8 +45,8 @@ fn head(line: &str, client: &Client) -> String {
     )
 }
 
-/// Holds the connections in `open` for a while. A new client must still be able to connect and get a
-/// response.
+/// Holds the connections in `open` for a while. A new client must still be able to connect and get
+/// a response.
 fn hold_connections(target: &Target, open: Vec<BufReader<TcpStream>>) {
     target.owner().ok("PUT", "/dav/home/new", &[], b"new");
     // Sleep for the duration of the attack. There is no event to wait for.
@@ -146,8 +146,8 @@ fn unread_rest_api_lists_take_no_memory() {
 fn unread_upload_part_lists_take_no_memory() {
     let target = Target::new();
     let mut editor = target.editor();
-    // The listing repeats the URL for each part as the client spelled it, so extra slashes inflate the
-    // response.
+    // The listing repeats the URL for each part as the client spelled it, so extra slashes inflate
+    // the response.
     let url = |slashes: usize| format!("/remote.php/dav/uploads/ed{}17", "/".repeat(slashes));
     let upload = url(1);
     editor.ok(

@@ -1,5 +1,5 @@
-//! Tests what each role may do with deleted files, versions and locks, using the requests of the Nextcloud
-//! Android and desktop clients.
+//! Tests what each role may do with deleted files, versions and locks, using the requests of the
+//! Nextcloud Android and desktop clients.
 
 use crate::support::http::{Client, JSON};
 use crate::support::server::{Server, TestEnv};
@@ -124,7 +124,8 @@ fn trashbin_permissions_match_the_rest_api() {
             [&mut ed, &mut vic, &mut eve].map(|user| user.request(method, "trashbin", file, &[]));
         assert_eq!(actual, statuses, "{method}");
     }
-    // An app password that a client obtains on its own cannot delete permanently, even for an owner.
+    // An app password that a client obtains on its own cannot delete permanently, even for an
+    // owner.
     let path = "/ocs/v2.php/core/getapppassword?format=json";
     let response = owner
         .client

@@ -1,5 +1,5 @@
-//! Tests search, streaming, automatic upload and share links with the requests that the Android and iOS apps
-//! send, as transcribed from their source code.
+//! Tests search, streaming, automatic upload and share links with the requests that the Android and
+//! iOS apps send, as transcribed from their source code.
 
 use crate::support::http::{Client, JSON, TestResponse};
 use crate::support::server::{Server, TestEnv};
@@ -300,8 +300,8 @@ fn phones_create_update_and_delete_share_links() {
         );
     }
 
-    // An app password that was obtained through a browser login must not be able to create a link, because
-    // the link would outlive the password.
+    // An app password that was obtained through a browser login must not be able to create a link,
+    // because the link would outlive the password.
     let token = client.ok("GET", "/ocs/v2.php/core/getapppassword", &[OCS], b"");
     let mut app_client = Client::new(
         server.address(),
@@ -527,7 +527,8 @@ fn photo_upload_without_storage_says_to_ask_an_admin() {
     }
 }
 
-/// Source: nextcloud/ios, `NCAutoUpload.swift`; nextcloud/NextcloudKit, `NextcloudKit+Upload.swift`.
+/// Source: nextcloud/ios, `NCAutoUpload.swift`; nextcloud/NextcloudKit,
+/// `NextcloudKit+Upload.swift`.
 #[test]
 fn ios_uploads_stay_private_after_joining_a_project_with_the_same_name() {
     let env = TestEnv::new();

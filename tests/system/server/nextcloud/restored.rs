@@ -1,5 +1,5 @@
-//! Tests restoring a server from an older copy of its data directory. Clients must notice that the server's
-//! files have changed, and must not delete local files that the copy lacks.
+//! Tests restoring a server from an older copy of its data directory. Clients must notice that the
+//! server's files have changed, and must not delete local files that the copy lacks.
 
 use super::{HOME, TIMEOUT_SECS, sync_command};
 use crate::support::disk::text;

@@ -2,8 +2,8 @@
 
 use super::with_helper_installed;
 
-/// Sets up a machine with the users `anna` and `larder` and a fake `systemctl`. The fake logs its arguments,
-/// and runs the script `stop` when told to stop a service.
+/// Sets up a machine with the users `anna` and `larder` and a fake `systemctl`. The fake logs its
+/// arguments, and runs the script `stop` when told to stop a service.
 const SETUP_SCRIPT: &str = r#"
     mkdir lib programs etc etc.work
     mount -t overlay overlay -o lowerdir=/etc,upperdir=etc,workdir=etc.work /etc

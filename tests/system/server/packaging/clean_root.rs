@@ -5,9 +5,9 @@ use crate::support::process::run;
 use std::path::PathBuf;
 use std::process::Command;
 
-/// Copies Debian's required packages, the packages in `$@` and all their dependencies into the current
-/// directory, along with their entries in the dpkg database. This takes a few seconds, whereas debootstrap
-/// takes a minute.
+/// Copies Debian's required packages, the packages in `$@` and all their dependencies into the
+/// current directory, along with their entries in the dpkg database. This takes a few seconds,
+/// whereas debootstrap takes a minute.
 const COPY_PACKAGES_SCRIPT: &str = r#"
     set -eu
     installed() { dpkg-query -W -f '${db:Status-Abbrev}${Package}\n' "$@" 2>/dev/null | sed -n 's/^ii *//p'; }
@@ -42,7 +42,8 @@ const CHROOT_SCRIPT: &str =
 pub struct CleanRoot(tempfile::TempDir);
 
 impl CleanRoot {
-    /// Creates a chroot about the size of a container image, with `packages` and their dependencies.
+    /// Creates a chroot about the size of a container image, with `packages` and their
+    /// dependencies.
     pub fn with_packages(packages: &[&str]) -> CleanRoot {
         let folder = tempfile::Builder::new()
             .prefix("larder-test-")

@@ -1,5 +1,5 @@
-//! Runs the last stage of the Dockerfile in a clean chroot, because a container engine may not be available.
-//! The image's real file system takes a large download, so `packaging/check` tests that.
+//! Runs the last stage of the Dockerfile in a clean chroot, because a container engine may not be
+//! available. The image's real file system takes a large download, so `packaging/check` tests that.
 
 use super::TIMEOUT_SECS;
 use super::clean_root::CleanRoot;

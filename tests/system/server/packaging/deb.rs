@@ -1,4 +1,5 @@
-//! Builds the Debian package, installs it in a clean chroot, checks the installed files, and purges it.
+//! Builds the Debian package, installs it in a clean chroot, checks the installed files, and purges
+//! it.
 
 use super::TIMEOUT_SECS;
 use super::clean_root::CleanRoot;
@@ -8,8 +9,8 @@ use crate::support::{is_root, missing_requirement, skip};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// Builds the package from the binary under test into `folder`. If this machine cannot build it or cannot use
-/// [`CleanRoot`], records the reason for skipping and returns `None`.
+/// Builds the package from the binary under test into `folder`. If this machine cannot build it or
+/// cannot use [`CleanRoot`], records the reason for skipping and returns `None`.
 pub fn package(folder: &Path) -> Option<PathBuf> {
     if !is_root() {
         skip("only root can install packages");

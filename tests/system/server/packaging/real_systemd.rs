@@ -1,5 +1,5 @@
-//! Follows docs/guide/nas.md in a container that boots real systemd. `host.sh` provides the disks and boots
-//! the container several times, and `guest.sh` has the steps for each boot.
+//! Follows docs/guide/nas.md in a container that boots real systemd. `host.sh` provides the disks
+//! and boots the container several times, and `guest.sh` has the steps for each boot.
 
 use super::clean_root::CleanRoot;
 use super::deb::package;

@@ -1,5 +1,5 @@
-//! Tests the service as installed by the package. Remote and local users work with each other's files through
-//! every frontend.
+//! Tests the service as installed by the package. Remote and local users work with each other's
+//! files through every frontend.
 
 use super::TIMEOUT_SECS;
 use super::clean_root::CleanRoot;
@@ -10,8 +10,9 @@ use std::process::Command;
 
 const SERVER_GUIDE: &str = include_str!("../../../../docs/guide/server.md");
 
-/// Installs the package and starts the service with the command line, user and restrictions from its unit.
-/// `eva`, `dora` and `vic` represent users on other machines, while `sam`, `tim` and `max` are local users.
+/// Installs the package and starts the service with the command line, user and restrictions from
+/// its unit. `eva`, `dora` and `vic` represent users on other machines, while `sam`, `tim` and
+/// `max` are local users.
 const SETUP_SCRIPT: &str = r#"
     set -eux
     refused() { if "$@"; then exit 1; fi; }

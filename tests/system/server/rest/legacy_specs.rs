@@ -1,8 +1,8 @@
 //! Tests compatibility with applications written against earlier API specifications.
 //!
-//! Requests are sent as those documents show them, and responses must have the documented fields with the
-//! same types. Only the URL, the credentials and the hashes differ. The hashes have to differ because the
-//! server would reject the made-up ones in the documents.
+//! Requests are sent as those documents show them, and responses must have the documented fields
+//! with the same types. Only the URL, the credentials and the hashes differ. The hashes have to
+//! differ because the server would reject the made-up ones in the documents.
 
 use crate::support::http::{Client, JSON, TestResponse};
 use crate::support::server::{Server, TestEnv};
@@ -87,7 +87,8 @@ fn post(client: &mut Client, path: &str, body: &[u8]) -> Value {
     client.ok("POST", path, &[JSON], body).json()
 }
 
-/// Sends a chunk as multipart form data, like `curl -F chunk_file=@chunk_000000.bin -F chunk_hash=…`.
+/// Sends a chunk as multipart form data, like
+/// `curl -F chunk_file=@chunk_000000.bin -F chunk_hash=…`.
 fn send_chunk(client: &mut Client, path: &str, chunk: &[u8]) -> TestResponse {
     let boundary = "--------------------------d74496d66958873e";
     let file = "Content-Disposition: form-data; name=\"chunk_file\"; filename=\"chunk_000000.bin\"\r\n\
@@ -153,7 +154,8 @@ fn documented_uploads_settings_and_schedules_work() {
     }
     client.ok("DELETE", &upload, &[], b"");
 
-    // The server knows the device under a different name. Unlike in the document, `schedule_id` is a string.
+    // The server knows the device under a different name. Unlike in the document, `schedule_id` is
+    // a string.
     let schedule = post(&mut client, "/api/sync/schedule/create", SCHEDULE_BODY);
     check_fields(
         &schedule,
@@ -220,8 +222,8 @@ fn documented_uploads_settings_and_schedules_work() {
     env.assert_no_panic();
 }
 
-/// Requests a download of the documented file, adding the fields in `extra_fields`. Returns the response and
-/// the URL path of the transfer.
+/// Requests a download of the documented file, adding the fields in `extra_fields`. Returns the
+/// response and the URL path of the transfer.
 fn request_download(client: &mut Client, extra_fields: &Value) -> (Value, String) {
     let mut body = json!({ "file_path": "/documents/report.pdf", "request_mode": "full" });
     let fields = body.as_object_mut().expect("there is an object");
@@ -298,8 +300,8 @@ fn documented_transfers_are_requested_reported_and_followed() {
         .json();
     assert_eq!(pending["items"][0]["id"], requested["download_id"]);
 
-    // The document uses a different file size. An in-progress transfer stays below 100 %, whatever byte count
-    // is reported.
+    // The document uses a different file size. An in-progress transfer stays below 100 %, whatever
+    // byte count is reported.
     let report =
         br#"{ "status": "in_progress", "bytes_transferred": 524288000, "completed_at": null }"#;
     owner.ok("PATCH", &transfer, &[JSON], report);

@@ -1,4 +1,5 @@
-//! Runs the clients in `examples/specs/` against a server, and a mounted device where they need one.
+//! Runs the clients in `examples/specs/` against a server, and a mounted device where they need
+//! one.
 
 use crate::support::http::{Client, JSON};
 use crate::support::process::{run, start};

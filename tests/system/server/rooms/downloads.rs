@@ -41,7 +41,8 @@ fn folder_downloads_as_a_zip_archive() {
 
     let full_archive = std::thread::scope(|scope| {
         scope.spawn(|| anna.serve_until_canceled(&content));
-        // Request the end first, as after a server restart. Its checksums depend on the preceding bytes.
+        // Request the end first, as after a server restart. Its checksums depend on the preceding
+        // bytes.
         let line = format!("GET {id}/content?as=zip");
         let ranges = ["2000000-", "0-40", "41-1999999"].map(|range| format!("bytes={range}"));
         let [end, first, middle] =
@@ -86,8 +87,8 @@ fn download_waits_for_an_offline_sender() {
     let fetched = ben.offer_to(&mut anna, 5);
     let mut download = start_download(&anna, &fetched);
 
-    // Simulate a sleeping machine, which goes silent without closing its connections. The server notices
-    // after 24 s and gives up after 144 s, so this is only done in a scaled-up run.
+    // Simulate a sleeping machine, which goes silent without closing its connections. The server
+    // notices after 24 s and gives up after 144 s, so this is only done in a scaled-up run.
     let is_long = is_scaled_up();
     let _silent = is_long.then_some(ben.socket);
     let mut progress = || {

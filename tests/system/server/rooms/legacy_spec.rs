@@ -1,6 +1,6 @@
-//! Tests the paths, messages, chunks and performance targets of the design document ("the plan") that older
-//! clients follow. The plan's transfer object, limits and errors are tested in `larder-rooms`, where tests
-//! control the clock.
+//! Tests the paths, messages, chunks and performance targets of the design document ("the plan")
+//! that older clients follow. The plan's transfer object, limits and errors are tested in
+//! `larder-rooms`, where tests control the clock.
 
 use super::participant::{PROOF, Participant, ROOM, open_room, text};
 use super::{room_with_two, test_bytes};
@@ -257,8 +257,8 @@ fn room_limits_are_configurable() {
     });
 }
 
-/// Sends a chunk given in the plan's format. The ids go in the path, the data in the body, and the checksum
-/// in a header.
+/// Sends a chunk given in the plan's format. The ids go in the path, the data in the body, and the
+/// checksum in a header.
 fn put(sender: &mut Participant, chunk: &Value) -> u16 {
     let line = format!(
         "PUT {}/chunks/{}",

@@ -259,7 +259,8 @@ fn wrong_codes_are_rate_limited_but_participants_are_not() {
     assert_eq!(statuses("198.18.0.1", "room%5f123", "a guess"), [400]);
     assert_eq!(statuses("198.18.0.2", "room_123", PROOF), [200]);
 
-    // Anonymous clients are limited to a burst of 600 requests and 60 per second. A participant is exempt.
+    // Anonymous clients are limited to a burst of 600 requests and 60 per second. A participant is
+    // exempt.
     let headers = [
         ("X-Forwarded-For", "198.18.0.3"),
         ("Larder-Room", &ben.token),

@@ -34,7 +34,8 @@ pub fn text(value: &Value, field: &str) -> String {
 }
 
 impl Participant {
-    /// Joins the room and opens a WebSocket. With an earlier `token`, rejoins as the same participant.
+    /// Joins the room and opens a WebSocket. With an earlier `token`, rejoins as the same
+    /// participant.
     #[track_caller]
     pub fn join(mut client: Client, token: &str) -> Participant {
         let join = json!({ "proof": PROOF }).to_string();
@@ -129,7 +130,8 @@ impl Participant {
         }
     }
 
-    /// Serves one request. Returns true if the server accepted the part and it was the last part of `file`.
+    /// Serves one request. Returns true if the server accepted the part and it was the last part of
+    /// `file`.
     #[track_caller]
     fn send_part(&mut self, request: &Value, file: &[u8]) -> bool {
         let [first, chunks] =
@@ -143,8 +145,8 @@ impl Participant {
         end == file.len() && status == 204
     }
 
-    /// Has `receiver` download the transfer `id` with these headers, while this participant serves the parts
-    /// of `file`. Returns the receiver's response.
+    /// Has `receiver` download the transfer `id` with these headers, while this participant serves
+    /// the parts of `file`. Returns the receiver's response.
     #[track_caller]
     pub fn relay(
         &mut self,

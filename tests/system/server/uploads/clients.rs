@@ -1,5 +1,5 @@
-//! Tests uploads from other clients: the example scripts and tus client libraries. Each client is killed
-//! partway through and then run again.
+//! Tests uploads from other clients: the example scripts and tus client libraries. Each client is
+//! killed partway through and then run again.
 
 use super::{TIMEOUT_S, World, assert_stored_once};
 use crate::support::upload::CHUNK_BYTES;
@@ -74,8 +74,8 @@ fn curl_example_resumes_after_a_lost_connection() {
     world.finish();
 }
 
-/// Builds a command that uploads to the file `name` using tus. The client remembers unfinished uploads
-/// between runs.
+/// Builds a command that uploads to the file `name` using tus. The client remembers unfinished
+/// uploads between runs.
 fn tus_command(world: &World, interpreter: &str, script: &str, name: &str) -> Command {
     let mut command = command(
         world,

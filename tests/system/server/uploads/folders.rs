@@ -78,7 +78,8 @@ fn copying_many_files_takes_few_requests_and_flushes() {
         ("home/tree".to_owned(), path("back")),
     ] {
         copy(&from, &to);
-        // The content has 4 MB. Each uploaded file is committed again, which takes about 1 KB of JSON.
+        // The content has 4 MB. Each uploaded file is committed again, which takes about 1 KB of
+        // JSON.
         let max_bytes = if to == "home" { 1_500_000 } else { 400_000 };
         assert!(
             copy(&from, &to) < max_bytes,

@@ -45,7 +45,8 @@ impl LoopDisk {
         );
     }
 
-    /// Mounts a copy of the image, because another mount namespace may keep the old file system alive.
+    /// Mounts a copy of the image, because another mount namespace may keep the old file system
+    /// alive.
     fn restart(&self) {
         let copy = self.image.with_extension("copy");
         process::ok("umount", &["-l", text(&self.dir)], TIMEOUT_S);
@@ -54,7 +55,8 @@ impl LoopDisk {
         self.mount();
     }
 
-    /// Simulates the worst power cut for a move: every deletion persists, but no unsynced content does.
+    /// Simulates the worst power cut for a move: every deletion persists, but no unsynced content
+    /// does.
     fn cut_power(&self) {
         let dir = File::open(&self.dir).expect("the folder opens");
         // SAFETY: the descriptor is open, and the call only reads one integer.

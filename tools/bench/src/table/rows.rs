@@ -1,7 +1,8 @@
-//! Defines the rows of the report and their targets. A value recorded under an id that has no row here is
-//! left out of the Markdown report.
+//! Defines the rows of the report and their targets. A value recorded under an id that has no row
+//! here is left out of the Markdown report.
 
-/// A performance target for a row. Factors are relative to the result of a peer, meaning another contender.
+/// A performance target for a row. Factors are relative to the result of a peer, meaning another
+/// contender.
 #[derive(Debug, Clone, Copy)]
 pub enum Goal {
     /// At least this multiple of the fastest peer.

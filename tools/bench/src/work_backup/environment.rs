@@ -13,8 +13,8 @@ use crate::machine::{detach_mounts, free_port};
 use crate::mounting::Mounted;
 use crate::options::Options;
 
-/// A new bucket and a scratch folder, both removed on drop. Each server has a name and a subfolder of that
-/// name.
+/// A new bucket and a scratch folder, both removed on drop. Each server has a name and a subfolder
+/// of that name.
 pub struct Environment<'a> {
     /// The command-line options.
     pub options: &'a Options,

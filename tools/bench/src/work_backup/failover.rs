@@ -1,5 +1,5 @@
-//! Benchmarks a drive whose WAL tail is in PostgreSQL with a synchronous standby. Measures write performance
-//! and how long clients wait during a failover.
+//! Benchmarks a drive whose WAL tail is in PostgreSQL with a synchronous standby. Measures write
+//! performance and how long clients wait during a failover.
 
 use std::fs;
 use std::io;
@@ -17,15 +17,15 @@ use crate::work_webdav::verify_download;
 
 /// Timeout for a standby to start or to take over.
 const TIMEOUT: Duration = Duration::from_secs(120);
-/// Time that a new standby gets to catch up with the backup before the primary stops. This is a fixed delay,
-/// because nothing signals that the standby has caught up.
+/// Time that a new standby gets to catch up with the backup before the primary stops. This is a
+/// fixed delay, because nothing signals that the standby has caught up.
 const CATCH_UP_DELAY: Duration = Duration::from_secs(3);
 
 /// Starts a database and its standby. Returns both, and the flags for a server that uses them.
 fn start_databases(env: &Environment) -> io::Result<([Postgres; 2], Vec<String>)> {
     let mut primary = Postgres::start().ok_or(io::Error::other("PostgreSQL is not installed"))?;
-    // The test kit overrides `fsync` and `shared_buffers`, because tests do not need durability or a large
-    // cache. Restore the defaults.
+    // The test kit overrides `fsync` and `shared_buffers`, because tests do not need durability or
+    // a large cache. Restore the defaults.
     primary.sql("ALTER SYSTEM RESET fsync");
     primary.sql("ALTER SYSTEM RESET shared_buffers");
     primary.restart();
@@ -60,8 +60,8 @@ pub fn writes(env: &Environment, table: &mut Table) -> io::Result<()> {
     Ok(())
 }
 
-/// Compares a large upload with the time that it takes to reach the bucket without a database. In both cases,
-/// the file would then survive the loss of the server.
+/// Compares a large upload with the time that it takes to reach the bucket without a database. In
+/// both cases, the file would then survive the loss of the server.
 pub fn large_upload(env: &Environment, table: &mut Table) -> io::Result<()> {
     let (_databases, flags) = start_databases(env)?;
     let mut backup_flags = env.backup_flags();
@@ -97,8 +97,8 @@ pub fn large_upload(env: &Environment, table: &mut Table) -> io::Result<()> {
     Ok(())
 }
 
-/// Measures the longest stall that a writing client sees during a failover. The primary gets SIGTERM in each
-/// round, and SIGKILL in one extra round.
+/// Measures the longest stall that a writing client sees during a failover. The primary gets
+/// SIGTERM in each round, and SIGKILL in one extra round.
 pub fn failovers(env: &Environment, table: &mut Table) -> io::Result<()> {
     let (_databases, flags) = start_databases(env)?;
     let mut primary = env.start("0", &flags)?;

@@ -1,5 +1,5 @@
-//! Fills a drive that is many times larger than its disk, then browses, searches, streams, scrubs and
-//! compacts it. The disk is a loop device, so this requires root. Every byte read is verified.
+//! Fills a drive that is many times larger than its disk, then browses, searches, streams, scrubs
+//! and compacts it. The disk is a loop device, so this requires root. Every byte read is verified.
 
 use std::fs::File;
 use std::io;

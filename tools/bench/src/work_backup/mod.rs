@@ -1,6 +1,6 @@
 //! Benchmarks a drive with its backup in Garage (an S3-compatible object store) and its WAL tail in
-//! PostgreSQL. Both backends run on this machine, so they compete with the server under test for CPU and
-//! disk.
+//! PostgreSQL. Both backends run on this machine, so they compete with the server under test for
+//! CPU and disk.
 
 mod environment;
 mod failover;
@@ -154,8 +154,8 @@ fn small_files(server: &Server) -> io::Result<f64> {
     Ok(files.into_inner() as f64 / seconds)
 }
 
-/// Runs `work` on another thread and calls `probe` repeatedly until `work` finishes. Returns the result of
-/// `work` and the duration of each probe in milliseconds.
+/// Runs `work` on another thread and calls `probe` repeatedly until `work` finishes. Returns the
+/// result of `work` and the duration of each probe in milliseconds.
 fn run_with_probe<T: Send>(
     work: impl FnOnce() -> io::Result<T> + Send,
     mut probe: impl FnMut() -> io::Result<()>,

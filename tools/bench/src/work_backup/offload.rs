@@ -1,4 +1,5 @@
-//! Measures offloading and reads of offloaded files, compared with other clients of the same bucket.
+//! Measures offloading and reads of offloaded files, compared with other clients of the same
+//! bucket.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -19,7 +20,8 @@ use crate::work_webdav::{SMALL_BYTES, verify_download};
 
 /// Number of files of each kind used to measure latency.
 const FILES: usize = 21;
-/// The name and file size of each kind. Larder fetches the first MiB of a file before it sends any data.
+/// The name and file size of each kind. Larder fetches the first MiB of a file before it sends any
+/// data.
 const KINDS: [(&str, u64); 2] = [("file", 2 * MIB), ("chunk", 128 << 10)];
 /// Padding written after the test files, because the last segment is never offloaded.
 const SEGMENT_BYTES: u64 = 256 * MIB;
@@ -107,8 +109,8 @@ fn offload(
         || http.get("/small", &mut |_| Ok(())).map(drop),
     )?;
     let offloaded = before.saturating_sub(occupied_bytes(env)?);
-    // Expect only 90% of the bytes to be freed, because one block per chunk stays on disk for the chunk's
-    // header.
+    // Expect only 90% of the bytes to be freed, because one block per chunk stays on disk for the
+    // chunk's header.
     if offloaded < min_bytes / 10 * 9 {
         return Err(io::Error::other(format!(
             "only {offloaded} bytes were offloaded: reads would not be cold"
@@ -182,7 +184,8 @@ fn rclone_reads(env: &Environment, name: &str, length: u64, table: &mut Table) -
 
 /// Measures a single writer that creates small files in a mount and calls `fsync` on each.
 pub fn mounted_writes(env: &Environment, table: &mut Table) -> io::Result<()> {
-    // Do not interleave the contenders, because rclone keeps uploading long after the writes finish.
+    // Do not interleave the contenders, because rclone keeps uploading long after the writes
+    // finish.
     for is_ours in [true, false] {
         let mount = if is_ours {
             env.mount_larder("drive")?

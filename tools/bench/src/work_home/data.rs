@@ -16,7 +16,8 @@ const TREE_BYTES: f64 = 14e6;
 const EXTENSIONS: [&str; 10] = [
     "c", "h", "py", "md", "txt", "json", "sh", "html", "css", "yml",
 ];
-/// The number of distinct words in a text, chosen so that the server stores the tree in 45 % of its size.
+/// The number of distinct words in a text, chosen so that the server stores the tree in 45 % of its
+/// size.
 const WORDS: usize = 400;
 
 /// Generates text that compresses like source code.
@@ -69,8 +70,9 @@ fn make_folders(root: &Path, count: usize, random: &mut Random) -> io::Result<Ve
     Ok(folders)
 }
 
-/// A source tree with log-normal file sizes, in which a few folders have many files and none is empty. The
-/// paths of 1 % of the files are written next to `root`, so that picking them lists nothing in a mount.
+/// A source tree with log-normal file sizes, in which a few folders have many files and none is
+/// empty. The paths of 1 % of the files are written next to `root`, so that picking them lists
+/// nothing in a mount.
 pub fn tree(_: &Options, root: &Path) -> io::Result<()> {
     let mut random = Random::new(2);
     let mut text = Text::new();
@@ -164,7 +166,8 @@ pub fn log(_: &Options, root: &Path) -> io::Result<()> {
     fs::write(root.join("log"), text)
 }
 
-/// A C program of 40 sources, each of which includes 8 of 400 headers. About half of the headers are unused.
+/// A C program of 40 sources, each of which includes 8 of 400 headers. About half of the headers
+/// are unused.
 pub fn program(_: &Options, root: &Path) -> io::Result<()> {
     let mut random = Random::new(5);
     let mut text = Text::new();
@@ -194,7 +197,8 @@ pub fn program(_: &Options, root: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Five albums of 12 MP3 files of 4 MB. The title is in a tag at the start, and the artist in one at the end.
+/// Five albums of 12 MP3 files of 4 MB. The title is in a tag at the start, and the artist in one
+/// at the end.
 pub fn music(_: &Options, root: &Path) -> io::Result<()> {
     /// The length of a frame at 128 kbit/s and 44.1 kHz.
     const FRAME_BYTES: usize = 417;

@@ -1,7 +1,7 @@
 //! Benchmarks a cold device on an emulated home connection, beside `rclone mount` and sshfs.
 //!
-//! Every data set gets its own server, and every measurement gets a new client and its own link. The link
-//! determines the results, so there is only one round.
+//! Every data set gets its own server, and every measurement gets a new client and its own link.
+//! The link determines the results, so there is only one round.
 
 mod data;
 mod report;
@@ -32,7 +32,8 @@ use workloads::{FUNCTIONS, Generator, Kind, Target, Workload};
 const RTT: Duration = Duration::from_millis(50);
 const DOWN_BYTES_PER_S: f64 = 50e6 / 8.0;
 const UP_BYTES_PER_S: f64 = 10e6 / 8.0;
-/// No contender is cut off before this multiple of the limit, which is the most that any target allows.
+/// No contender is cut off before this multiple of the limit, which is the most that any target
+/// allows.
 const MIN_CUTOFF_LIMITS: f64 = 3.0;
 /// A client's background work counts as finished once its link has been idle for this long.
 const QUIET_TIME: Duration = Duration::from_millis(500);
@@ -124,7 +125,8 @@ impl<'a> DataSet<'a> {
             .map_err(io::Error::other)
     }
 
-    /// Returns the uncompressed content that a device has received. Its cache would not show unread guesses.
+    /// Returns the uncompressed content that a device has received. Its cache would not show unread
+    /// guesses.
     fn fetched_bytes(&self, dir: &Path) -> io::Result<u64> {
         let mut stats = command(&self.options.larder, dir);
         let metrics = output(
@@ -138,7 +140,8 @@ impl<'a> DataSet<'a> {
         value.unwrap_or_default().parse().map_err(io::Error::other)
     }
 
-    /// Runs a script in `folder` as the client whose folder is `dir`. [`printed_lines`] returns its output.
+    /// Runs a script in `folder` as the client whose folder is `dir`. [`printed_lines`] returns its
+    /// output.
     ///
     /// # Errors
     /// `TimedOut` if the script was killed after `timeout`; another kind if it failed.
@@ -185,7 +188,8 @@ impl<'a> DataSet<'a> {
     }
 }
 
-/// Returns the output of a client's last script. It is sorted, because file systems list in different orders.
+/// Returns the output of a client's last script. It is sorted, because file systems list in
+/// different orders.
 fn printed_lines(dir: &Path) -> io::Result<Vec<String>> {
     let mut lines: Vec<String> = fs::read_to_string(dir.join("stdout"))?
         .lines()
@@ -377,8 +381,9 @@ impl Trial<'_> {
         })
     }
 
-    /// Mounts the server on the client `name`. Unless the listing is being measured, waits until Larder has
-    /// listed the project in the background. Walking the mount instead would warm the kernel's caches.
+    /// Mounts the server on the client `name`. Unless the listing is being measured, waits until
+    /// Larder has listed the project in the background. Walking the mount instead would warm the
+    /// kernel's caches.
     fn mount(&self, contender: &str, name: &str, link: &SlowLink) -> io::Result<Mounted> {
         let Trial { data, work, .. } = *self;
         let dir = data.options.scratch.join(name);

@@ -1,4 +1,5 @@
-//! Runs sshfs against OpenSSH's SFTP server over plain TCP. The other contenders do not encrypt either.
+//! Runs sshfs against OpenSSH's SFTP server over plain TCP. The other contenders do not encrypt
+//! either.
 
 use std::fs;
 use std::io;
@@ -33,7 +34,8 @@ pub fn serve(options: &Options, folder: &Path) -> io::Result<u16> {
     Ok(port)
 }
 
-/// Mounts the folder that is served on `port` at `dir/mount`. Returns `None` if sshfs is not installed.
+/// Mounts the folder that is served on `port` at `dir/mount`. Returns `None` if sshfs is not
+/// installed.
 pub fn mount(options: &Options, dir: &Path, port: u16) -> io::Result<Option<Mounted>> {
     let Some(sshfs) = find_executable("sshfs", &options.tools) else {
         return Ok(None);

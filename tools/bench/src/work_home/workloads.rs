@@ -1,7 +1,8 @@
 //! Defines the workloads and their targets.
 //!
-//! Workloads are bash scripts that run in the data set's folder. They can use `$SOURCE` (the original data
-//! set), `$OUT` (an empty local folder), `$LARDER` and `$TOOLS`. On the server, the data set is `home/data`.
+//! Workloads are bash scripts that run in the data set's folder. They can use `$SOURCE` (the
+//! original data set), `$OUT` (an empty local folder), `$LARDER` and `$TOOLS`. On the server, the
+//! data set is `home/data`.
 
 use std::io;
 use std::path::Path;
@@ -12,7 +13,8 @@ use crate::options::Options;
 /// Where a script runs, and when its time ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// In the mount of each contender. The script must print the same lines as in the original folder.
+    /// In the mount of each contender. The script must print the same lines as in the original
+    /// folder.
     Read,
     /// Like `Read`, but mounting is measured too.
     FirstListing,
@@ -49,7 +51,8 @@ pub struct Workload {
     pub label: &'static str,
     /// Where the script runs.
     pub kind: Kind,
-    /// The timed script. If it prints lines at a steady pace, a run that is cut off is extrapolated.
+    /// The timed script. If it prints lines at a steady pace, a run that is cut off is
+    /// extrapolated.
     pub script: &'static str,
     /// A script that prints the number of bytes that the workload needs.
     pub needs: &'static str,

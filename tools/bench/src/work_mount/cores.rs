@@ -1,5 +1,6 @@
-//! Measures how much small operations in a local mount depend on scheduling. Every request wakes the mount
-//! and then its caller, which is slow if their cores are idle, and fast if they share a core.
+//! Measures how much small operations in a local mount depend on scheduling. Every request wakes
+//! the mount and then its caller, which is slow if their cores are idle, and fast if they share a
+//! core.
 
 use std::fs;
 use std::io;
@@ -90,7 +91,8 @@ fn measure(
     Ok(mounted)
 }
 
-/// Restricts the calling thread, and the processes that it starts, to the core that it is running on.
+/// Restricts the calling thread, and the processes that it starts, to the core that it is running
+/// on.
 fn pin_to_current_core() -> io::Result<()> {
     // SAFETY: all zeros is an empty set, and the set outlives the calls.
     let status = unsafe {
@@ -105,7 +107,8 @@ fn pin_to_current_core() -> io::Result<()> {
     }
 }
 
-/// Returns the CPU time of a process. The 10 ms ticks in `/proc` are too coarse for an idle process.
+/// Returns the CPU time of a process. The 10 ms ticks in `/proc` are too coarse for an idle
+/// process.
 fn cpu_ms(pid: u32) -> io::Result<f64> {
     let mut clock = 0;
     let mut time = libc::timespec {

@@ -1,5 +1,5 @@
-//! Benchmarks published files, whose content stays on the host device. The server, the host device and the
-//! reader all run on this machine and share its CPU cores.
+//! Benchmarks published files, whose content stays on the host device. The server, the host device
+//! and the reader all run on this machine and share its CPU cores.
 
 use std::fs::{self, File};
 use std::io;
@@ -31,7 +31,8 @@ struct HostDevice {
 }
 
 impl HostDevice {
-    /// Logs in on `port`. `name` is used for both the device's folder and the folder in the project.
+    /// Logs in on `port`. `name` is used for both the device's folder and the folder in the
+    /// project.
     fn new(options: &Options, name: &str, port: u16) -> io::Result<HostDevice> {
         let device = LoggedInDevice::start(options, name, port)?;
         fs::create_dir_all(device.dir.join("files"))?;
@@ -60,7 +61,8 @@ impl HostDevice {
         Process::start(command, &self.device.dir.join("log"))
     }
 
-    /// Waits until the whole folder has been scanned for changes. Returns the seconds since `start`.
+    /// Waits until the whole folder has been scanned for changes. Returns the seconds since
+    /// `start`.
     fn wait_for_scan(&self, options: &Options, start: Instant) -> io::Result<f64> {
         while start.elapsed() < PUBLISH_TIMEOUT {
             let mut status = self.device.command(options);
@@ -77,8 +79,8 @@ impl HostDevice {
     }
 }
 
-/// Publishes a new file of `--size` bytes through `port` and waits until the server lists it. Returns the
-/// process and the file's path in the project.
+/// Publishes a new file of `--size` bytes through `port` and waits until the server lists it.
+/// Returns the process and the file's path in the project.
 fn publish_file(
     options: &Options,
     server: &Server,
@@ -106,8 +108,8 @@ fn publish_file(
     }
 }
 
-/// Measures cold reads of a server-stored file and a device-hosted file, then the time to first byte of a
-/// device-hosted file over a high-latency link.
+/// Measures cold reads of a server-stored file and a device-hosted file, then the time to first
+/// byte of a device-hosted file over a high-latency link.
 pub fn read(options: &Options, server: &Server, table: &mut Table, round: usize) -> io::Result<()> {
     let stored = format!("stored-{round}");
     put(server, &format!("/{stored}"), options.size_bytes)?;
@@ -144,8 +146,8 @@ pub fn read(options: &Options, server: &Server, table: &mut Table, round: usize)
     Ok(())
 }
 
-/// Publishes many small files, then restarts `larder publish` once the server lists all of them. Runs only in
-/// the first round, because it takes minutes.
+/// Publishes many small files, then restarts `larder publish` once the server lists all of them.
+/// Runs only in the first round, because it takes minutes.
 pub fn start(
     options: &Options,
     server: &Server,

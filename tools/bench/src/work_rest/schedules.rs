@@ -1,5 +1,6 @@
-//! Measures how quickly a device can claim its next scheduled sync run when a large number of schedules are
-//! due. Runs are never completed, so each request claims a run from a different schedule.
+//! Measures how quickly a device can claim its next scheduled sync run when a large number of
+//! schedules are due. Runs are never completed, so each request claims a run from a different
+//! schedule.
 
 use std::io;
 use std::sync::Mutex;
@@ -86,7 +87,7 @@ fn time_claim(server: &Server, device: &str) -> io::Result<f64> {
     let requested_at = Instant::now();
     let claimed = http.post_json("/api/devices/current/runs", "")?;
     let took_ms = requested_at.elapsed().as_secs_f64() * 1000.0;
-    // If no run is available, the response is `{"run":null,…}`, which has no lease and is reported as an
-    // error.
+    // If no run is available, the response is `{"run":null,…}`, which has no lease and is reported
+    // as an error.
     field(&claimed, "lease").map(|_| took_ms)
 }

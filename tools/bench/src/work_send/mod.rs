@@ -1,5 +1,5 @@
-//! Benchmarks `larder send` against croc and magic-wormhole, each through a relay on loopback. Only the
-//! receiving command is timed, and the received file is verified afterward.
+//! Benchmarks `larder send` against croc and magic-wormhole, each through a relay on loopback. Only
+//! the receiving command is timed, and the received file is verified afterward.
 
 use std::fs;
 use std::io;
@@ -26,8 +26,8 @@ struct TransferTool {
     /// The sender's and the receiver's arguments. The file name or the code is appended.
     send: Vec<String>,
     receive: Vec<String>,
-    /// Extracts the code or link that the receiver needs from the sender's output. Returns `None` until the
-    /// sender has printed it.
+    /// Extracts the code or link that the receiver needs from the sender's output. Returns `None`
+    /// until the sender has printed it.
     parse_code: fn(&str) -> Option<&str>,
     relays: Vec<Process>,
 }
@@ -62,8 +62,8 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
             None => table.note(format!("{name} skipped")),
         }
     }
-    // The first transfer pages in the server's code, so that the second shows only a transfer's own memory
-    // use.
+    // The first transfer pages in the server's code, so that the second shows only a transfer's own
+    // memory use.
     transfer(options, &tools[0], &work_dir, &fresh_bytes(1))?;
     for round in 0..options.rounds {
         eprintln!("send: round {} of {}", round + 1, options.rounds);
@@ -85,8 +85,8 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
                 table.record(row, tool.name, if is_large { rate } else { receiver_s });
                 if is_large && tool.name == "larder" {
                     table.record("send_end", "larder", sender_exit_s);
-                    // Measure memory only in the first round, because later transfers reuse memory that the
-                    // allocator has retained.
+                    // Measure memory only in the first round, because later transfers reuse memory
+                    // that the allocator has retained.
                     if round == 0 {
                         table.record(
                             "send_rss",

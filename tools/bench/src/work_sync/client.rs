@@ -1,5 +1,5 @@
-//! Runs clients that sync a local folder with a folder on the server. To add a client, add its arguments to
-//! `Client::command`.
+//! Runs clients that sync a local folder with a folder on the server. To add a client, add its
+//! arguments to `Client::command`.
 
 use std::fs::{self, File};
 use std::io;
@@ -41,7 +41,8 @@ pub struct Run {
 }
 
 impl Client {
-    /// Sets up the client `name` with an empty folder. Returns `None` if the client is not installed.
+    /// Sets up the client `name` with an empty folder. Returns `None` if the client is not
+    /// installed.
     pub fn new(
         options: &Options,
         name: &'static str,
@@ -115,8 +116,8 @@ impl Client {
         command
     }
 
-    /// Uploads the folder with Larder, whichever client is being measured. Uploading with rclone would be
-    /// slow, because it makes at most 100 requests per second.
+    /// Uploads the folder with Larder, whichever client is being measured. Uploading with rclone
+    /// would be slow, because it makes at most 100 requests per second.
     ///
     /// # Errors
     /// Fails if Larder fails, with its stderr as the message.

@@ -1,5 +1,5 @@
-//! Benchmarks folder sync with `larder sync`, `rclone bisync` and nextcloudcmd, each against its own Larder
-//! server.
+//! Benchmarks folder sync with `larder sync`, `rclone bisync` and nextcloudcmd, each against its
+//! own Larder server.
 
 mod client;
 
@@ -182,8 +182,8 @@ fn unchanged(options: &Options, _: &Server, client: &Client, table: &mut Table) 
     Ok(())
 }
 
-/// Counts the server's flushes during a `larder copy` of small files. This uses strace, because the server's
-/// metrics count only the flushes of its log.
+/// Counts the server's flushes during a `larder copy` of small files. This uses strace, because the
+/// server's metrics count only the flushes of its log.
 fn flushes(
     options: &Options,
     server: &Server,
@@ -230,7 +230,8 @@ fn flushes(
     Ok(())
 }
 
-/// Creates files in a watched folder, and times how long each takes to reach the server and another device.
+/// Creates files in a watched folder, and times how long each takes to reach the server and another
+/// device.
 fn watched(
     options: &Options,
     server: &Server,

@@ -1,5 +1,5 @@
-//! Benchmarks WebDAV locking. Each client repeatedly saves its own document the way office applications do:
-//! lock, write with the lock token, and unlock.
+//! Benchmarks WebDAV locking. Each client repeatedly saves its own document the way office
+//! applications do: lock, write with the lock token, and unlock.
 
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};

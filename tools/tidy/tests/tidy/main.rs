@@ -1,5 +1,5 @@
-//! Repository checks that the compiler does not cover: crate layering, module cycles, a comment on every
-//! dependency, and dead links.
+//! Repository checks that the compiler does not cover: crate layering, module cycles, a comment on
+//! every dependency, and dead links.
 
 mod modules;
 mod pages;

@@ -1,8 +1,8 @@
-//! Finds dependency cycles between the modules of a crate by following `crate::`, `super::` and `self::`
-//! paths.
+//! Finds dependency cycles between the modules of a crate by following `crate::`, `super::` and
+//! `self::` paths.
 //!
-//! Sibling files and directories must not form a cycle. The parent module (`lib.rs`, `main.rs` or `mod.rs`)
-//! is exempt: it may both use its children and be used by them.
+//! Sibling files and directories must not form a cycle. The parent module (`lib.rs`, `main.rs` or
+//! `mod.rs`) is exempt: it may both use its children and be used by them.
 
 use super::source::Source;
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,8 +150,8 @@ impl Crate {
     }
 }
 
-/// Resolves `path`, as written in `module`, relative to the crate root. Returns `None` for paths into other
-/// crates.
+/// Resolves `path`, as written in `module`, relative to the crate root. Returns `None` for paths
+/// into other crates.
 fn resolve_path(module: &Path, path: Path) -> Option<Path> {
     let super_count = path.iter().take_while(|part| *part == "super").count();
     match path[0].as_str() {
@@ -175,8 +175,8 @@ fn paths(code: &str) -> Vec<Path> {
     found
 }
 
-/// Adds the paths at the start of `code` to `found`, each prefixed with `prefix`. Returns the remaining
-/// input.
+/// Adds the paths at the start of `code` to `found`, each prefixed with `prefix`. Returns the
+/// remaining input.
 fn read_paths<'a>(code: &'a str, prefix: &[String], found: &mut Vec<Path>) -> &'a str {
     let code = code.trim_start();
     if let Some(mut rest) = code.strip_prefix('{') {

@@ -16,7 +16,8 @@ pub fn dead_links(root: &Path) -> Vec<String> {
     for page in pages(root) {
         let file = root.join(&page.path);
         let folder = file.parent().expect("a page has a folder");
-        // Splitting at code fences alternates between prose and code blocks. Only the prose is checked.
+        // Splitting at code fences alternates between prose and code blocks. Only the prose is
+        // checked.
         for part in page.text.split("```").step_by(2) {
             for link in part
                 .split("](")

@@ -58,7 +58,8 @@ impl Source {
         self.text.lines()
     }
 
-    /// Returns the text without `//` comments, string and character literals, and the trailing tests.
+    /// Returns the text without `//` comments, string and character literals, and the trailing
+    /// tests.
     pub fn code(&self) -> String {
         let lines: Vec<&str> = self
             .lines()
@@ -80,8 +81,8 @@ impl Source {
     }
 }
 
-/// Returns the length of the comment, string literal or character literal at the start of `text`, or 0 if
-/// there is none.
+/// Returns the length of the comment, string literal or character literal at the start of `text`,
+/// or 0 if there is none.
 fn comment_or_literal_len(text: &str) -> usize {
     if text.starts_with("//") {
         return text.find('\n').unwrap_or(text.len());

@@ -125,8 +125,8 @@ impl RoomServer {
         )
     }
 
-    /// Returns `server` for use by a receiver. For the local drive, the receiver joins as a guest, and so
-    /// needs no account.
+    /// Returns `server` for use by a receiver. For the local drive, the receiver joins as a guest,
+    /// and so needs no account.
     ///
     /// # Errors
     /// `Unavailable` if no server is running for the local drive.

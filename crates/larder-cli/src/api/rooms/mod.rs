@@ -40,15 +40,15 @@ struct RoomOptions {
     /// Name to show to the other side [default: your account name]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
-    /// Disable end-to-end encryption, for clients that do not support it. The server can then read and modify
-    /// the files
+    /// Disable end-to-end encryption, for clients that do not support it. The server can then read
+    /// and modify the files
     #[arg(long)]
     plain: bool,
     /// Keep retrying if the server becomes unreachable, instead of giving up after ten minutes
     #[arg(long)]
     wait: bool,
-    /// Server to use, which this machine must be logged in to [default: the local drive, or else the server
-    /// of the last login]
+    /// Server to use, which this machine must be logged in to [default: the local drive, or else
+    /// the server of the last login]
     #[arg(long, value_name = "URL")]
     server: Option<String>,
 }
@@ -251,8 +251,8 @@ fn describe_offer(offer: &RoomTransfer) -> String {
     )
 }
 
-/// Returns this user's room secret. If the secret cannot be saved, each command joins as a new participant,
-/// which still works.
+/// Returns this user's room secret. If the secret cannot be saved, each command joins as a new
+/// participant, which still works.
 fn secret() -> [u8; 32] {
     let generated = random::array();
     let Some(folder) = config_directory() else {

@@ -12,15 +12,16 @@ use std::process::ExitCode;
 
 /// Receive files that someone is sending, by code or link
 ///
-/// With a link, you do not need an account. In a terminal, the command shows each offer and asks whether to
-/// accept it. Otherwise it accepts only the first offer. If the transfer is interrupted, run the same command
-/// again to resume it. Files appear once all of them are verified, and never overwrite existing files.
+/// With a link, you do not need an account. In a terminal, the command shows each offer and asks
+/// whether to accept it. Otherwise it accepts only the first offer. If the transfer is interrupted,
+/// run the same command again to resume it. Files appear once all of them are verified, and never
+/// overwrite existing files.
 #[derive(Args, Debug)]
 #[command(override_usage = "larder receive [OPTIONS] [CODE|LINK] [DIR]")]
 pub struct ReceiveArgs {
-    /// Room code or link, optionally followed by a destination folder [default: the current directory]. If
-    /// the code is omitted or -, it is read from standard input, which hides it from other users of this
-    /// machine
+    /// Room code or link, optionally followed by a destination folder [default: the current
+    /// directory]. If the code is omitted or -, it is read from standard input, which hides it from
+    /// other users of this machine
     #[arg(value_name = "CODE|LINK")]
     words: Vec<String>,
     /// Accept all offers without asking
@@ -88,8 +89,8 @@ impl ReceiveArgs {
     }
 }
 
-/// Splits the arguments into a room and a destination folder. A code typed with spaces spans several
-/// arguments.
+/// Splits the arguments into a room and a destination folder. A code typed with spaces spans
+/// several arguments.
 fn parse_room_and_folder(words: &[String]) -> Result<(RoomAddress, &Path)> {
     let (last, leading) = words
         .split_last()

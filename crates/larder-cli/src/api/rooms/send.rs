@@ -15,8 +15,9 @@ use std::process::ExitCode;
 
 /// Send files to another person with a code or link
 ///
-/// The receiver runs `larder receive` or opens the link in a browser, and does not need an account. The
-/// server relays the files without storing them. The command exits once one receiver has everything.
+/// The receiver runs `larder receive` or opens the link in a browser, and does not need an account.
+/// The server relays the files without storing them. The command exits once one receiver has
+/// everything.
 #[derive(Args, Debug)]
 pub struct SendArgs {
     /// Files and folders to send
@@ -25,7 +26,8 @@ pub struct SendArgs {
     /// Use an existing room instead of creating one, for example to resume an interrupted transfer
     #[arg(long, value_name = "CODE|LINK")]
     room: Option<String>,
-    /// Use a code of twelve words instead of four, which even a well-funded server operator cannot guess
+    /// Use a code of twelve words instead of four, which even a well-funded server operator cannot
+    /// guess
     #[arg(long, conflicts_with = "room")]
     long_code: bool,
     /// Keep sending to more receivers until you press Ctrl-C
@@ -36,8 +38,8 @@ pub struct SendArgs {
 }
 
 impl SendArgs {
-    /// Offers the files, prints the code and link, and sends the files. Entries that are neither files nor
-    /// folders are reported and skipped, and make the command exit with status 1.
+    /// Offers the files, prints the code and link, and sends the files. Entries that are neither
+    /// files nor folders are reported and skipped, and make the command exit with status 1.
     ///
     /// # Errors
     /// Errors from [`OutgoingFiles::list`] and [`send`].
@@ -94,8 +96,8 @@ impl SendArgs {
             sent => sent?,
         }
         if may_still_be_downloading.get() {
-            // Revoking the app password would close the room before a browser has read the last bytes. Let
-            // the password expire instead.
+            // Revoking the app password would close the room before a browser has read the last
+            // bytes. Let the password expire instead.
             std::mem::forget(access);
         }
         Ok(if is_complete {

@@ -35,8 +35,8 @@ pub struct CreateArgs {
         conflicts_with_all = ["dir", "with", "keep_deleted", "resolve"]
     )]
     task: Option<TaskArg>,
-    /// When to run: "day", a weekday such as "monday", a day of the month (1 to 31, or "last"), or "change"
-    /// to sync every change immediately
+    /// When to run: "day", a weekday such as "monday", a day of the month (1 to 31, or "last"), or
+    /// "change" to sync every change immediately
     #[arg(
         long,
         value_name = "DAYS",
@@ -59,8 +59,8 @@ pub struct CreateArgs {
     /// Do not propagate deletions to the other side
     #[arg(long, help_heading = "Folder sync")]
     keep_deleted: bool,
-    /// How to resolve files that changed on both sides: keep-both, keep-newest, keep-local or keep-server
-    /// [default: same as `larder sync`]
+    /// How to resolve files that changed on both sides: keep-both, keep-newest, keep-local or
+    /// keep-server [default: same as `larder sync`]
     #[arg(long, value_enum, value_name = "POLICY", hide_possible_values = true)]
     #[arg(help_heading = "Folder sync")]
     resolve: Option<ConflictMode>,
@@ -88,9 +88,9 @@ impl CreateArgs {
     /// Creates the schedule and, for a folder sync, allows it to run on this device.
     ///
     /// # Errors
-    /// `NotFound` if the folder or project does not exist; `Invalid` if this machine is not logged in to the
-    /// server, if the folder is inside a mount, or if timing options are combined with `--every change`;
-    /// errors from the request.
+    /// `NotFound` if the folder or project does not exist; `Invalid` if this machine is not logged
+    /// in to the server, if the folder is inside a mount, or if timing options are combined with
+    /// `--every change`; errors from the request.
     pub fn run(&self, context: &CliContext, server: &ApiServer) -> Result<()> {
         let mut new_schedule = self.timing()?;
         if let Some(task) = self.task {
@@ -185,7 +185,8 @@ fn local_time_zone() -> String {
 /// Returns the absolute path of a folder.
 ///
 /// # Errors
-/// `NotFound` if the folder does not exist; `Invalid` if it is inside a mount or its path is not UTF-8.
+/// `NotFound` if the folder does not exist; `Invalid` if it is inside a mount or its path is not
+/// UTF-8.
 fn resolve_folder(dir: &Path) -> Result<String> {
     let path = absolute(dir)?;
     if !path.is_dir() {

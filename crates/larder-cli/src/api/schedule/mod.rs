@@ -28,12 +28,12 @@ const MAX_SUMMARY_COUNTERS: usize = 3;
 /// Manage scheduled folder syncs and server maintenance
 #[derive(Args, Debug)]
 pub struct ScheduleArgs {
-    /// Server to use, which this machine must be logged in to [default: the only such server; server tasks
-    /// prefer the local drive]
+    /// Server to use, which this machine must be logged in to [default: the only such server;
+    /// server tasks prefer the local drive]
     #[arg(long, global = true, value_name = "URL")]
     server: Option<String>,
-    /// Manage server tasks instead of your own schedules (admins only). This is the default if this machine
-    /// is not logged in
+    /// Manage server tasks instead of your own schedules (admins only). This is the default if this
+    /// machine is not logged in
     #[arg(long, global = true)]
     of_server: bool,
     /// Authenticator or recovery code, if managing server tasks requires one

@@ -16,12 +16,12 @@ use std::time::Duration;
 /// Fallback interval between checks of the schedules.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Runs the schedules of `server`, or of every server this machine is logged in to, until a signal arrives.
-/// With `once`, runs only the schedules that are due.
+/// Runs the schedules of `server`, or of every server this machine is logged in to, until a signal
+/// arrives. With `once`, runs only the schedules that are due.
 ///
 /// # Errors
-/// Errors from [`target::server`] and from reading the saved logins. With `once`, also errors from contacting
-/// a server.
+/// Errors from [`target::server`] and from reading the saved logins. With `once`, also errors from
+/// contacting a server.
 pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<ExitCode> {
     let mut signals = BlockingSignals::listen()?;
     let mut urls = RegisteredServer::registered_urls();

@@ -1,7 +1,8 @@
-//! `larder mount` for a whole server: mounts each of the user's projects in a folder named after it.
+//! `larder mount` for a whole server: mounts each of the user's projects in a folder named after
+//! it.
 //!
-//! Each project gets its own process, which behaves as if the project were mounted alone. The parent process
-//! only starts and stops these children as the server's project list changes.
+//! Each project gets its own process, which behaves as if the project were mounted alone. The
+//! parent process only starts and stops these children as the server's project list changes.
 
 use super::project_mount::ProjectMount;
 use crate::context::CliContext;
@@ -26,15 +27,16 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of mounts started concurrently.
 const MAX_CONCURRENT_STARTS: usize = 8;
-/// Maximum number of projects mounted without confirmation. Each mount costs a process and some disk space,
-/// and the user does not control the number of projects, because other people can add the user to theirs.
+/// Maximum number of projects mounted without confirmation. Each mount costs a process and some
+/// disk space, and the user does not control the number of projects, because other people can add
+/// the user to theirs.
 const MAX_MOUNTS: usize = 50;
 /// Lock file next to the projects' data directories, held by the parent process.
 const LOCK_FILE: &str = "projects.lock";
 /// Maximum time to wait for an earlier process whose projects are still mounted.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time to wait for an earlier process that has already unmounted its projects. That process exits
-/// once all writes are committed.
+/// Maximum time to wait for an earlier process that has already unmounted its projects. That
+/// process exits once all writes are committed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The projects to mount, and the folder for them.
@@ -54,8 +56,8 @@ pub struct MountAllPlan {
 /// Keeps the projects mounted until a signal arrives or `larder umount` unmounts them all.
 ///
 /// # Errors
-/// `Exists` if another process has already mounted them; `Unavailable` if no project can be mounted; errors
-/// from the first request to the server, and from unmounting.
+/// `Exists` if another process has already mounted them; `Unavailable` if no project can be
+/// mounted; errors from the first request to the server, and from unmounting.
 pub fn run(context: &CliContext, plan: &MountAllPlan) -> Result<()> {
     let mut signals = BlockingSignals::listen()?;
     let follower = ProjectFollower::new(RegisteredServer::load(&plan.server)?.connection()?);
@@ -110,12 +112,13 @@ pub fn mounted_folder(data: &Path) -> Option<PathBuf> {
         .into_iter()
         .filter(|mount| mount.source.starts_with(data));
     let mut folders = mounts.filter_map(|mount| mount.dir.parent().map(Path::to_path_buf));
-    // A project may also be mounted on its own somewhere else, so pick the folder that is marked as holding
-    // all projects.
+    // A project may also be mounted on its own somewhere else, so pick the folder that is marked as
+    // holding all projects.
     folders.find(|folder| ProjectsFolder::find(folder).is_some())
 }
 
-/// Returns the folder that holds the data directories of all projects, if `mount` is one of those projects.
+/// Returns the folder that holds the data directories of all projects, if `mount` is one of those
+/// projects.
 pub fn data_folder(mount: &MountEntry) -> Option<&Path> {
     let data = mount
         .source
@@ -234,7 +237,8 @@ impl AllProjects<'_> {
         Ok(())
     }
 
-    /// Mounts new projects, and unmounts projects that the user has left, unless they have unsent changes.
+    /// Mounts new projects, and unmounts projects that the user has left, unless they have unsent
+    /// changes.
     fn reconcile(&mut self, projects: Vec<OwnProject>) {
         let mounts = std::mem::take(&mut self.mounts);
         let should_keep = |mount: &ProjectMount| {
@@ -265,8 +269,8 @@ impl AllProjects<'_> {
         self.save(projects);
     }
 
-    /// Returns true if the mount has changes that the server has not received. Keeping it mounted lets the
-    /// user copy them elsewhere.
+    /// Returns true if the mount has changes that the server has not received. Keeping it mounted
+    /// lets the user copy them elsewhere.
     fn has_unsent(&self, mount: &ProjectMount) -> bool {
         let Ok(Some(mounted)) = mount_table::find_at(&mount.mount_point) else {
             return false;
@@ -318,8 +322,8 @@ impl AllProjects<'_> {
             let result = mount.shut_down(self.context, data);
             outcome = outcome.and(result);
         }
-        // If `larder umount` or umount(8) has already released the folder, another process may be using it by
-        // now.
+        // If `larder umount` or umount(8) has already released the folder, another process may be
+        // using it by now.
         let cleared = if self.folder.is_claimed() {
             self.folder.clear()
         } else {

@@ -1,5 +1,5 @@
-//! Mounts a server's projects whenever the user logs in to this machine, using the systemd user unit
-//! `larder@`.
+//! Mounts a server's projects whenever the user logs in to this machine, using the systemd user
+//! unit `larder@`.
 
 use crate::context::CliContext;
 use crate::systemd::Unit;
@@ -17,12 +17,12 @@ const URL_ASSIGNMENT: &str = "LARDER_PROJECT=";
 /// Location of the environment files, relative to the home directory. See systemd/larder@.service.
 const SETTINGS_DIR: &str = ".config/larder/mounts";
 
-/// Mounts `url` at `dir`, now and whenever the user logs in to this machine. Returns false if the systemd
-/// unit is not available.
+/// Mounts `url` at `dir`, now and whenever the user logs in to this machine. Returns false if the
+/// systemd unit is not available.
 ///
 /// # Errors
-/// `Invalid` if `dir` is outside the home directory; `Exists` if another server is already set up to mount
-/// there; `Unavailable`, with the reason, if mounting fails.
+/// `Invalid` if `dir` is outside the home directory; `Exists` if another server is already set up
+/// to mount there; `Unavailable`, with the reason, if mounting fails.
 pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
     if !Unit::User("larder@.service").exists() {
         eprintln!(
@@ -144,7 +144,8 @@ fn unescape_unit_name(name: &str) -> PathBuf {
     OsString::from_vec(path).into()
 }
 
-/// Encodes a path for use in a unit name. See systemd.unit(5), "String escaping for inclusion in unit names".
+/// Encodes a path for use in a unit name. See systemd.unit(5), "String escaping for inclusion in
+/// unit names".
 fn escape_unit_name(path: &str) -> String {
     let mut name = String::new();
     for (index, byte) in path.bytes().enumerate() {

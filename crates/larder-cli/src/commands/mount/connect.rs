@@ -19,8 +19,8 @@ pub struct FirstLogin {
     fingerprint: Option<String>,
 }
 
-/// Returns `source` if it looks like a server address. `is_only_argument` means that no mount point was
-/// given, which rules out a data directory.
+/// Returns `source` if it looks like a server address. `is_only_argument` means that no mount point
+/// was given, which rules out a data directory.
 pub fn address(source: &Path, is_only_argument: bool) -> Option<String> {
     let text = source.to_str()?;
     if text.contains("://") {

@@ -1,5 +1,5 @@
-//! Keeps `larder mount` running under systemd when another process serves the mount, so that the service
-//! lives as long as the mount.
+//! Keeps `larder mount` running under systemd when another process serves the mount, so that the
+//! service lives as long as the mount.
 //!
 //! This process serves nothing itself. When stopped, it asks the other process to unmount.
 
@@ -60,8 +60,8 @@ async fn watch(settings: &StoreSettings, dir: &Path) -> Result<()> {
             dir: mount_point.clone(),
         },
     ) {
-        // No process accepts commands. If the server is shutting down, it removes its own mounts, so wait for
-        // that.
+        // No process accepts commands. If the server is shutting down, it removes its own mounts,
+        // so wait for that.
         Ok(None) => tokio::time::timeout(UNMOUNT_TIMEOUT, wait_for_unmount(&mount_point))
             .await
             .unwrap_or_else(|_| {

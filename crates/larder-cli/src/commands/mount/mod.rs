@@ -1,8 +1,9 @@
-//! `larder mount`: mounts a drive, either in the process that already has it open or in this process.
+//! `larder mount`: mounts a drive, either in the process that already has it open or in this
+//! process.
 //!
-//! `all` mounts all projects of a server, `connect` logs in to the server first if necessary, and `autostart`
-//! mounts whenever the user logs in to this machine. `larder-fuse` implements the mount, and `larder-daemon`
-//! keeps it running.
+//! `all` mounts all projects of a server, `connect` logs in to the server first if necessary, and
+//! `autostart` mounts whenever the user logs in to this machine. `larder-fuse` implements the
+//! mount, and `larder-daemon` keeps it running.
 
 mod all;
 pub mod autostart;
@@ -38,15 +39,16 @@ use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Maximum number of attempts to open the drive. Several mounts of one drive often start at once during boot,
-/// and only one process can open the drive.
+/// Maximum number of attempts to open the drive. Several mounts of one drive often start at once
+/// during boot, and only one process can open the drive.
 const MAX_MOUNT_ATTEMPTS: u32 = 3;
 
 /// Mount projects from a server, or a local data directory
 #[derive(Args, Debug)]
 pub struct MountArgs {
-    /// What to mount: a server address (all your projects), a project URL such as https://host:4918/home, or
-    /// a data directory. PROJECT@TIME, such as home@yesterday, mounts a project as it was at that time
+    /// What to mount: a server address (all your projects), a project URL such as
+    /// https://host:4918/home, or a data directory. PROJECT@TIME, such as home@yesterday, mounts a
+    /// project as it was at that time
     source: PathBuf,
     /// Mount point. If omitted, the server is mounted at ~/Shared, now and whenever you log in
     dir: Option<PathBuf>,
@@ -112,7 +114,8 @@ impl MountArgs {
             self.daemon = true;
         }
         if is_past && address.is_some() && self.daemon && !background::is_child() {
-            // Only the background process resolves the time, because `2h` would differ between the two.
+            // Only the background process resolves the time, because `2h` would differ between the
+            // two.
             return background::start();
         }
         let Some(server) = server_root_url(&self.source) else {
@@ -153,7 +156,8 @@ impl MountArgs {
         larder_daemon::start_with(self.daemon, || all::run(context, &plan))
     }
 
-    /// Warns that a remote mount made by root is only accessible to root, unless a mount option shares it.
+    /// Warns that a remote mount made by root is only accessible to root, unless a mount option
+    /// shares it.
     fn warn_if_root_only(&self, dir: &Path) -> Result<()> {
         let is_shared = ["allow_other", "default_permissions", REMOUNT_OPTION]
             .iter()
@@ -171,7 +175,8 @@ impl MountArgs {
         Ok(())
     }
 
-    /// Mounts a data directory or a single project, in the process that has it open or else in this process.
+    /// Mounts a data directory or a single project, in the process that has it open or else in this
+    /// process.
     fn mount_one(self, context: &CliContext, dir: &Path) -> Result<ExitCode> {
         let Self {
             source,
@@ -180,8 +185,8 @@ impl MountArgs {
             daemon: in_background,
             ..
         } = self;
-        // For a project URL, the mount's source is the data directory that mirrors the project. That is also
-        // what /proc/mounts shows.
+        // For a project URL, the mount's source is the data directory that mirrors the project.
+        // That is also what /proc/mounts shows.
         let source = match ProjectUrl::parse(&source)? {
             Some(address) => {
                 address.prepare_at(context.options.data.clone(), Clock::system().now())?
@@ -249,7 +254,8 @@ impl MountArgs {
                 plan(context, store.clone(), None, Some(mount.clone())),
                 in_background,
             ) {
-                // Another process opened the drive in the meantime, so ask that process to mount it.
+                // Another process opened the drive in the meantime, so ask that process to mount
+                // it.
                 Err(error) if error.kind() == ErrorKind::Conflict && attempts_left > 0 => {}
                 result => return result,
             }
@@ -274,15 +280,15 @@ fn report_already_mounted(context: &CliContext, mount_point: &Path) -> ExitCode 
     ExitCode::SUCCESS
 }
 
-/// If all projects of a server are mounted in `dir`, returns the mount point of the project `source` among
-/// them. Returns `None` if `dir` is not such a folder.
+/// If all projects of a server are mounted in `dir`, returns the mount point of the project
+/// `source` among them. Returns `None` if `dir` is not such a folder.
 ///
 /// # Errors
 /// `Exists` if `dir` holds project mounts but `source` is not one of them.
 fn existing_project_mount(source: &Path, dir: &Path) -> Result<Option<PathBuf>> {
-    // Check the mount table before looking inside `dir`. If `dir` is an autofs trigger, accessing it would
-    // block until the mount that this process is making has finished. A trigger has no mounts inside it, so
-    // it is never accessed.
+    // Check the mount table before looking inside `dir`. If `dir` is an autofs trigger, accessing
+    // it would block until the mount that this process is making has finished. A trigger has no
+    // mounts inside it, so it is never accessed.
     let has_mounts = mount_table::all()?
         .iter()
         .any(|mount| mount.dir.parent() == Some(dir));
@@ -309,7 +315,8 @@ fn existing_project_mount(source: &Path, dir: &Path) -> Result<Option<PathBuf>> 
     Err(Error::exists(message).with_hint(hint))
 }
 
-/// Checks that `source` is an address or a data directory, so that nothing is created in the wrong folder.
+/// Checks that `source` is an address or a data directory, so that nothing is created in the wrong
+/// folder.
 fn check_source(source: &Path, dir: Option<&Path>) -> Result<()> {
     let from = source.display();
     if let Some(to) = dir

@@ -1,7 +1,7 @@
 //! The mount of a single project of a server, served by a child process.
 //!
-//! The child runs the same binary with the same arguments. An environment variable tells it which project to
-//! mount.
+//! The child runs the same binary with the same arguments. An environment variable tells it which
+//! project to mount.
 
 use super::umount::unmount;
 use crate::context::CliContext;
@@ -25,7 +25,8 @@ use std::time::Duration;
 const PROJECT_ENV_VAR: &str = "LARDER_MOUNT_PROJECT";
 /// Maximum delay before retrying a failed mount. Some failures persist until the user intervenes.
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
-/// How often to check whether a project's mount is still alive, if a process other than our child serves it.
+/// How often to check whether a project's mount is still alive, if a process other than our child
+/// serves it.
 const ADOPTED_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 pub struct ProjectMount {
@@ -33,7 +34,8 @@ pub struct ProjectMount {
     pub project: OwnProject,
     /// Mount point, without symbolic links.
     pub mount_point: PathBuf,
-    /// The child process. `None` if another process serves the mount, or after an unmount or a failure.
+    /// The child process. `None` if another process serves the mount, or after an unmount or a
+    /// failure.
     process: Option<Child>,
     /// When the mount was last checked, if another process serves it.
     adopted_checked_at: Option<Tick>,
@@ -58,7 +60,8 @@ pub fn assigned_project() -> Option<OwnProject> {
 }
 
 impl ProjectMount {
-    /// Starts mounting `project` at `mount_point`, unless another process already serves a mount there.
+    /// Starts mounting `project` at `mount_point`, unless another process already serves a mount
+    /// there.
     pub fn start(project: OwnProject, mount_point: PathBuf) -> Self {
         let retry = Retry::new(MAX_BACKOFF);
         let mut mount = Self {
@@ -204,8 +207,8 @@ impl ProjectMount {
         mount_table::list().is_ok_and(|mounts| mounts.into_iter().any(is_other))
     }
 
-    /// Unmounts the project once all writes are committed, leaving its other mount points alone. See
-    /// [`ProjectMount::request_stop`] for `data`.
+    /// Unmounts the project once all writes are committed, leaving its other mount points alone.
+    /// See [`ProjectMount::request_stop`] for `data`.
     ///
     /// # Errors
     /// `Unavailable` if the child did not exit cleanly; errors from [`unmount`].
@@ -216,7 +219,8 @@ impl ProjectMount {
             None
         };
         let code = child.and_then(|process| process.wait().ok()?.code());
-        // The mount remains if the child was killed or keeps running, or if another process serves it.
+        // The mount remains if the child was killed or keeps running, or if another process serves
+        // it.
         if mount_table::find_at(&self.mount_point)?.is_some() {
             unmount(context, &self.mount_point)?;
         }

@@ -8,12 +8,12 @@ use larder_daemon::drive::mount_table;
 use larder_daemon::drive::mounts::{REMOUNT_OPTION, parse_options};
 use std::path::Path;
 
-/// Applies `options` to the mount at `dir`. Existing options are kept, except that `suid` and `dev` are
-/// dropped unless listed again.
+/// Applies `options` to the mount at `dir`. Existing options are kept, except that `suid` and `dev`
+/// are dropped unless listed again.
 ///
 /// # Errors
-/// `NotFound` if the drive in `settings` is not mounted there; `Invalid` for an unknown option; errors from
-/// [`larder_fuse::remount`].
+/// `NotFound` if the drive in `settings` is not mounted there; `Invalid` for an unknown option;
+/// errors from [`larder_fuse::remount`].
 pub fn remount(settings: &StoreSettings, dir: &Path, options: &[String]) -> Result<()> {
     let not_mounted = || Error::not_found(format!("{} is not a Larder mount", dir.display()));
     let mount = mount_table::find_at(dir)?.ok_or_else(not_mounted)?;

@@ -1,5 +1,6 @@
-//! Saves a change of limits or pauses for a mount of all projects, so that projects that are mounted later
-//! inherit it. The command itself sends the change to the projects that are mounted now.
+//! Saves a change of limits or pauses for a mount of all projects, so that projects that are
+//! mounted later inherit it. The command itself sends the change to the projects that are mounted
+//! now.
 
 use super::all::data_folder;
 use larder_core::Result;
@@ -8,13 +9,14 @@ use larder_daemon::remote::shared_settings::SharedSettings;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// A saved change: the new settings for each project that is part of a mount of all projects, by data
-/// directory. The default affects no project.
+/// A saved change: the new settings for each project that is part of a mount of all projects, by
+/// data directory. The default affects no project.
 #[derive(Default)]
 pub struct SharedChange(BTreeMap<PathBuf, SharedSettings>);
 
 impl SharedChange {
-    /// Applies `change` to each mount of all projects that contains one of the data directories `sources`.
+    /// Applies `change` to each mount of all projects that contains one of the data directories
+    /// `sources`.
     ///
     /// # Errors
     /// Errors from [`SharedSettings::update`], and from reading the mount table.
@@ -42,7 +44,8 @@ impl SharedChange {
         Ok(Self(projects))
     }
 
-    /// Records that the project in `data` has received the change, so that it does not inherit it again.
+    /// Records that the project in `data` has received the change, so that it does not inherit it
+    /// again.
     pub fn record_delivery(&self, data: &Path) -> Result<()> {
         self.0
             .get(data)

@@ -1,5 +1,5 @@
-//! `larder umount`: unmounts through the process that serves the mount, or directly if no process does. Given
-//! a folder with all projects of a server, it unmounts each project.
+//! `larder umount`: unmounts through the process that serves the mount, or directly if no process
+//! does. Given a folder with all projects of a server, it unmounts each project.
 
 use crate::context::CliContext;
 use crate::escape;
@@ -39,8 +39,8 @@ impl UmountArgs {
     /// Errors from [`unmount`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let dir = self.dir.map_or_else(only_mount, |dir| absolute(&dir))?;
-        // Only look inside `dir` if it is not itself a mount, because accessing a mount blocks if its process
-        // is unresponsive.
+        // Only look inside `dir` if it is not itself a mount, because accessing a mount blocks if
+        // its process is unresponsive.
         let folder = if mount_table::find_at(&dir)?.is_some() {
             None
         } else {
@@ -123,7 +123,8 @@ fn wait_for_push(context: &CliContext, dir: &Path) -> Result<()> {
     }
 }
 
-/// Returns this user's only mount point. A folder with all projects of a server counts as one mount.
+/// Returns this user's only mount point. A folder with all projects of a server counts as one
+/// mount.
 fn only_mount() -> Result<PathBuf> {
     let mounts = mount_table::topmost()?
         .into_iter()
@@ -164,8 +165,8 @@ impl MountProcess {
     }
 }
 
-/// Unmounts the projects at `dirs` in `folder`, and returns the unsent changes. The parent process that
-/// mounted them exits on its own.
+/// Unmounts the projects at `dirs` in `folder`, and returns the unsent changes. The parent process
+/// that mounted them exits on its own.
 fn unmount_all(
     context: &CliContext,
     folder: &ProjectsFolder,
@@ -201,11 +202,11 @@ fn unmount_all(
     Ok(total)
 }
 
-/// Unmounts the drive at `dir` once all writes through the mount are committed, and returns the unsent
-/// changes.
+/// Unmounts the drive at `dir` once all writes through the mount are committed, and returns the
+/// unsent changes.
 ///
-/// If unmounting makes the process exit, the data directory is safe to copy or delete when this function
-/// returns.
+/// If unmounting makes the process exit, the data directory is safe to copy or delete when this
+/// function returns.
 ///
 /// # Errors
 /// `NotFound` if `dir` is not a Larder mount; errors from committing writes, and from
@@ -218,7 +219,8 @@ pub fn unmount(context: &CliContext, dir: &Path) -> Result<UnsentFiles> {
     Ok(process.unsent)
 }
 
-/// Unmounts the drive at `dir`. Returns the process that may still have the data directory open, if any.
+/// Unmounts the drive at `dir`. Returns the process that may still have the data directory open, if
+/// any.
 fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProcess>> {
     let mount = mount_table::find_at(dir)?
         .ok_or_else(|| Error::not_found(format!("{} is not a Larder mount", dir.display())))?;
@@ -247,8 +249,8 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
             }))
         }
         Ok(None) => {
-            // If the mount's process died, some other command may have the drive open now. Do not wait for
-            // that command.
+            // If the mount's process died, some other command may have the drive open now. Do not
+            // wait for that command.
             let is_dead = larder_fuse::is_abandoned(&mount.dir).unwrap_or(false);
             let result = larder_fuse::unmount(&mount.dir);
             // The process may have been shutting down and removed the mount first.
@@ -261,8 +263,8 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
                 unsent: UnsentFiles::default(),
             }))
         }
-        // The process that has the drive open either did not create this mount, or keeps running because it
-        // has other mounts.
+        // The process that has the drive open either did not create this mount, or keeps running
+        // because it has other mounts.
         Err(error) if error.kind() == ErrorKind::NotFound => {
             larder_fuse::unmount(&mount.dir).map(|()| None)
         }

@@ -5,8 +5,8 @@ use larder_daemon::control::fetches::TransferResponse;
 use larder_daemon::control::status::StatusResponse;
 use larder_policy::{NetworkMode, TransferState};
 
-/// Summarizes the combined activity of the drives, such as `↓ 2.1 MiB/s 37 % · ↑ 3 waiting`, or `✓` when
-/// idle. `dead_mounts` is the number of mounts whose process has died.
+/// Summarizes the combined activity of the drives, such as `↓ 2.1 MiB/s 37 % · ↑ 3 waiting`, or `✓`
+/// when idle. `dead_mounts` is the number of mounts whose process has died.
 pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
     let mut parts = Vec::new();
     if dead_mounts > 0 {

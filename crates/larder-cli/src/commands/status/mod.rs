@@ -1,7 +1,7 @@
 //! `larder status`: shows the status of drives, or of a file.
 //!
-//! `control::status` provides the data, and `text` and `line` format it. On a machine without a drive,
-//! `servers` shows the servers that it is logged in to instead.
+//! `control::status` provides the data, and `text` and `line` format it. On a machine without a
+//! drive, `servers` shows the servers that it is logged in to instead.
 
 mod line;
 pub mod servers;
@@ -38,8 +38,8 @@ pub struct StatusArgs {
     /// Refresh every second, showing as much as fits in the terminal
     #[arg(long)]
     watch: bool,
-    /// Print a one-line summary of transfers for status bars and prompts. Without PATH, it covers all mounted
-    /// projects
+    /// Print a one-line summary of transfers for status bars and prompts. Without PATH, it covers
+    /// all mounted projects
     #[arg(long, conflicts_with = "watch")]
     line: bool,
     /// List which processes and commands caused fetches to this device, newest first
@@ -52,7 +52,8 @@ impl StatusArgs {
     /// backup, except with `--line`, because status bars hide failing commands.
     ///
     /// # Errors
-    /// `Unavailable` with `--watch` or `--line` if no process has the drive open; errors from the request.
+    /// `Unavailable` with `--watch` or `--line` if no process has the drive open; errors from the
+    /// request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         if self.line {
             return print_line(context, self.path.as_deref());
@@ -96,8 +97,8 @@ impl StatusArgs {
 
     /// Returns the drives to show and the request to send to each.
     ///
-    /// A path selects the projects mounted in that folder, or else the drive that contains it. Without a
-    /// path, the local drive and all mounts are shown.
+    /// A path selects the projects mounted in that folder, or else the drive that contains it.
+    /// Without a path, the local drive and all mounts are shown.
     fn drives(&self, context: &CliContext) -> Result<(Vec<StoreSettings>, ControlRequest)> {
         let drive_status = ControlRequest::Status {
             path: None,
@@ -262,8 +263,8 @@ fn format_unwritable_mounts(data: &Path) -> Result<String> {
         .collect())
 }
 
-/// Decodes the response to `request`. The returned closure formats it, given the maximum number of fetches to
-/// list.
+/// Decodes the response to `request`. The returned closure formats it, given the maximum number of
+/// fetches to list.
 fn formatter(
     context: &CliContext,
     request: &ControlRequest,
@@ -286,8 +287,8 @@ fn formatter(
     }))
 }
 
-/// Prints the responses to `request` every second until the output is closed. In JSON, several drives form
-/// one array.
+/// Prints the responses to `request` every second until the output is closed. In JSON, several
+/// drives form one array.
 fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlRequest) -> Result<()> {
     let poll = || match stores {
         [only] => send_to_server(only, request),
@@ -308,14 +309,16 @@ fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlReques
             let drives: Vec<String> = texts.iter().map(|text| text(max_fetches)).collect();
             drives.join("\n")
         };
-        // Divide the rows that remain after everything else evenly among the drives' lists of fetches.
+        // Divide the rows that remain after everything else evenly among the drives' lists of
+        // fetches.
         let rows_per_drive =
             |rows: usize| rows.saturating_sub(text(0).lines().count()) / texts.len().max(1);
         Ok(text(rows.map_or(MAX_LISTED_FETCHES, rows_per_drive)))
     })
 }
 
-/// Prints a one-line summary of the transfers of the drive that contains `path`, or of all remote mounts.
+/// Prints a one-line summary of the transfers of the drive that contains `path`, or of all remote
+/// mounts.
 fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
     let stores = match path {
         Some(path) => vec![context.resolve(path)?.0],
@@ -342,8 +345,8 @@ fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Sends `request` to the process that has the drive open. Never opens the drive itself, because that would
-/// keep a server from starting.
+/// Sends `request` to the process that has the drive open. Never opens the drive itself, because
+/// that would keep a server from starting.
 pub fn send_to_server(store: &StoreSettings, request: &ControlRequest) -> Result<Value> {
     client::send_to_running(store, request)?.ok_or_else(|| not_running_error(store))
 }

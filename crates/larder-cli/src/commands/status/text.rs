@@ -1,5 +1,5 @@
-//! Formats the status of a drive or file as text. The values come from `control::status`, and `--json`
-//! bypasses this module.
+//! Formats the status of a drive or file as text. The values come from `control::status`, and
+//! `--json` bypasses this module.
 
 use crate::backup;
 use crate::commands::limit::{mode, summary};
@@ -170,7 +170,8 @@ fn format_connection(server: &ServerResponse, limits: &LimitsResponse) -> String
     }
 }
 
-/// Adds fields for how much came from the server and from peers, and for each peer that exchanged data.
+/// Adds fields for how much came from the server and from peers, and for each peer that exchanged
+/// data.
 fn add_peers(fields: &mut Fields, peers: &PeersStatus, verbose: bool) {
     fields.add_each("Listening", peers.listens.iter().filter(|_| verbose));
     if !peers.devices.is_empty() {
@@ -323,7 +324,8 @@ pub fn causes(causes: &[FetchCauseResponse]) -> String {
     table.to_string()
 }
 
-/// Formats `fields` with the fetch totals added, followed by a table of unfinished and failed fetches.
+/// Formats `fields` with the fetch totals added, followed by a table of unfinished and failed
+/// fetches.
 fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Detail) -> String {
     let Some(transfers) = transfers else {
         return fields.to_string();
@@ -365,8 +367,8 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
     for file in shown.iter().take(detail.max_fetches) {
         table.add(fetch_row(file));
     }
-    // The response lists only some of the fetches. `fetches_more` counts all omitted ones, including finished
-    // fetches, so it is only used if finished fetches are shown too.
+    // The response lists only some of the fetches. `fetches_more` counts all omitted ones,
+    // including finished fetches, so it is only used if finished fetches are shown too.
     let listed = transfers
         .fetches
         .iter()

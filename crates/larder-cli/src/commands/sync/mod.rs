@@ -43,8 +43,8 @@ use std::time::Duration;
 
 /// Sync a local folder with a project folder in both directions
 ///
-/// Each side receives the changes that the other side made since the last run. To exclude files, list them in
-/// a `.larderignore` file in the folder, which has the same format as .gitignore.
+/// Each side receives the changes that the other side made since the last run. To exclude files,
+/// list them in a `.larderignore` file in the folder, which has the same format as .gitignore.
 #[derive(Args, Debug)]
 pub struct SyncArgs {
     /// Local folder to sync
@@ -59,9 +59,9 @@ pub struct SyncArgs {
     /// Keep running, and sync changes as they happen
     #[arg(long, conflicts_with = "dry_run")]
     watch: bool,
-    /// How to resolve files that changed on both sides: keep-both (save the local version as a conflict
-    /// copy), keep-newest, keep-local or keep-server. The losing version stays in the server's history or in
-    /// .larder-trash [default: keep-both]
+    /// How to resolve files that changed on both sides: keep-both (save the local version as a
+    /// conflict copy), keep-newest, keep-local or keep-server. The losing version stays in the
+    /// server's history or in .larder-trash [default: keep-both]
     #[arg(long, value_enum, value_name = "POLICY", hide_possible_values = true)]
     #[arg(help_heading = "Conflicts and deletions")]
     resolve: Option<ConflictMode>,
@@ -71,8 +71,8 @@ pub struct SyncArgs {
     /// Show what would be done without changing anything
     #[arg(long, conflicts_with = "start_over")]
     dry_run: bool,
-    /// Skip deletions if they would remove more than this percentage of the files on one side [default: 50 if
-    /// that is more than 20 files, and at most 1000 files]
+    /// Skip deletions if they would remove more than this percentage of the files on one side
+    /// [default: 50 if that is more than 20 files, and at most 1000 files]
     #[arg(long, value_name = "PCT", value_parser = clap::value_parser!(u8).range(0..=100))]
     #[arg(help_heading = "Conflicts and deletions")]
     max_delete: Option<u8>,
@@ -148,8 +148,8 @@ impl SyncArgs {
             random: random::fill,
         };
         let mut settings = self.settings(server.device)?;
-        // Append the patterns for private folders last, so that the user's patterns cannot override them: the
-        // last matching pattern wins.
+        // Append the patterns for private folders last, so that the user's patterns cannot override
+        // them: the last matching pattern wins.
         settings
             .excluded
             .push_str(&exclude_patterns(&paths::private_folders(
@@ -238,8 +238,8 @@ impl SyncArgs {
         };
         let global = RateLimits::parse(&texts)?;
         if global.has_pauses() {
-            // A limit of 0 pauses transfers. `larder sync` cannot wait for such a pause to end, so the limit
-            // would have no effect.
+            // A limit of 0 pauses transfers. `larder sync` cannot wait for such a pause to end, so
+            // the limit would have no effect.
             let problem =
                 "`larder sync` does not support a limit of 0; only mounts and published folders do";
             return Err(Error::invalid(problem)

@@ -1,5 +1,6 @@
-//! Tracks the folders that `larder sync` has synced, and exposes their conflicts to `larder conflicts`. A
-//! local folder and the remote folder that it is synced with are called a *pair*.
+//! Tracks the folders that `larder sync` has synced, and exposes their conflicts to
+//! `larder conflicts`. A local folder and the remote folder that it is synced with are called a
+//! *pair*.
 //!
 //! `larder-sync` records the conflicts. The losing version is moved to the trash, never deleted.
 
@@ -117,12 +118,12 @@ impl SyncPair {
     /// Resolves the conflict in which `path` is one of the two versions.
     ///
     /// # Errors
-    /// `NotFound` if there is no such conflict; `Unsupported` if the requested content only exists in the
-    /// server's history; disk errors.
+    /// `NotFound` if there is no such conflict; `Unsupported` if the requested content only exists
+    /// in the server's history; disk errors.
     pub fn resolve_conflict(&self, path: &Path, keep: Keep) -> Result<ConflictResponse> {
         let mut conflicts = self.list().into_iter();
-        // If the losing version only exists in the server's history, its path is the path of the synced
-        // folder itself, which must not count as a match.
+        // If the losing version only exists in the server's history, its path is the path of the
+        // synced folder itself, which must not count as a match.
         let matches_path = |side: &PathBuf| side == path && *side != self.local;
         let conflict =
             conflicts.find(|conflict| conflict.local_paths(&self.local).iter().any(matches_path));

@@ -1,7 +1,7 @@
 //! Syncs a pair of folders whenever either side changes.
 //!
-//! `FolderSync` performs each run, and this module decides when to run. A background thread waits for changes
-//! on the server and reports them like local changes.
+//! `FolderSync` performs each run, and this module decides when to run. A background thread waits
+//! for changes on the server and reports them like local changes.
 
 use super::print_summary;
 use crate::context::CliContext;
@@ -33,9 +33,9 @@ const MAX_BUSY_DELAY: Duration = Duration::from_secs(4);
 
 /// Syncs the folders once, and then again after every change.
 ///
-/// Prints a summary of the first run, and of each later run that changed something or has different warnings.
-/// Errors after the first run are printed and retried on the next change, because something that an
-/// application deletes often reappears a moment later.
+/// Prints a summary of the first run, and of each later run that changed something or has different
+/// warnings. Errors after the first run are printed and retried on the next change, because
+/// something that an application deletes often reappears a moment later.
 ///
 /// # Errors
 /// Errors from the first [`FolderSync::run`], except `Unavailable`; errors from starting a thread.
@@ -82,8 +82,8 @@ pub fn run(
             Ok(summary) => {
                 last_output.print_summary(&summary, is_first);
                 if !summary.waiting.is_empty() {
-                    // Retry the deferred files with a growing delay: a file that is being written is finished
-                    // soon, but a lock may last for hours.
+                    // Retry the deferred files with a growing delay: a file that is being written
+                    // is finished soon, but a lock may last for hours.
                     pause = pause.min(deferred_retry_delay);
                     deferred_retry_delay = (2 * deferred_retry_delay).min(UNWATCHED_SCAN_INTERVAL);
                 }
@@ -93,9 +93,9 @@ pub fn run(
                 }
                 is_first = false;
                 retry.succeeded();
-                // Have the server watch thread wait for changes after this cursor. If the thread has not
-                // consumed the previous cursor yet, this one is dropped, because waiting from the older
-                // cursor detects the same changes.
+                // Have the server watch thread wait for changes after this cursor. If the thread
+                // has not consumed the previous cursor yet, this one is dropped, because waiting
+                // from the older cursor detects the same changes.
                 let _ = sync
                     .cursor()
                     .map(|cursor| server.cursors.try_send(Some(cursor)));
@@ -156,8 +156,8 @@ impl LastOutput<'_> {
 
 /// Returns how much of the `pause` after a failure must elapse even if changes arrive.
 ///
-/// This is the whole pause if the server specified a retry delay. Otherwise it is zero, because a change may
-/// mean that the problem is gone.
+/// This is the whole pause if the server specified a retry delay. Otherwise it is zero, because a
+/// change may mean that the problem is gone.
 fn min_pause(error: &Error, pause: Duration) -> Duration {
     if error.retry_after().is_some() {
         pause
@@ -166,8 +166,8 @@ fn min_pause(error: &Error, pause: Duration) -> Duration {
     }
 }
 
-/// Returns the minimum delay after a run. The delay grows as long as changes keep being reported but the runs
-/// make no progress, which happens while a file is still being written.
+/// Returns the minimum delay after a run. The delay grows as long as changes keep being reported
+/// but the runs make no progress, which happens while a file is still being written.
 fn delay_after_run(
     busy_backoff: &mut Retry,
     summary: &SyncSummary,
@@ -190,7 +190,8 @@ struct ServerWatch {
 }
 
 impl ServerWatch {
-    /// Starts a thread that reports changes on the server as if they had happened in the folder `local`.
+    /// Starts a thread that reports changes on the server as if they had happened in the folder
+    /// `local`.
     fn start(
         origin: &Arc<HttpOrigin>,
         changes: Arc<FolderChanges>,

@@ -1,5 +1,5 @@
-//! `larder up`: starts a server and, by default, mounts its drive. `service` hands the drive over to the
-//! system service.
+//! `larder up`: starts a server and, by default, mounts its drive. `service` hands the drive over
+//! to the system service.
 
 mod service;
 
@@ -22,9 +22,9 @@ use std::process::ExitCode;
 pub struct UpArgs {
     /// Mount point [default: ~/Larder]
     dir: Option<PathBuf>,
-    /// Hand the drive over to the system service, so that it starts at boot. Requires sudo. A drive on the
-    /// system disk moves to /var/lib/larder, and a drive on another disk stays there. Saves --listen,
-    /// --backup, --show and --notify; other settings belong in /etc/larder/larder.toml
+    /// Hand the drive over to the system service, so that it starts at boot. Requires sudo. A drive
+    /// on the system disk moves to /var/lib/larder, and a drive on another disk stays there. Saves
+    /// --listen, --backup, --show and --notify; other settings belong in /etc/larder/larder.toml
     #[arg(long, conflicts_with = "dir")]
     service: bool,
     /// Serve the drive without mounting it

@@ -1,7 +1,9 @@
-//! WebDAV extensions for Nextcloud and ownCloud clients: properties that are specific to them or that they
-//! need in a different form, user-owned locks, and publishing files that were uploaded in parts.
+//! WebDAV extensions for Nextcloud and ownCloud clients: properties that are specific to them or
+//! that they need in a different form, user-owned locks, and publishing files that were uploaded in
+//! parts.
 //!
-//! Source: the "Basic APIs", "Trashbin" and "Chunked file upload" pages of Nextcloud's WebDAV documentation.
+//! Source: the "Basic APIs", "Trashbin" and "Chunked file upload" pages of Nextcloud's WebDAV
+//! documentation.
 
 pub(crate) mod user_lock;
 
@@ -46,8 +48,8 @@ pub(crate) struct Deletion {
     pub may_purge: bool,
 }
 
-/// Returns the value of a property that Nextcloud clients need in a special form, or `None` for any other
-/// property. May block.
+/// Returns the value of a property that Nextcloud clients need in a special form, or `None` for any
+/// other property. May block.
 pub(crate) fn text(
     service: &Service,
     live: LiveProp,
@@ -77,8 +79,9 @@ pub(crate) fn text(
     };
     let text = match live {
         LiveProp::Etag if list_kind.is_some() => service.project_list_tag()?,
-        // Each project has its own quota, so there is no single value for the project list. Report -3, which
-        // means unlimited, because clients would take a missing value to mean that the server is full.
+        // Each project has its own quota, so there is no single value for the project list. Report
+        // -3, which means unlimited, because clients would take a missing value to mean that the
+        // server is full.
         LiveProp::QuotaAvailable if lacks_single_quota(service, list_kind) => "-3".to_owned(),
         LiveProp::QuotaUsed if lacks_single_quota(service, list_kind) => "0".to_owned(),
         LiveProp::Etag if node.is_folder() => service.folder_tag(node.id, may_write)?,
@@ -96,8 +99,8 @@ pub(crate) fn text(
         LiveProp::ContentLength if node.is_folder() => "0".to_owned(),
         // Clients request this on the folder that they sync, which can be any folder.
         LiveProp::DataFingerprint if node.is_folder() => fingerprint.to_owned(),
-        // Both are empty, because sharing with other users is done through projects, and versions have no
-        // labels.
+        // Both are empty, because sharing with other users is done through projects, and versions
+        // have no labels.
         LiveProp::ShareTypes | LiveProp::VersionLabel => String::new(),
         _ => return Ok(None),
     };
@@ -118,8 +121,8 @@ fn has_preview(name: &Name) -> bool {
     images.contains(&media) || media.starts_with("video/") || media == "application/pdf"
 }
 
-/// Returns true if `list` is the project list and does not have exactly one project, so that no single quota
-/// applies to it.
+/// Returns true if `list` is the project list and does not have exactly one project, so that no
+/// single quota applies to it.
 fn lacks_single_quota(service: &Service, list: Option<ListKind>) -> bool {
     list == Some(ListKind::Projects) && service.settings.projects.len() != 1
 }
@@ -152,12 +155,12 @@ fn deleted_property_text(
 }
 
 impl DavService {
-    /// Publishes a file that was uploaded in parts, as if it were the body of a PUT with the request head
-    /// `head`. Must run on a tokio runtime.
+    /// Publishes a file that was uploaded in parts, as if it were the body of a PUT with the
+    /// request head `head`. Must run on a tokio runtime.
     ///
     /// # Cancel safety
-    /// Once started, publishing may continue after the future is dropped. In that case it does not overwrite
-    /// a file that has been stored in the meantime.
+    /// Once started, publishing may continue after the future is dropped. In that case it does not
+    /// overwrite a file that has been stored in the meantime.
     pub fn publish(
         &self,
         head: request::Parts,

@@ -1,6 +1,6 @@
-//! User-owned locks, as taken by Nextcloud clients. Other users cannot modify the locked file, while the
-//! owner's clients can do so without a lock token. Responses contain the lock's properties, even when the
-//! request is rejected.
+//! User-owned locks, as taken by Nextcloud clients. Other users cannot modify the locked file,
+//! while the owner's clients can do so without a lock token. Responses contain the lock's
+//! properties, even when the request is rejected.
 //!
 //! Sources: nextcloud/files_lock, README; nextcloud/desktop, `lockfilejobs.cpp`.
 
@@ -18,7 +18,8 @@ use std::sync::Arc;
 
 /// The header that requests a user-owned lock.
 const HEADER: &str = "x-user-lock";
-/// The lifetime of a lock, in seconds: a day. Clients do not refresh it, and may forget to unlock the file.
+/// The lifetime of a lock, in seconds: a day. Clients do not refresh it, and may forget to unlock
+/// the file.
 const LIFETIME_S: u64 = 24 * 3600;
 /// The properties of a lock.
 const PROPERTIES: [LiveProp; 7] = [
@@ -40,7 +41,8 @@ pub(crate) fn is_requested(call: &DavCall) -> bool {
 pub(crate) async fn response(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
     call.check_writable()?;
     let queue = call.queue.clone();
-    // Ignore cancellation, so that a disconnect cannot interrupt between taking the lock and confirming it.
+    // Ignore cancellation, so that a disconnect cannot interrupt between taking the lock and
+    // confirming it.
     queue
         .call_checked(move || Stop::new().scope(|| lock_or_unlock(&call)))
         .await
@@ -81,7 +83,8 @@ fn lock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
         Err(error) => {
             let other =
                 current_lock(&call.service, file).filter(|_| error.kind() == ErrorKind::Locked);
-            // If the file has no lock of its own, an ancestor folder is locked or a mount is using the file.
+            // If the file has no lock of its own, an ancestor folder is locked or a mount is using
+            // the file.
             return other.map_or(Err(error.into()), |other| {
                 Ok(properties_response(StatusCode::LOCKED, Some(&other)))
             });
@@ -121,17 +124,18 @@ fn current_lock(service: &Service, file: &Node) -> Option<Lock> {
     service.drive.locks().on_node(file.id, "", 1).pop()
 }
 
-/// Returns true if the client is a Nextcloud client and another user has locked the file. The client is then
-/// shown read-only permissions, because it looks at a file's lock only when the permissions or the entity tag
-/// change, and a new tag would make it download the file again. Source: nextcloud/desktop, `discovery.cpp`.
+/// Returns true if the client is a Nextcloud client and another user has locked the file. The
+/// client is then shown read-only permissions, because it looks at a file's lock only when the
+/// permissions or the entity tag change, and a new tag would make it download the file again.
+/// Source: nextcloud/desktop, `discovery.cpp`.
 pub(crate) fn is_locked_by_other(service: &Service, file: &Node, user: &str) -> bool {
     service.is_nextcloud()
         && file.is_file()
         && current_lock(service, file).is_some_and(|lock| lock.user != user)
 }
 
-/// Returns the value of a lock property of `file`. Returns `None` for other properties. On an unlocked file,
-/// only `lock` has a value, which is empty.
+/// Returns the value of a lock property of `file`. Returns `None` for other properties. On an
+/// unlocked file, only `lock` has a value, which is empty.
 pub(super) fn text(service: &Service, live: LiveProp, file: &Node) -> Option<String> {
     let is_lock_property = file.is_file() && PROPERTIES.contains(&live);
     if is_lock_property {

@@ -33,8 +33,8 @@ pub(super) struct Candidate<'a> {
     pub(super) name: &'a str,
     pub(super) id: u64,
     pub(super) is_favorite: bool,
-    /// The search query that returned this candidate, if it came from a name search. Such a candidate matches
-    /// that query even if its name differs in accents, which the search ignores.
+    /// The search query that returned this candidate, if it came from a name search. Such a
+    /// candidate matches that query even if its name differs in accents, which the search ignores.
     pub(super) search_query: Option<&'a str>,
 }
 
@@ -80,8 +80,8 @@ impl Condition {
             }
             ("favorite", "eq") if matches!(literal.as_str(), "yes" | "1") => Self::Favorite,
             ("fileid", "eq") => Self::Id(literal.parse().ok()?),
-            // Some versions of the iOS app filter by the date taken. The app uploads photos with that date as
-            // their modification time.
+            // Some versions of the iOS app filter by the date taken. The app uploads photos with
+            // that date as their modification time.
             ("getlastmodified" | "metadata-photos-original_date_time", _) => {
                 let from_timestamp = || Some(literal.parse::<jiff::Timestamp>().ok()?.as_second());
                 let whole_seconds = literal.split('.').next()?;
@@ -126,7 +126,8 @@ impl Condition {
         }
     }
 
-    /// Returns conditions that every match must satisfy. They are used to narrow down where to search.
+    /// Returns conditions that every match must satisfy. They are used to narrow down where to
+    /// search.
     pub(super) fn required(&self) -> Vec<&Self> {
         match self {
             Self::All(conditions) => conditions.iter().flat_map(Self::required).collect(),

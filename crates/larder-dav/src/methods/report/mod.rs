@@ -1,6 +1,6 @@
-//! REPORT, which lists the user's favorites in all projects or below one folder. Only Nextcloud clients send
-//! it, and they read and set favorites through the `favorite` property. The `search` module handles their
-//! SEARCH requests, which support the richer filters in `condition`.
+//! REPORT, which lists the user's favorites in all projects or below one folder. Only Nextcloud
+//! clients send it, and they read and set favorites through the `favorite` property. The `search`
+//! module handles their SEARCH requests, which support the richer filters in `condition`.
 //!
 //! Sources: RFC 3253 § 3.6; the "Basic APIs" page of Nextcloud's WebDAV documentation;
 //! nextcloud/NextcloudKit, `NKDataFileXML.swift`.
@@ -100,8 +100,8 @@ struct Favorites {
     projects: Range<usize>,
     /// The requested folder. For the project list, this is the root of each project.
     folder: NodeId,
-    /// The requested folder's canonical URL path in the current project, with a trailing slash. The request
-    /// may have spelled it differently.
+    /// The requested folder's canonical URL path in the current project, with a trailing slash. The
+    /// request may have spelled it differently.
     folder_href: Vec<u8>,
     /// For each parent folder seen so far, whether it is inside the requested folder.
     is_parent_inside: HashMap<NodeId, bool>,
@@ -110,9 +110,9 @@ struct Favorites {
 }
 
 impl Favorites {
-    /// Returns false if the node is certainly outside the requested folder. This is much cheaper than
-    /// computing its path. It always returns true for a file with several hard links, because any of them may
-    /// be inside.
+    /// Returns false if the node is certainly outside the requested folder. This is much cheaper
+    /// than computing its path. It always returns true for a file with several hard links, because
+    /// any of them may be inside.
     fn may_be_inside(&mut self, node: &Node) -> Result<bool> {
         let has_one_name = node.name.is_some() && (node.is_folder() || node.nlink <= 1);
         if self.folder == NodeId::ROOT || self.folder == node.id || !has_one_name {

@@ -1,5 +1,6 @@
-//! SEARCH, which finds files by name, media type, modification time, ID or favorite flag, and lists them
-//! newest first. Nextcloud's mobile apps use it for their lists of media, favorites and recent files.
+//! SEARCH, which finds files by name, media type, modification time, ID or favorite flag, and lists
+//! them newest first. Nextcloud's mobile apps use it for their lists of media, favorites and recent
+//! files.
 //!
 //! Sources: RFC 5323; nextcloud/android-library, `NcSearchMethod.java`; nextcloud/NextcloudKit,
 //! `NKDataFileXML.swift`.
@@ -20,8 +21,8 @@ use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
-/// The URL path under which each user's files are served. The scope of a search is given relative to its
-/// parent, as `/files/USER/...`.
+/// The URL path under which each user's files are served. The scope of a search is given relative
+/// to its parent, as `/files/USER/...`.
 const FILES_PREFIX: &str = "/remote.php/dav/files";
 /// The maximum number of matches in a response.
 const MAX_MATCHES: usize = 5000;
@@ -167,7 +168,8 @@ impl Search {
         Ok(matches)
     }
 
-    /// Calls `visit` for each candidate in a project, together with the name query that found it, if any.
+    /// Calls `visit` for each candidate in a project, together with the name query that found it,
+    /// if any.
     fn scan(
         &self,
         service: &Service,
@@ -234,8 +236,8 @@ fn look_up_hit(service: &Service, id: NodeId) -> Result<SearchHit> {
     })
 }
 
-/// Iterates over the matches. Paths are looked up one at a time, because holding them all could take a lot of
-/// memory.
+/// Iterates over the matches. Paths are looked up one at a time, because holding them all could
+/// take a lot of memory.
 struct Matches {
     service: Arc<Service>,
     user: User,

@@ -1,5 +1,5 @@
-//! Test support: a WebDAV server with an in-memory store on a free port, and a client that writes raw
-//! requests.
+//! Test support: a WebDAV server with an in-memory store on a free port, and a client that writes
+//! raw requests.
 
 #![allow(dead_code, reason = "each test file uses only some of the helpers")]
 
@@ -136,7 +136,8 @@ impl Server {
         }
     }
 
-    /// Starts a server that handles requests with `service`. `drive` is the drive of the project `home`.
+    /// Starts a server that handles requests with `service`. `drive` is the drive of the project
+    /// `home`.
     pub fn with_service(service: DavService, drive: Arc<Drive>, role: Role) -> Self {
         Self::with_handler(drive, move |request| {
             let service = service.clone();
@@ -150,7 +151,8 @@ impl Server {
         })
     }
 
-    /// Starts a server that handles requests with `handler`. `drive` is the drive that tests inspect.
+    /// Starts a server that handles requests with `handler`. `drive` is the drive that tests
+    /// inspect.
     pub fn with_handler<F>(
         drive: Arc<Drive>,
         handler: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static,

@@ -1,7 +1,7 @@
 //! Computes content hashes in short steps, so that the caller can pause between them.
 //!
-//! Projects are served round-robin, so a project with large files does not delay the others. After a restart,
-//! partly hashed files start over.
+//! Projects are served round-robin, so a project with large files does not delay the others. After
+//! a restart, partly hashed files start over.
 
 use super::backlog::{HashBacklog, should_hash};
 use super::content_hasher::ContentHasher;
@@ -20,8 +20,8 @@ const TIME_SLICE: Duration = Duration::from_millis(10);
 const MEDIA_FILES_PER_TURN: usize = 16;
 
 impl Hashes {
-    /// Spends about 10 ms hashing large files across all open projects of the server. Returns true if there
-    /// is currently no more work. Concurrent calls are serialized.
+    /// Spends about 10 ms hashing large files across all open projects of the server. Returns true
+    /// if there is currently no more work. Concurrent calls are serialized.
     ///
     /// The results are available from [`Hashes::get`].
     pub fn compute_some(&self) -> bool {
@@ -90,7 +90,8 @@ struct Project {
 }
 
 impl Project {
-    /// Searches for unhashed content, or hashes part of a file. Returns true if there was nothing to do.
+    /// Searches for unhashed content, or hashes part of a file. Returns true if there was nothing
+    /// to do.
     fn step(&mut self) -> bool {
         let Some((catalog, chunks)) = self.catalog.upgrade().zip(self.chunks.upgrade()) else {
             return true;
@@ -116,8 +117,8 @@ impl Project {
                 }
             }
         }
-        // Hashing can fail because the content is device-hosted, offloaded, deleted or damaged. The backlog's
-        // next pass over all nodes will retry it.
+        // Hashing can fail because the content is device-hosted, offloaded, deleted or damaged. The
+        // backlog's next pass over all nodes will retry it.
         if let Err(error) = self.hash(&*catalog, &*chunks) {
             tracing::debug!(%error, "failed to hash content");
         }

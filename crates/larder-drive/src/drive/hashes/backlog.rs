@@ -1,8 +1,8 @@
 //! Finds files that have no hash yet, and removes the hashes of content that no longer exists.
 //!
-//! New content is discovered through the change feed. A daily pass over all nodes also catches files that
-//! were missed because the server was down or could not read them. The metadata of photos and videos is
-//! handled in the same way.
+//! New content is discovered through the change feed. A daily pass over all nodes also catches
+//! files that were missed because the server was down or could not read them. The metadata of
+//! photos and videos is handled in the same way.
 
 use super::content_hasher::needs_record;
 use super::{commit, stored_hash};
@@ -15,10 +15,12 @@ use larder_store::{Catalog, CatalogChange, Op};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Number of nodes, changes, versions or hashes to read per step. A step takes a few milliseconds at most.
+/// Number of nodes, changes, versions or hashes to read per step. A step takes a few milliseconds
+/// at most.
 const PAGE_SIZE: usize = 256;
-/// Maximum size in bytes of a file that is hashed in the background (about 2 s of CPU time). Using holes or
-/// repeated chunks, a manifest of a few hundred bytes can describe content that takes days to hash.
+/// Maximum size in bytes of a file that is hashed in the background (about 2 s of CPU time). Using
+/// holes or repeated chunks, a manifest of a few hundred bytes can describe content that takes days
+/// to hash.
 const MAX_BACKGROUND_BYTES: u64 = 4 << 30;
 /// Maximum number of queued files (about 300 KB of memory).
 const MAX_QUEUED: usize = 10_000;
@@ -34,7 +36,8 @@ const DERIVED_TABLES: [RawTable; 2] = [RawTable::Hashes, RawTable::Media];
 pub(super) struct HashBacklog {
     /// Queued files by size and id. Small files go first, so a large file delays only larger files.
     queue: BTreeSet<(u64, NodeId)>,
-    /// The photos and videos that the last step came across. The caller takes them before the next step.
+    /// The photos and videos that the last step came across. The caller takes them before the next
+    /// step.
     pub media_files: Vec<Node>,
     /// Current position in the change feed. `None` before the first pass.
     cursor: Option<Cursor>,
@@ -46,8 +49,8 @@ pub(super) struct HashBacklog {
 }
 
 impl HashBacklog {
-    /// Reads new changes, then advances the current pass. Returns true if there is currently nothing more to
-    /// read.
+    /// Reads new changes, then advances the current pass. Returns true if there is currently
+    /// nothing more to read.
     ///
     /// # Errors
     /// Catalog errors. The next call resumes where this call failed.
@@ -209,7 +212,8 @@ impl Pass {
         }
     }
 
-    /// Reads and returns a batch of nodes, and records the content of their earlier versions as seen.
+    /// Reads and returns a batch of nodes, and records the content of their earlier versions as
+    /// seen.
     fn read(&mut self, catalog: &dyn Catalog) -> Result<Vec<Node>> {
         let mut nodes = Vec::new();
         let mut read = 0;
@@ -253,8 +257,8 @@ impl Pass {
         Ok(nodes)
     }
 
-    /// Checks one page of derived records and removes those whose content was not seen. Returns true after
-    /// the last page.
+    /// Checks one page of derived records and removes those whose content was not seen. Returns
+    /// true after the last page.
     fn remove_stale_records(&mut self, catalog: &dyn Catalog, clock: &Clock) -> Result<bool> {
         let table = DERIVED_TABLES[self.checked_tables];
         let page = catalog.records_page(table, self.last_checked_key.as_deref(), PAGE_SIZE)?;
@@ -267,7 +271,8 @@ impl Pass {
             })
             .collect();
         if !ops.is_empty() {
-            // If the content reappears concurrently, the change feed reports it and it is hashed again.
+            // If the content reappears concurrently, the change feed reports it and it is hashed
+            // again.
             commit(catalog, clock.now(), ops)?;
         }
         self.last_checked_key = page.last().map(|(key, _)| key.clone());
@@ -293,8 +298,8 @@ fn earlier_versions(
     }
 }
 
-/// Digest prefixes of the content seen during a pass, within the range `first..=last`. If there are too many,
-/// the range is cut off at its upper end, and the next pass covers the rest.
+/// Digest prefixes of the content seen during a pass, within the range `first..=last`. If there are
+/// too many, the range is cut off at its upper end, and the next pass covers the rest.
 struct SeenDigests {
     first: u64,
     last: u64,

@@ -5,11 +5,11 @@ use crate::drive::content::read_next_block;
 use bytes::Bytes;
 use larder_core::{ChunkId, ManifestCursor, ManifestRoot, Result};
 
-/// Maximum size in bytes of a file that can be hashed. Mounts have the same limit. A short manifest can
-/// repeat one chunk so often that the file would take weeks to read.
+/// Maximum size in bytes of a file that can be hashed. Mounts have the same limit. A short manifest
+/// can repeat one chunk so often that the file would take weeks to read.
 const MAX_SIZE_BYTES: u64 = 16 << 40;
-/// Maximum total size in bytes of the holes in a hashed file. Holes use no space, so quotas do not limit
-/// them, but hashing 1 TiB of zeros takes minutes.
+/// Maximum total size in bytes of the holes in a hashed file. Holes use no space, so quotas do not
+/// limit them, but hashing 1 TiB of zeros takes minutes.
 const MAX_HOLE_BYTES: u64 = 1 << 40;
 
 /// The state of an incremental hash computation over one file's content.
@@ -19,8 +19,8 @@ pub(crate) struct ContentHasher {
     hasher: blake3::Hasher,
 }
 
-/// Returns true if the content is within the hashing limits and its hash needs a separate record, because the
-/// manifest root does not contain it.
+/// Returns true if the content is within the hashing limits and its hash needs a separate record,
+/// because the manifest root does not contain it.
 pub(super) fn needs_record(root: &ManifestRoot) -> bool {
     let holes_bytes = root.size_bytes.saturating_sub(root.allocated_bytes);
     let is_in_limits = root.size_bytes <= MAX_SIZE_BYTES && holes_bytes <= MAX_HOLE_BYTES;
@@ -28,7 +28,8 @@ pub(super) fn needs_record(root: &ManifestRoot) -> bool {
 }
 
 impl ContentHasher {
-    /// Starts hashing the content under `root`. Fails with `Corrupt` if the manifest root is inconsistent.
+    /// Starts hashing the content under `root`. Fails with `Corrupt` if the manifest root is
+    /// inconsistent.
     pub(super) fn new(root: &ManifestRoot) -> Result<Self> {
         Ok(Self {
             root: root.clone(),

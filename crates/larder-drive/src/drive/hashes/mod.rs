@@ -1,9 +1,9 @@
 //! Whole-file BLAKE3 hashes, which clients use to compare and verify files.
 //!
-//! For a small file, the manifest root contains the hash. The server hashes larger files in the background
-//! and keys the result by the digest of the manifest root. Copies, renamed files and restored versions
-//! therefore have a hash immediately, and a modified file never reports the hash of its old content.
-//! Device-hosted content uses the hash that the device reported.
+//! For a small file, the manifest root contains the hash. The server hashes larger files in the
+//! background and keys the result by the digest of the manifest root. Copies, renamed files and
+//! restored versions therefore have a hash immediately, and a modified file never reports the hash
+//! of its old content. Device-hosted content uses the hash that the device reported.
 //!
 //! Hashing at commit time would delay every durable response, although few clients request hashes.
 //!
@@ -34,7 +34,8 @@ use std::time::{Duration, Instant};
 
 /// Maximum time that a request spends computing a hash. Usually enough for a 10 GB file.
 const REQUEST_TIME_LIMIT: Duration = Duration::from_secs(10);
-/// Maximum number of partial hash computations per project that are kept for later requests to resume.
+/// Maximum number of partial hash computations per project that are kept for later requests to
+/// resume.
 const MAX_UNFINISHED: usize = 8;
 
 /// The stored hash record of a large file.
@@ -44,8 +45,8 @@ enum HashRecord {
     Whole(ChunkId),
 }
 
-/// Returns the stored hash of the content. An unreadable record is treated as missing, since the hash can be
-/// recomputed.
+/// Returns the stored hash of the content. An unreadable record is treated as missing, since the
+/// hash can be recomputed.
 fn stored_hash(catalog: &dyn Catalog, root: &ManifestRoot) -> Result<Option<ChunkId>> {
     let value = match catalog.record(RawTable::Hashes, &root.digest()) {
         Err(error) if error.kind() == ErrorKind::Corrupt => None,
@@ -56,8 +57,9 @@ fn stored_hash(catalog: &dyn Catalog, root: &ManifestRoot) -> Result<Option<Chun
         .map(|HashRecord::Whole(hash)| hash))
 }
 
-/// Returns the operation that stores a content hash, to be committed to the project that has the content.
-/// Returns `None` if no record is needed, for example because the manifest root already contains the hash.
+/// Returns the operation that stores a content hash, to be committed to the project that has the
+/// content. Returns `None` if no record is needed, for example because the manifest root already
+/// contains the hash.
 pub fn store_hash_op(root: &ManifestRoot, hash: ChunkId) -> Option<Op> {
     let value =
         Some(postcard::to_stdvec(&HashRecord::Whole(hash)).expect("plain records always encode"));
@@ -91,9 +93,10 @@ impl Hashes {
         }
     }
 
-    /// Returns the BLAKE3 hash of content in this project, or `None` if the hash is unknown. A server knows
-    /// the hash immediately for content up to roughly 100 KiB, and some time after the commit for content up
-    /// to 4 GiB. For device-hosted content, falls back to the hash that the device reported.
+    /// Returns the BLAKE3 hash of content in this project, or `None` if the hash is unknown. A
+    /// server knows the hash immediately for content up to roughly 100 KiB, and some time after the
+    /// commit for content up to 4 GiB. For device-hosted content, falls back to the hash that the
+    /// device reported.
     ///
     /// # Errors
     /// Index errors; `Corrupt` if the record of device-hosted content is damaged.
@@ -114,12 +117,12 @@ impl Hashes {
         stored_hash(&*self.deps.catalog, root)
     }
 
-    /// Like [`Hashes::get`], but computes the hash if necessary. Returns `None` if that is impossible because
-    /// part of the content is not available locally or the file is too large.
+    /// Like [`Hashes::get`], but computes the hash if necessary. Returns `None` if that is
+    /// impossible because part of the content is not available locally or the file is too large.
     ///
     /// # Errors
-    /// Store errors. `Unavailable` if hashing takes more than a few seconds or the request is canceled, in
-    /// which case a later call resumes the computation.
+    /// Store errors. `Unavailable` if hashing takes more than a few seconds or the request is
+    /// canceled, in which case a later call resumes the computation.
     pub fn compute(&self, root: &ManifestRoot) -> Result<Option<ChunkId>> {
         if !needs_record(root) || self.verified(root)?.is_some() {
             return self.get(root);
@@ -156,8 +159,9 @@ impl Hashes {
         ))
     }
 
-    /// Streams the content through `visit`, for example to verify a hash other than BLAKE3. Returns false if
-    /// this takes more than a few seconds, or if part of the content is not available locally.
+    /// Streams the content through `visit`, for example to verify a hash other than BLAKE3. Returns
+    /// false if this takes more than a few seconds, or if part of the content is not available
+    /// locally.
     ///
     /// # Errors
     /// `Unavailable` if the caller is canceled; store errors.
@@ -183,7 +187,8 @@ impl Hashes {
     }
 }
 
-/// Commits changes to hash records. They need not survive a power failure, because hashes can be recomputed.
+/// Commits changes to hash records. They need not survive a power failure, because hashes can be
+/// recomputed.
 fn commit(catalog: &dyn Catalog, at: Timestamp, ops: Vec<Op>) -> Result<()> {
     catalog
         .commit(Commit::new(at, ops, Durability::Process))

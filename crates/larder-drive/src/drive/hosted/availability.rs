@@ -1,5 +1,5 @@
-//! Estimates how much device-hosted content is available locally, for file listings. A listing may contain
-//! many large files, so only a sample of each file's chunks is checked.
+//! Estimates how much device-hosted content is available locally, for file listings. A listing may
+//! contain many large files, so only a sample of each file's chunks is checked.
 
 use crate::{LocalState, fetch};
 use larder_core::{ChunkId, ManifestCursor, ManifestRoot, Result, manifest};
@@ -8,16 +8,16 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Number of extents sampled per file, which cover about 1 GiB of content.
 const SAMPLE_EXTENTS: usize = 4096;
-/// The number of extents that one response may sample, which is enough for 16 large files. After that, each
-/// file gets only [`SMALL_SAMPLE_EXTENTS`]. The limit is needed because a folder may contain many
-/// terabyte-sized files, and anonymous users may be able to list it.
+/// The number of extents that one response may sample, which is enough for 16 large files. After
+/// that, each file gets only [`SMALL_SAMPLE_EXTENTS`]. The limit is needed because a folder may
+/// contain many terabyte-sized files, and anonymous users may be able to list it.
 const EXTENTS_PER_RESPONSE: usize = 16 * SAMPLE_EXTENTS;
-/// Number of extents sampled per file once the budget is spent. Covers most photos entirely, and about 16 MiB
-/// of a video.
+/// Number of extents sampled per file once the budget is spent. Covers most photos entirely, and
+/// about 16 MiB of a video.
 const SMALL_SAMPLE_EXTENTS: usize = manifest::MAX_ROOT_EXTENTS;
 
-/// Estimates the local availability of device-hosted files for one response. The sample per file shrinks once
-/// the response has covered many files.
+/// Estimates the local availability of device-hosted files for one response. The sample per file
+/// shrinks once the response has covered many files.
 #[derive(Debug)]
 pub struct AvailabilityEstimator {
     /// Remaining extent budget before the smaller sample is used.
@@ -33,8 +33,8 @@ impl Default for AvailabilityEstimator {
 }
 
 impl AvailabilityEstimator {
-    /// Estimates how much of the content is available locally. Checks only the first GiB and the last chunk,
-    /// or less once the budget is spent.
+    /// Estimates how much of the content is available locally. Checks only the first GiB and the
+    /// last chunk, or less once the budget is spent.
     ///
     /// # Errors
     /// `Corrupt` for an invalid manifest; index errors.

@@ -1,5 +1,5 @@
-//! Updates the records of device-hosted content as part of a commit, so that they show which devices have the
-//! chunks of any new content.
+//! Updates the records of device-hosted content as part of a commit, so that they show which
+//! devices have the chunks of any new content.
 
 use super::HostedContents;
 use crate::retry_on_conflict;
@@ -13,7 +13,8 @@ use std::cell::Cell;
 
 impl HostedContents {
     /// Calls `commit` with `expect` and `ops`, extended by the required updates to the records of
-    /// device-hosted content. Retries if a device or another commit changed those records concurrently.
+    /// device-hosted content. Retries if a device or another commit changed those records
+    /// concurrently.
     pub(in crate::drive) fn with_host_records(
         &self,
         expect: Vec<Expect>,
@@ -23,8 +24,8 @@ impl HostedContents {
         self.with_record_updates(expect, ops, false, commit)
     }
 
-    /// Like `with_host_records`, for copies and restores, whose content this server already has or once had.
-    /// Content without a record is known to be fully local, so it is not scanned.
+    /// Like `with_host_records`, for copies and restores, whose content this server already has or
+    /// once had. Content without a record is known to be fully local, so it is not scanned.
     pub(in crate::drive) fn with_host_records_for_copies(
         &self,
         ops: Vec<Op>,
@@ -78,9 +79,10 @@ impl HostedContents {
         Ok(false)
     }
 
-    /// Computes the record updates that the new content in `ops` requires. Device-hosted content that was
-    /// partly modified still references chunks that only devices have. The chunks that the modification added
-    /// must stay on the server, so the server retains all chunks of such content.
+    /// Computes the record updates that the new content in `ops` requires. Device-hosted content
+    /// that was partly modified still references chunks that only devices have. The chunks that the
+    /// modification added must stay on the server, so the server retains all chunks of such
+    /// content.
     fn collect_record_updates(&self, ops: &[Op], are_copies: bool) -> Result<RecordUpdates> {
         let lease = self.deps.chunks.lease();
         let mut updates = RecordUpdates {
@@ -105,8 +107,8 @@ impl HostedContents {
             if !updates.preconditions.is_empty() {
                 stop::check()?;
             }
-            // Scanning the content can outlast the client's timeout. If the scan were canceled with the
-            // request, every retry would start over and a large file could never be committed.
+            // Scanning the content can outlast the client's timeout. If the scan were canceled with
+            // the request, every retry would start over and a large file could never be committed.
             stop::finish(|| self.add_record_updates(root, file, is_new, &mut updates))?;
         }
         Ok(updates)
@@ -144,8 +146,8 @@ impl HostedContents {
     /// Returns the updated record for committed content whose host devices are already known.
     fn updated_record(&self, root: &ManifestRoot, hosted: HostedContent) -> Result<HostedContent> {
         let last_referenced_at = self.deps.clock.now();
-        // If the content is fully local, always keep it: the user may have uploaded it, and may now rely on
-        // the server to store it.
+        // If the content is fully local, always keep it: the user may have uploaded it, and may now
+        // rely on the server to store it.
         let is_kept = hosted.keep == KeepHosted::Always || !self.is_incomplete(root)?;
         let keep = if is_kept {
             KeepHosted::Always
@@ -160,9 +162,9 @@ impl HostedContents {
         })
     }
 
-    /// Returns a new record for content that has no known host devices, if it needs a record. `modified_file`
-    /// is the file being modified, or `None` for a new file. `lease` protects any device-hosted chunks that
-    /// the old and new content share.
+    /// Returns a new record for content that has no known host devices, if it needs a record.
+    /// `modified_file` is the file being modified, or `None` for a new file. `lease` protects any
+    /// device-hosted chunks that the old and new content share.
     fn record_for_derived_content(
         &self,
         root: &ManifestRoot,
@@ -176,7 +178,8 @@ impl HostedContents {
         let mut shared_chunk_lease = None;
         if let Some(previous) = previous {
             if HostedContent::read(&*self.deps.catalog, previous)?.is_some() {
-                // Shared chunks that are only cached could be evicted before the new content references them.
+                // Shared chunks that are only cached could be evicted before the new content
+                // references them.
                 shared_chunk_lease = Some(lease);
             } else {
                 self.skip_pages(previous, root, &mut pages);
@@ -203,8 +206,9 @@ impl HostedContents {
         }))
     }
 
-    /// Makes the walk `pages` skip the manifest pages that `root` may share with `previous`, which is fully
-    /// local. This makes a small change to a large file about as cheap as a change to a small file.
+    /// Makes the walk `pages` skip the manifest pages that `root` may share with `previous`, which
+    /// is fully local. This makes a small change to a large file about as cheap as a change to a
+    /// small file.
     fn skip_pages(&self, previous: &ManifestRoot, root: &ManifestRoot, pages: &mut PageWalk) {
         for page in &previous.extents {
             pages.skip(page.id, previous.depth);

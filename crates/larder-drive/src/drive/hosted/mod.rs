@@ -1,9 +1,9 @@
-//! Server-side support for device-hosted content, whose chunks live on devices and may be absent from the
-//! server.
+//! Server-side support for device-hosted content, whose chunks live on devices and may be absent
+//! from the server.
 //!
-//! The manifest of such content does not prove that the project may read a chunk, because a chunk with the
-//! same id may belong to another project. The drive therefore reads only chunks that its project possesses,
-//! and fetches all others from a host device.
+//! The manifest of such content does not prove that the project may read a chunk, because a chunk
+//! with the same id may belong to another project. The drive therefore reads only chunks that its
+//! project possesses, and fetches all others from a host device.
 //!
 //! See `docs/design/published-folders.md` and `docs/decisions/0320-device-hosted-content.md`.
 
@@ -29,12 +29,14 @@ use std::time::Duration;
 
 /// Deadline for a read that waits for a device, allowing time for the device's client to restart.
 const READ_DEADLINE: Duration = Duration::from_secs(30);
-/// How long the server keeps trying to fetch the rest of a modified file. Devices may be off over a weekend.
+/// How long the server keeps trying to fetch the rest of a modified file. Devices may be off over a
+/// weekend.
 const REMAINDER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Assumed chunk length in bytes (the average chunk size).
 const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
-/// Number of chunks to read ahead in a folder that is shown in place, about 2 MiB. A local disk outruns most
-/// clients, so a longer read-ahead would overflow the prefetch buffer and be read twice.
+/// Number of chunks to read ahead in a folder that is shown in place, about 2 MiB. A local disk
+/// outruns most clients, so a longer read-ahead would overflow the prefetch buffer and be read
+/// twice.
 const IN_PLACE_READ_AHEAD_CHUNKS: usize = 8;
 
 /// Requests a chunk from the caches of the project's devices. May block for a few seconds.
@@ -58,13 +60,14 @@ impl HostedContents {
         }
     }
 
-    /// Enables repairing lost chunks with the data that `find` returns. Does nothing if already enabled.
+    /// Enables repairing lost chunks with the data that `find` returns. Does nothing if already
+    /// enabled.
     pub fn enable_healing(&self, find: ChunkFinder) {
         drop(self.chunk_finder.set(find));
     }
 
-    /// Replaces a damaged or missing chunk with a copy from a device. Returns `None` if no device has the
-    /// chunk. The chunk is returned even if storing it fails.
+    /// Replaces a damaged or missing chunk with a copy from a device. Returns `None` if no device
+    /// has the chunk. The chunk is returned even if storing it fails.
     pub fn heal(&self, id: &ChunkId) -> Option<Bytes> {
         let body = self.chunk_finder.get()?(id).filter(|body| ChunkId::from_body(body) == *id)?;
         let chunks = &self.deps.chunks;
@@ -78,8 +81,8 @@ impl HostedContents {
         Some(body)
     }
 
-    /// Enables fetching missing chunks from `source`. `cache` limits how many fetched chunks are stored. Does
-    /// nothing if a source is already set.
+    /// Enables fetching missing chunks from `source`. `cache` limits how many fetched chunks are
+    /// stored. Does nothing if a source is already set.
     pub fn enable_fetching(
         &self,
         source: Arc<dyn ChunkSource>,
@@ -121,14 +124,15 @@ impl HostedContents {
         }
     }
 
-    /// Returns true if the content is in a folder on the server's own disk, so that reading it is cheap.
+    /// Returns true if the content is in a folder on the server's own disk, so that reading it is
+    /// cheap.
     pub fn is_in_place(&self) -> bool {
         self.fetcher()
             .is_some_and(|fetcher| fetcher.source().is_in_place())
     }
 
-    /// Reads a chunk of `file` from the folder that the project shows in place. Returns `None` if there is no
-    /// such folder, or its disk is missing.
+    /// Reads a chunk of `file` from the folder that the project shows in place. Returns `None` if
+    /// there is no such folder, or its disk is missing.
     pub(super) fn read_in_place(&self, file: NodeId, id: &ChunkId) -> Option<Result<Bytes>> {
         let fetcher = self.fetcher()?;
         (self.is_in_place() && fetcher.source().rejection(file).is_none())
@@ -156,8 +160,8 @@ impl HostedContents {
         Ok(names)
     }
 
-    /// Returns true if the project possesses the chunk. The lookup is only needed with device-hosted content,
-    /// whose manifests may list other projects' chunks.
+    /// Returns true if the project possesses the chunk. The lookup is only needed with
+    /// device-hosted content, whose manifests may list other projects' chunks.
     pub(super) fn possesses(&self, id: &ChunkId) -> bool {
         !self.is_enabled()
             || self
@@ -167,8 +171,8 @@ impl HostedContents {
                 .is_ok_and(|missing| missing.is_empty())
     }
 
-    /// Checks that a file is currently readable: either a host device is online, or every chunk is available
-    /// locally or in other devices' caches.
+    /// Checks that a file is currently readable: either a host device is online, or every chunk is
+    /// available locally or in other devices' caches.
     ///
     /// # Errors
     /// `Unavailable`, naming the host devices; index errors.
@@ -206,12 +210,14 @@ impl HostedContents {
     /// Returns true if part of the content is not available locally.
     ///
     /// # Errors
-    /// Index errors; `Corrupt` for an invalid manifest; `Unavailable` if this thread's work was canceled.
+    /// Index errors; `Corrupt` for an invalid manifest; `Unavailable` if this thread's work was
+    /// canceled.
     pub fn is_incomplete(&self, root: &ManifestRoot) -> Result<bool> {
         self.has_missing_chunks(root, PageWalk::default(), None, &|_| true)
     }
 
-    /// Returns true if part of the content is neither local nor, as far as is known, in any device's cache.
+    /// Returns true if part of the content is neither local nor, as far as is known, in any
+    /// device's cache.
     ///
     /// # Errors
     /// Same as [`HostedContents::is_incomplete`].
@@ -225,9 +231,9 @@ impl HostedContents {
         })
     }
 
-    /// Like [`HostedContents::is_incomplete`], but ignores the manifest pages that the walk `pages` skips. If
-    /// `lease` is given, it is extended to all local chunks of the content. A batch of missing chunks is
-    /// ignored unless `is_relevant` returns true for it.
+    /// Like [`HostedContents::is_incomplete`], but ignores the manifest pages that the walk `pages`
+    /// skips. If `lease` is given, it is extended to all local chunks of the content. A batch of
+    /// missing chunks is ignored unless `is_relevant` returns true for it.
     fn has_missing_chunks(
         &self,
         root: &ManifestRoot,
@@ -266,9 +272,9 @@ impl HostedContents {
         self.is_enabled() || self.deps.chunks.has_offloaded()
     }
 
-    /// Fetches the missing chunks in `needed` and then calls `on_done`, so that a subsequent read does not
-    /// block. The chunks in `upcoming` are prefetched afterward. Returns false without calling `on_done` if
-    /// nothing in `needed` has to be fetched from a device or the backup.
+    /// Fetches the missing chunks in `needed` and then calls `on_done`, so that a subsequent read
+    /// does not block. The chunks in `upcoming` are prefetched afterward. Returns false without
+    /// calling `on_done` if nothing in `needed` has to be fetched from a device or the backup.
     ///
     /// # Errors
     /// `on_done` receives `Unavailable` on timeout, or `Corrupt`.
@@ -315,17 +321,17 @@ impl HostedContents {
         true
     }
 
-    /// Returns the record of a file's current content, or else of its newest device-hosted version. Returns
-    /// `None` if there is no such record or the file no longer exists.
+    /// Returns the record of a file's current content, or else of its newest device-hosted version.
+    /// Returns `None` if there is no such record or the file no longer exists.
     pub fn newest_record(&self, file: NodeId) -> Result<Option<HostedContent>> {
         Ok(existing(HostedContent::read_for_file(&*self.deps.catalog, file))?.flatten())
     }
 
-    /// Allows commits to reference `root`, which was derived from device-hosted content and has chunks that
-    /// only the host devices have. The first such commit requests the missing chunks.
+    /// Allows commits to reference `root`, which was derived from device-hosted content and has
+    /// chunks that only the host devices have. The first such commit requests the missing chunks.
     ///
-    /// Does nothing if the content is fully local, already has a record, or has no host devices. `hosts` is
-    /// called only if needed.
+    /// Does nothing if the content is fully local, already has a record, or has no host devices.
+    /// `hosts` is called only if needed.
     pub fn register_derived(
         &self,
         root: &ManifestRoot,
@@ -365,9 +371,9 @@ impl HostedContents {
         })
     }
 
-    /// Fetches and stores the missing chunks of files that were modified on the server, and of their copies.
-    /// The host devices do not know about the modification and may drop those chunks. Runs in the background,
-    /// and gives up if no host device is reachable for a week.
+    /// Fetches and stores the missing chunks of files that were modified on the server, and of
+    /// their copies. The host devices do not know about the modification and may drop those chunks.
+    /// Runs in the background, and gives up if no host device is reachable for a week.
     fn fetch_remainder(&self, files: &[NodeId]) {
         let Some(fetcher) = self.fetcher().filter(|_| !files.is_empty()) else {
             return;
@@ -379,8 +385,8 @@ impl HostedContents {
         }
     }
 
-    /// Returns the operation that persists the request made by `fetch_remainder`, so that it survives a
-    /// restart.
+    /// Returns the operation that persists the request made by `fetch_remainder`, so that it
+    /// survives a restart.
     fn remainder_request_op(&self, file: NodeId) -> Option<Op> {
         self.fetcher()
             .map(|fetcher| fetcher.request_op(file, lowest_priority(), REMAINDER_TIMEOUT))

@@ -9,7 +9,8 @@ const ORIENTATION: u32 = 0x0112;
 const EXIF_DIRECTORY: u32 = 0x8769;
 /// `DateTimeOriginal` and `DateTimeDigitized`, each with the tag of its time zone.
 const DATES: [(u32, u32); 2] = [(0x9003, 0x9011), (0x9004, 0x9012)];
-/// The size of a directory entry: a tag (2 bytes), a type (2), a count (4), and a value or its offset (4).
+/// The size of a directory entry: a tag (2 bytes), a type (2), a count (4), and a value or its
+/// offset (4).
 const ENTRY_BYTES: usize = 12;
 /// Maximum length in bytes of a text value. Longer values are truncated.
 pub(super) const MAX_TEXT_BYTES: usize = 64;
@@ -80,7 +81,8 @@ pub(super) fn clean_text(bytes: &[u8]) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
 
-/// Joins make and model, unless the model repeats the make, as `NIKON D70` by `NIKON CORPORATION` does.
+/// Joins make and model, unless the model repeats the make, as `NIKON D70` by `NIKON CORPORATION`
+/// does.
 pub(super) fn camera_name(make: Option<String>, model: Option<String>) -> Option<String> {
     let (Some(make), Some(model)) = (&make, &model) else {
         return model.or(make);

@@ -1,8 +1,8 @@
 //! Finds the metadata in the headers of JPEG, HEIC, AVIF, MP4, QuickTime, TIFF, PNG and GIF files.
 //!
-//! This code parses untrusted input in the server process. It decodes no pixels, does not recurse, and gets
-//! all input from [`Parser::bytes`], which limits the number and size of reads. Its functions return `None`
-//! when the input ends or is invalid, and keep what they have found so far.
+//! This code parses untrusted input in the server process. It decodes no pixels, does not recurse,
+//! and gets all input from [`Parser::bytes`], which limits the number and size of reads. Its
+//! functions return `None` when the input ends or is invalid, and keep what they have found so far.
 //!
 //! Sources: ITU-T T.81 annex B; ISO/IEC 14496-12 and 23008-12; Apple's QuickTime File Format.
 
@@ -18,7 +18,8 @@ const MAX_EXIF_BYTES: u64 = 64 << 10;
 /// The seconds from 1904, when MP4 times start, to 1970.
 const MP4_EPOCH_S: u64 = 2_082_844_800;
 
-/// Returns the metadata of a file. `read` returns one or more bytes at an offset, or `None` if it cannot.
+/// Returns the metadata of a file. `read` returns one or more bytes at an offset, or `None` if it
+/// cannot.
 pub(super) fn parse(size_bytes: u64, read: &mut dyn FnMut(u64) -> Option<Bytes>) -> MediaInfo {
     // This leaves room to add header lengths to any offset in the file.
     let size_bytes = size_bytes.min(u64::MAX / 2);
@@ -125,7 +126,8 @@ impl Parser<'_> {
         while self.info.dimensions.is_none() {
             let track = self.find_box(movie.clone(), b"trak")?;
             movie.start = track.end;
-            // The header ends with a matrix of 36 bytes, and the size as two 16.16 fixed-point numbers.
+            // The header ends with a matrix of 36 bytes, and the size as two 16.16 fixed-point
+            // numbers.
             let matrix = self.find_box(track, b"tkhd")?.end.checked_sub(44)?;
             let is_sideways = self.number(matrix, 4)? == 0;
             let size = (self.number(matrix + 36, 2)?, self.number(matrix + 40, 2)?);
@@ -134,7 +136,8 @@ impl Parser<'_> {
         Some(())
     }
 
-    /// Reads the keys that iPhones write. Their date survives an export, which resets the creation time.
+    /// Reads the keys that iPhones write. Their date survives an export, which resets the creation
+    /// time.
     fn quicktime_metadata(&mut self, movie: Range<u64>) -> Option<()> {
         let meta = self.find_box(movie, b"meta")?;
         let [date, make, model] =
@@ -160,7 +163,8 @@ impl Parser<'_> {
         }
     }
 
-    /// Takes the size of the largest image in the file. The others are tiles, previews and depth maps.
+    /// Takes the size of the largest image in the file. The others are tiles, previews and depth
+    /// maps.
     fn image_dimensions(&mut self, meta: Range<u64>) -> Option<()> {
         let properties = self.find_box(meta, b"iprp")?;
         let mut rest = self.find_box(properties, b"ipco")?;

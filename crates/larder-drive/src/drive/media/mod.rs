@@ -1,8 +1,9 @@
 //! The date taken, pixel size and camera of photos and videos.
 //!
-//! Like a content hash, this metadata is stored in the project's catalog under the digest of the manifest
-//! root. The background task in `hashes` reads it shortly after a file arrives, and removes it once the
-//! content is purged. A request that sorts by date reads whatever is still missing.
+//! Like a content hash, this metadata is stored in the project's catalog under the digest of the
+//! manifest root. The background task in `hashes` reads it shortly after a file arrives, and
+//! removes it once the content is purged. A request that sorts by date reads whatever is still
+//! missing.
 //!
 //! - `headers` parses the file formats, and `exif` the Exif data inside them.
 //! - `timeline` orders all photos and videos of a project by date.
@@ -34,7 +35,8 @@ const EXTENSIONS: [&str; 20] = [
     "jpg", "jpeg", "heic", "heif", "avif", "png", "gif", "webp", "tif", "tiff", "bmp", "mp4",
     "m4v", "mov", "3gp", "mkv", "webm", "avi", "mts", "wmv",
 ];
-/// Maximum number of chunks and manifest pages to read per file. A photo usually needs one, and a video five.
+/// Maximum number of chunks and manifest pages to read per file. A photo usually needs one, and a
+/// video five.
 const MAX_CHUNKS: usize = 16;
 /// Maximum number of records per commit.
 const MAX_RECORDS_PER_COMMIT: usize = 256;
@@ -44,7 +46,8 @@ const MAX_RECORDS_PER_COMMIT: usize = 256;
 pub struct MediaInfo {
     /// When the photo or video was taken.
     pub taken_at: Option<Timestamp>,
-    /// True if the camera recorded no time zone. `taken_at` is then the camera's clock, read as UTC.
+    /// True if the camera recorded no time zone. `taken_at` is then the camera's clock, read as
+    /// UTC.
     pub is_local_time: bool,
     /// The width and height in pixels, when shown upright.
     pub dimensions: Option<(u32, u32)>,
@@ -57,12 +60,14 @@ pub struct Media {
     pub(super) catalog: Arc<dyn Catalog>,
     pub(super) chunks: Arc<dyn ChunkStore>,
     pub(super) clock: Clock,
-    /// Reads files that are shown in place. `None` in the background task, which must not wake their disk.
+    /// Reads files that are shown in place. `None` in the background task, which must not wake
+    /// their disk.
     pub(super) hosted: Option<Arc<HostedContents>>,
 }
 
 impl Media {
-    /// Returns the stored metadata, or `None` if the node is not a photo or video or has not been read yet.
+    /// Returns the stored metadata, or `None` if the node is not a photo or video or has not been
+    /// read yet.
     ///
     /// # Errors
     /// Index errors.
@@ -78,12 +83,13 @@ impl Media {
         Ok(value.and_then(|value| postcard::from_bytes(&value).ok()))
     }
 
-    /// Reads and stores the metadata of those `nodes` that have none yet. Skips content that is damaged or
-    /// not on the server's disk, which costs only index lookups. Does nothing on a device.
+    /// Reads and stores the metadata of those `nodes` that have none yet. Skips content that is
+    /// damaged or not on the server's disk, which costs only index lookups. Does nothing on a
+    /// device.
     ///
     /// # Errors
-    /// Index errors. `Unavailable` after 10 seconds or if the request is canceled, in which case a later call
-    /// continues with the remaining files.
+    /// Index errors. `Unavailable` after 10 seconds or if the request is canceled, in which case a
+    /// later call continues with the remaining files.
     pub fn read_missing<'a>(&self, nodes: impl IntoIterator<Item = &'a Node>) -> Result<()> {
         if self.catalog.outbox().is_some() {
             return Ok(());
@@ -123,7 +129,8 @@ impl Media {
         Ok(())
     }
 
-    /// Returns the date by which a gallery sorts the node: the stored date taken, or else the mtime.
+    /// Returns the date by which a gallery sorts the node: the stored date taken, or else the
+    /// mtime.
     ///
     /// # Errors
     /// Index errors.
@@ -134,7 +141,8 @@ impl Media {
             .unwrap_or(node.mtime))
     }
 
-    /// Replaces the mtime of each entry with its [`Media::date`], so that the entries can be sorted by it.
+    /// Replaces the mtime of each entry with its [`Media::date`], so that the entries can be sorted
+    /// by it.
     pub(super) fn replace_mtimes(&self, entries: &mut [DirEntry]) -> Result<()> {
         self.read_missing(entries.iter().map(|entry| &entry.node))?;
         for entry in entries {
@@ -157,7 +165,8 @@ impl Media {
 
 /// Returns the content of a node if it is named like a photo or video.
 pub(super) fn media_content(node: &Node) -> Option<&ManifestRoot> {
-    // A file has no name here if its newest hard link was removed, but it may be a photo all the same.
+    // A file has no name here if its newest hard link was removed, but it may be a photo all the
+    // same.
     let is_media = !node.draft && node.name.as_ref().is_none_or(is_media_name);
     node.manifest_root()
         .filter(|root| is_media && root.size_bytes > 0)

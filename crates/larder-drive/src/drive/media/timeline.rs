@@ -1,5 +1,5 @@
-//! An in-memory index of a project's photos and videos by date. The first query scans all nodes, and later
-//! queries apply the change feed.
+//! An in-memory index of a project's photos and videos by date. The first query scans all nodes,
+//! and later queries apply the change feed.
 
 use super::{Media, media_content, still_reading_error};
 use crate::events::changes_after;
@@ -51,12 +51,13 @@ impl Timeline {
         })
     }
 
-    /// Returns the dates and ids of up to `limit` files that sort before `end`, newest first. The result
-    /// includes files in deleted and hidden folders, so callers must check that each file has a path.
+    /// Returns the dates and ids of up to `limit` files that sort before `end`, newest first. The
+    /// result includes files in deleted and hidden folders, so callers must check that each file
+    /// has a path.
     ///
     /// # Errors
-    /// `Unavailable` while the index is being built; `Unsupported` above about a million files; catalog
-    /// errors.
+    /// `Unavailable` while the index is being built; `Unsupported` above about a million files;
+    /// catalog errors.
     pub fn before(
         self: &Arc<Self>,
         end: (Timestamp, NodeId),
@@ -86,7 +87,8 @@ impl Timeline {
         Err(still_reading_error())
     }
 
-    /// Reads a page of nodes or, after the scan, a page of changes. Returns true if the index is up to date.
+    /// Reads a page of nodes or, after the scan, a page of changes. Returns true if the index is up
+    /// to date.
     fn step(&self, state: &mut IndexState) -> Result<bool> {
         let Some(cursor) = &state.cursor else {
             // Take the cursor before reading any node, so that no change is missed.

@@ -1,7 +1,8 @@
-//! Counts unfinished uploads against the quota, so that uploads that never complete cannot fill the disk.
+//! Counts unfinished uploads against the quota, so that uploads that never complete cannot fill the
+//! disk.
 //!
-//! The unfinished uploads of each sender must fit in the quota together. Other senders' uploads are not
-//! counted, because a slow sender could otherwise block everyone else from writing.
+//! The unfinished uploads of each sender must fit in the quota together. Other senders' uploads are
+//! not counted, because a slow sender could otherwise block everyone else from writing.
 
 use super::Quota;
 use larder_core::Result;
@@ -21,7 +22,8 @@ pub struct UploadReservation {
 }
 
 impl Quota {
-    /// Creates an empty reservation for an upload by `sender`, which identifies a user or a share link.
+    /// Creates an empty reservation for an upload by `sender`, which identifies a user or a share
+    /// link.
     pub fn reserve_upload(self: &Arc<Self>, sender: &str) -> UploadReservation {
         UploadReservation {
             quota: self.clone(),
@@ -32,7 +34,8 @@ impl Quota {
 }
 
 impl UploadReservation {
-    /// Grows the reservation to `bytes`, the amount that the upload would add. A reservation never shrinks.
+    /// Grows the reservation to `bytes`, the amount that the upload would add. A reservation never
+    /// shrinks.
     ///
     /// # Errors
     /// `QuotaExceeded` if the sender's unfinished uploads do not fit together; store errors.

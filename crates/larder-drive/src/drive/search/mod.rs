@@ -1,6 +1,6 @@
-//! Substring search over file and folder names. The `names` module does the matching, and also finds names in
-//! deleted and hidden folders. This module filters those matches out and adds the paths. `recent` lists
-//! recently modified files.
+//! Substring search over file and folder names. The `names` module does the matching, and also
+//! finds names in deleted and hidden folders. This module filters those matches out and adds the
+//! paths. `recent` lists recently modified files.
 
 mod recent;
 
@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 /// The number of names that are checked together.
 const BATCH_SIZE: usize = 1024;
-/// Maximum number of batches to check for one page. Several may be needed, because all names in a batch may
-/// turn out to be deleted or hidden.
+/// Maximum number of batches to check for one page. Several may be needed, because all names in a
+/// batch may turn out to be deleted or hidden.
 const MAX_BATCHES: usize = 16;
 /// Memory limit in bytes for the paths in one page. A path can have up to 2,048 components.
 const MAX_PATH_BYTES_PER_PAGE: usize = 1 << 20;
@@ -54,8 +54,8 @@ impl Search {
         }
     }
 
-    /// Returns a search service for a view of the drive. It shares its indexes with this one, but finds only
-    /// what `tree` shows.
+    /// Returns a search service for a view of the drive. It shares its indexes with this one, but
+    /// finds only what `tree` shows.
     pub(super) fn for_view(&self, tree: Tree) -> Self {
         Self {
             tree,
@@ -64,15 +64,16 @@ impl Search {
         }
     }
 
-    /// Returns up to `limit` files and folders whose names contain every word of `text` in any order,
-    /// starting after `after`. Matching ignores case and accents. [Clutter](is_clutter) is found only if
-    /// `text` itself is such a name. A page may be short or empty even if more results follow.
+    /// Returns up to `limit` files and folders whose names contain every word of `text` in any
+    /// order, starting after `after`. Matching ignores case and accents. [Clutter](is_clutter) is
+    /// found only if `text` itself is such a name. A page may be short or empty even if more
+    /// results follow.
     ///
     /// The first search in a project loads all names, which takes seconds for a million names.
     ///
     /// # Errors
-    /// `Unsupported` on a device, or if the project has more than about 4 million names; `Unavailable` while
-    /// searches in other projects are using the memory budget; catalog errors.
+    /// `Unsupported` on a device, or if the project has more than about 4 million names;
+    /// `Unavailable` while searches in other projects are using the memory budget; catalog errors.
     pub fn by_name(
         &self,
         text: &str,

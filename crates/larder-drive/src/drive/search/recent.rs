@@ -1,7 +1,8 @@
-//! Tracks a project's most recently changed files. The list is built in memory on the first query and then
-//! updated from the change feed, so it adds no cost to commits.
+//! Tracks a project's most recently changed files. The list is built in memory on the first query
+//! and then updated from the change feed, so it adds no cost to commits.
 //!
-//! Files are ordered by ctime, because uploads keep their mtime, which can be years before they arrived.
+//! Files are ordered by ctime, because uploads keep their mtime, which can be years before they
+//! arrived.
 
 use crate::events::changes_after;
 use larder_core::{NodeId, Result, Timestamp, existing, stop};
@@ -13,8 +14,8 @@ use std::sync::Arc;
 
 /// Maximum number of tracked files, including any that are now deleted or hidden from the caller.
 const MAX_TRACKED_FILES: usize = 1000;
-/// Maximum number of nodes that the first query scans, which takes about a second. Larger projects are not
-/// scanned, so their list contains only files modified after that query.
+/// Maximum number of nodes that the first query scans, which takes about a second. Larger projects
+/// are not scanned, so their list contains only files modified after that query.
 const MAX_SCANNED_NODES: u64 = 200_000;
 /// Maximum number of change feed pages to replay before falling back to a full scan.
 const MAX_CHANGE_PAGES: usize = 256;

@@ -1,15 +1,16 @@
-//! The entries of a folder in memory, sorted by name, size and time. An entry takes 31 bytes in addition to
-//! its name and, if that differs, its folded name.
+//! The entries of a folder in memory, sorted by name, size and time. An entry takes 31 bytes in
+//! addition to its name and, if that differs, its folded name.
 
 use super::SortBy;
 use super::natural::NaturalName;
 use crate::names::{folded, is_clutter, is_trash_name};
 use larder_core::{Name, Node};
 
-/// The sort orders, in the order in which [`SortBy`] declares them. Entries have only one time, so sorting by
-/// the date taken needs a separate set of entries.
+/// The sort orders, in the order in which [`SortBy`] declares them. Entries have only one time, so
+/// sorting by the date taken needs a separate set of entries.
 const ALL_ORDERS: [SortBy; 3] = [SortBy::Name, SortBy::Size, SortBy::ModifiedAt];
-/// Size of an entry's header, which holds its [`SortValues`] and the lengths of both forms of its name.
+/// Size of an entry's header, which holds its [`SortValues`] and the lengths of both forms of its
+/// name.
 const HEADER_BYTES: usize = 19;
 
 /// An entry's position in ascending order. The fields are declared in order of precedence.
@@ -30,7 +31,8 @@ pub(super) struct SortValues {
     numbers: [u64; 2],
 }
 
-/// Returns the sort values of an entry, or `None` for drafts, clutter and trashes, which are not listed.
+/// Returns the sort values of an entry, or `None` for drafts, clutter and trashes, which are not
+/// listed.
 pub(super) fn sort_values(name: &Name, node: &Node) -> Option<SortValues> {
     if node.draft || is_clutter(name.as_bytes()) || is_trash_name(name.as_bytes()) {
         return None;
@@ -43,8 +45,8 @@ pub(super) fn sort_values(name: &Name, node: &Node) -> Option<SortValues> {
     })
 }
 
-/// Returns the folded form by which a name is sorted. It is truncated, because folding can make a name
-/// eleven times as long, and never empty.
+/// Returns the folded form by which a name is sorted. It is truncated, because folding can make a
+/// name eleven times as long, and never empty.
 pub(super) fn folded_name(name: &[u8]) -> Vec<u8> {
     let mut folded = folded(name);
     folded.truncate(usize::from(u8::MAX));
@@ -86,8 +88,9 @@ impl SortedEntries {
         });
     }
 
-    /// Inserts or updates the named entries, and removes the entries whose sort values are `None`. The names
-    /// must be distinct. Each sorted index is copied only once, however many changes there are.
+    /// Inserts or updates the named entries, and removes the entries whose sort values are `None`.
+    /// The names must be distinct. Each sorted index is copied only once, however many changes
+    /// there are.
     pub fn apply_changes(&mut self, changes: &[(Name, Option<SortValues>)]) {
         let mut removed = Vec::new();
         let mut added = Vec::new();
@@ -181,7 +184,8 @@ impl SortedEntries {
     }
 }
 
-/// Entries packed into one buffer of under 4 GiB. Allocating each separately would double the memory use.
+/// Entries packed into one buffer of under 4 GiB. Allocating each separately would double the
+/// memory use.
 #[derive(Default)]
 struct Entries(Vec<u8>);
 

@@ -1,5 +1,5 @@
-//! An in-memory index of one folder, sorted by name, size and time. The folder is scanned once, and the index
-//! is then updated from the change feed.
+//! An in-memory index of one folder, sorted by name, size and time. The folder is scanned once, and
+//! the index is then updated from the change feed.
 
 use super::entries::{SortKey, SortedEntries, folded_name, sort_values};
 use super::natural::NaturalName;
@@ -52,7 +52,8 @@ impl IndexQuery<'_> {
         };
         let total = entries.len();
         let folders = entries.folder_count();
-        // Descending order mirrors the folders and the files separately, so that the folders stay first.
+        // Descending order mirrors the folders and the files separately, so that the folders stay
+        // first.
         let mirror = |is_file: bool, before: usize| {
             if is_file {
                 folders + total - before
@@ -93,7 +94,8 @@ impl IndexQuery<'_> {
                 None => total,
             },
             ListStart::Name(name) => {
-                // Names with the same prefix are not adjacent (1, 2, 10), so finding one takes a scan.
+                // Names with the same prefix are not adjacent (1, 2, 10), so finding one takes a
+                // scan.
                 let prefix = folded_name(name.as_bytes());
                 let has_prefix =
                     |position: &usize| key_at(*position).name.folded.starts_with(&prefix);
@@ -170,8 +172,8 @@ impl FolderIndex {
         })
     }
 
-    /// Steps until the index is up to date. Returns false if `deadline` passes or the request is canceled
-    /// first. The next call resumes from there.
+    /// Steps until the index is up to date. Returns false if `deadline` passes or the request is
+    /// canceled first. The next call resumes from there.
     ///
     /// # Errors
     /// Same as [`FolderIndex::step`].
@@ -184,8 +186,8 @@ impl FolderIndex {
         Ok(true)
     }
 
-    /// Reads a batch of entries or changes. Returns true if the index reflects all changes made before this
-    /// call.
+    /// Reads a batch of entries or changes. Returns true if the index reflects all changes made
+    /// before this call.
     ///
     /// # Errors
     /// `NotADirectory`; `TooLarge` if the index exceeds [`MAX_INDEX_BYTES`]; catalog errors.
@@ -203,8 +205,8 @@ impl FolderIndex {
         }
     }
 
-    /// Reads the next page of the folder. Returns true if the whole folder fit in the first page, in which
-    /// case the index is already a consistent snapshot.
+    /// Reads the next page of the folder. Returns true if the whole folder fit in the first page,
+    /// in which case the index is already a consistent snapshot.
     fn scan_page(&mut self, catalog: &dyn Catalog) -> Result<bool> {
         let mut page = catalog.list(self.folder, self.last_name.as_ref(), self.batch_size)?;
         self.replace_mtimes(&mut page)?;
@@ -232,8 +234,8 @@ impl FolderIndex {
         if self.replayed_changes.max(self.entries.outdated_count())
             > self.entries.len().max(self.batch_size)
         {
-            // Rescan the folder: either that is faster than replaying so many changes, or it frees the half
-            // of the memory that outdated entries take up.
+            // Rescan the folder: either that is faster than replaying so many changes, or it frees
+            // the half of the memory that outdated entries take up.
             return self.reset(catalog);
         }
         let mut changed = Vec::new();
@@ -328,8 +330,8 @@ impl FolderIndex {
     }
 }
 
-/// Encodes a sort key as a cursor. The cursor depends only on the entry, so it stays valid if the index is
-/// rebuilt.
+/// Encodes a sort key as a cursor. The cursor depends only on the entry, so it stays valid if the
+/// index is rebuilt.
 fn encode_cursor(key: SortKey<'_>) -> Vec<u8> {
     [
         &[u8::from(key.is_file)][..],

@@ -1,10 +1,11 @@
-//! Lists folders by name, size or time, starting at any offset. These listings are meant for people: folders
-//! come first, names are in natural order, and [clutter](is_clutter) and desktop trashes are omitted.
+//! Lists folders by name, size or time, starting at any offset. These listings are meant for
+//! people: folders come first, names are in natural order, and [clutter](is_clutter) and desktop
+//! trashes are omitted.
 //!
-//! The catalog orders entries only by name and does not support offsets. Additional keys would slow down
-//! every commit for the sake of a few clients. Instead, the first request loads a large folder into an
-//! in-memory index, and later requests apply the changes made since. Indexes are not persisted. Folders that
-//! can be read in a few milliseconds are simply reread for each page.
+//! The catalog orders entries only by name and does not support offsets. Additional keys would slow
+//! down every commit for the sake of a few clients. Instead, the first request loads a large folder
+//! into an in-memory index, and later requests apply the changes made since. Indexes are not
+//! persisted. Folders that can be read in a few milliseconds are simply reread for each page.
 
 mod entries;
 mod index;
@@ -25,7 +26,8 @@ use std::time::Instant;
 
 /// Maximum number of cached indexes.
 const MAX_INDEXES: usize = 32;
-/// Memory limit in bytes for all cached indexes (about 2 million entries). A single index may exceed it.
+/// Memory limit in bytes for all cached indexes (about 2 million entries). A single index may
+/// exceed it.
 const MAX_MEMORY_BYTES: usize = 128 << 20;
 /// Initial page size when counting a folder's names.
 const INITIAL_COUNT_PAGE: usize = 32;
@@ -61,8 +63,8 @@ pub enum ListStart<'a> {
     After(&'a [u8]),
     /// The entry at this zero-based offset.
     Offset(usize),
-    /// The entry with this name, or else the first entry whose name starts with it (ignoring case and
-    /// accents), or else the file that would follow it. Only valid when sorting by name.
+    /// The entry with this name, or else the first entry whose name starts with it (ignoring case
+    /// and accents), or else the file that would follow it. Only valid when sorting by name.
     Name(&'a Name),
 }
 
@@ -82,7 +84,8 @@ pub struct SortedPage {
 /// Lists the folders of a project in pages, in any order.
 pub struct Listing {
     tree: Tree,
-    /// The catalog, not filtered by any device's rules. `None` on a device, whose catalog is a mirror.
+    /// The catalog, not filtered by any device's rules. `None` on a device, whose catalog is a
+    /// mirror.
     server_catalog: Option<Arc<dyn Catalog>>,
     index_cache: Arc<FolderIndexCache>,
     media: Arc<Media>,
@@ -115,12 +118,13 @@ impl Listing {
 
     /// Returns up to `limit` entries of a folder.
     ///
-    /// When a client pages through a folder, each unchanged entry appears exactly once. An entry whose size,
-    /// time or name changes in the meantime moves in the sort order, so it may be missed or repeated.
+    /// When a client pages through a folder, each unchanged entry appears exactly once. An entry
+    /// whose size, time or name changes in the meantime moves in the sort order, so it may be
+    /// missed or repeated.
     ///
     /// # Errors
-    /// `NotFound`, `NotADirectory`; `Unavailable` while a large folder is still being indexed; `TooLarge`
-    /// above 7 to 10 million entries; `Unsupported` on a device.
+    /// `NotFound`, `NotADirectory`; `Unavailable` while a large folder is still being indexed;
+    /// `TooLarge` above 7 to 10 million entries; `Unsupported` on a device.
     pub fn page(
         &self,
         folder: NodeId,
@@ -169,7 +173,8 @@ impl Listing {
         })
     }
 
-    /// Like [`Listing::page`], but for entries that the caller has read, for example from the history.
+    /// Like [`Listing::page`], but for entries that the caller has read, for example from the
+    /// history.
     pub fn page_of(
         &self,
         all: &[DirEntry],
@@ -214,8 +219,9 @@ impl Listing {
         })
     }
 
-    /// Returns the number of names in a folder, or `None` if there are more than `max` and the folder has
-    /// no current index. The names of drafts, and names that a device's rules hide, may be included.
+    /// Returns the number of names in a folder, or `None` if there are more than `max` and the
+    /// folder has no current index. The names of drafts, and names that a device's rules hide, may
+    /// be included.
     ///
     /// # Errors
     /// `Unsupported` on a device; errors of the catalog.
@@ -234,7 +240,8 @@ impl Listing {
         count_names(&**catalog, folder, max)
     }
 
-    /// Returns the number of entries in the indexes of large folders, in all projects of the server.
+    /// Returns the number of entries in the indexes of large folders, in all projects of the
+    /// server.
     pub fn indexed_entries(&self) -> usize {
         self.index_cache
             .cached
@@ -278,7 +285,8 @@ impl Listing {
     }
 }
 
-/// Returns the number of names in a folder without its clutter, or `None` if it has more than `max` names.
+/// Returns the number of names in a folder without its clutter, or `None` if it has more than `max`
+/// names.
 fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<Option<usize>> {
     // This name sorts before all others.
     let mut last = (
@@ -287,8 +295,8 @@ fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<Opti
     );
     let mut count = 0;
     let mut clutter = 0;
-    // Start with a small page, because most folders are small and the rest of the page would be filled with
-    // the names of other folders.
+    // Start with a small page, because most folders are small and the rest of the page would be
+    // filled with the names of other folders.
     let mut limit = INITIAL_COUNT_PAGE;
     while count <= max {
         let page = catalog.all_names(Some(&last), limit)?;
@@ -355,8 +363,8 @@ impl FolderIndexCache {
         indexes.last().map(|cached| cached.index.clone())
     }
 
-    /// Returns the number of entries in a folder, if it has a cached index that a single step brings up to
-    /// date.
+    /// Returns the number of entries in a folder, if it has a cached index that a single step
+    /// brings up to date.
     fn count(&self, key: &IndexedFolder, catalog: &dyn Catalog) -> Option<usize> {
         let index = self.find(key)?;
         let mut locked = index.try_lock()?;
@@ -383,7 +391,8 @@ impl FolderIndexCache {
         index
     }
 
-    /// Updates the recorded size of an index, then evicts the least recently used indexes until the rest fit.
+    /// Updates the recorded size of an index, then evicts the least recently used indexes until the
+    /// rest fit.
     fn resize(&self, index: &SharedIndex, size: IndexSize) {
         let mut indexes = self.cached.lock();
         if let Some(cached) = indexes
@@ -398,8 +407,8 @@ impl FolderIndexCache {
         indexes.drain(..excess);
     }
 
-    /// Records the size of an index after its use, or drops the index if `outcome` is an error. Returns
-    /// `outcome`.
+    /// Records the size of an index after its use, or drops the index if `outcome` is an error.
+    /// Returns `outcome`.
     fn record_use<T>(&self, index: &SharedIndex, size: IndexSize, outcome: Result<T>) -> Result<T> {
         if outcome.is_ok() {
             self.resize(index, size);

@@ -1,10 +1,10 @@
-//! The order in which people expect names: `a` next to `A` and `Ä`, and 2 before 10. It is the same in every
-//! language, so that one index serves all users.
+//! The order in which people expect names: `a` next to `A` and `Ä`, and 2 before 10. It is the same
+//! in every language, so that one index serves all users.
 
 use std::cmp::Ordering;
 
-/// A name that compares in natural order. Names that differ only in case, accents or leading zeros compare by
-/// their bytes, so different names are never equal.
+/// A name that compares in natural order. Names that differ only in case, accents or leading zeros
+/// compare by their bytes, so different names are never equal.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct NaturalName<'a> {
     pub bytes: &'a [u8],
@@ -14,7 +14,8 @@ pub(super) struct NaturalName<'a> {
 
 impl Ord for NaturalName<'_> {
     fn cmp(&self, other: &Self) -> Ordering {
-        // Names in one folder often share a long prefix. Skip it, but never start in the middle of a number.
+        // Names in one folder often share a long prefix. Skip it, but never start in the middle of
+        // a number.
         let mut start = self
             .folded
             .iter()
@@ -39,7 +40,8 @@ impl PartialOrd for NaturalName<'_> {
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Token<'a> {
     Punctuation(u8),
-    /// The number of digits without leading zeros, and those digits. They may not fit in any integer.
+    /// The number of digits without leading zeros, and those digits. They may not fit in any
+    /// integer.
     Number(usize, &'a [u8]),
     Letter(u8),
 }

@@ -1,4 +1,5 @@
-//! Compares indexes with sorted listings while a folder changes at random, and tests index eviction.
+//! Compares indexes with sorted listings while a folder changes at random, and tests index
+//! eviction.
 
 use super::*;
 use larder_core::{ManifestRoot, Name, NodeContent, NodeKind, Timestamp};
@@ -187,7 +188,8 @@ impl Fixture {
     }
 }
 
-/// Returns the natural order of a name from `random_location`: its number of letters, then its number.
+/// Returns the natural order of a name from `random_location`: its number of letters, then its
+/// number.
 fn name_rank(name: &Name) -> (usize, u64) {
     let text = name.to_string_lossy();
     let digits = text.trim_start_matches(['x', 'X']);

@@ -1,8 +1,9 @@
 //! Commits the reversals of a plan.
 //!
-//! Nodes get their names back from the top of the resulting tree downward, so that each destination is already
-//! in place and no folder is moved into itself. A node that still occupies a wanted name is deleted, and
-//! undeleted when its own turn comes, so that swapped names need no temporary names.
+//! Nodes get their names back from the top of the resulting tree downward, so that each destination
+//! is already in place and no folder is moved into itself. A node that still occupies a wanted name
+//! is deleted, and undeleted when its own turn comes, so that swapped names need no temporary
+//! names.
 
 use super::plan::{Plan, Position};
 use super::reversals::{Reversal, name_count};
@@ -20,7 +21,8 @@ struct Applier<'a> {
     to_remove: HashMap<Location, NodeId>,
     /// The number of names of each node in the plan, after the operations so far.
     name_counts: HashMap<NodeId, usize>,
-    /// The nodes that have lost a name and are waiting for another. No commit may end while there are any.
+    /// The nodes that have lost a name and are waiting for another. No commit may end while there
+    /// are any.
     displaced: HashSet<NodeId>,
 }
 
@@ -51,7 +53,8 @@ pub(super) fn apply(plan: &Plan<'_>, batches: &mut RestoreBatches<'_>) -> Result
             .to_remove
             .extend(reversal.remove.iter().map(|name| (name.clone(), *id)));
         applier.name_counts.insert(*id, name_count(&reversal.node));
-        // A folder is removed with all its contents, so nothing in it may have changed since the plan was made.
+        // A folder is removed with all its contents, so nothing in it may have changed since the
+        // plan was made.
         if reversal.ends_deleted() && reversal.node.nlink > 0 {
             applier
                 .ops
@@ -92,7 +95,8 @@ impl Applier<'_> {
         }
         for name in &reversal.remove {
             match self.plan.position(name.0)? {
-                // The contents of a removed folder stay in it, so that it is one entry of the deleted files.
+                // The contents of a removed folder stay in it, so that it is one entry of the
+                // deleted files.
                 Position::Removed if reversal.ends_deleted() => {}
                 Position::Removed | Position::InTree { .. } => self.remove(name),
                 Position::Unreachable => {}
@@ -136,7 +140,8 @@ impl Applier<'_> {
             .iter()
             .find(|name| self.to_remove.contains_key(name));
         if let Some(from) = from {
-            // Nothing can be moved out of a deleted folder, but it can be deleted there and then restored.
+            // Nothing can be moved out of a deleted folder, but it can be deleted there and then
+            // restored.
             let is_folder_deleted = match self.name_counts.get(&from.0) {
                 Some(count) => *count == 0,
                 None => self.plan.is_deleted_now(from.0)?,
@@ -165,7 +170,8 @@ impl Applier<'_> {
         Ok(())
     }
 
-    /// Takes a name off the list of names to remove, and requires that it still has the planned node.
+    /// Takes a name off the list of names to remove, and requires that it still has the planned
+    /// node.
     fn take_name(&mut self, name: &Location) -> Option<NodeId> {
         let id = self.to_remove.remove(name)?;
         self.ops

@@ -1,18 +1,19 @@
 //! Takes back the changes of one user or device, and keeps everyone else's work.
 //!
-//! An undo works on nodes rather than paths, so a renamed file gets its name back and keeps its share links.
-//! It has three steps:
+//! An undo works on nodes rather than paths, so a renamed file gets its name back and keeps its
+//! share links. It has three steps:
 //!
-//! 1. `reversals` reads the history. If a node's most recent changes are selected, the node has to return to
-//!    the names and content that it had before them.
-//! 2. `plan` drops the reversals that conflict with other people's changes, until the rest form a valid tree.
-//!    A preview stops here.
+//! 1. `reversals` reads the history. If a node's most recent changes are selected, the node has to
+//!    return to the names and content that it had before them.
+//! 2. `plan` drops the reversals that conflict with other people's changes, until the rest form a
+//!    valid tree. A preview stops here.
 //! 3. `apply` commits the remaining reversals.
 //!
-//! The steps report their progress to [`larder_core::stop`] as the phases `reading`, `checking` and `applying`.
-//! These names are part of the REST API.
+//! The steps report their progress to [`larder_core::stop`] as the phases `reading`, `checking` and
+//! `applying`. These names are part of the REST API.
 //!
-//! An undo is an ordinary change, so the history keeps whatever it replaces and another undo takes it back.
+//! An undo is an ordinary change, so the history keeps whatever it replaces and another undo takes
+//! it back.
 //!
 //! See `docs/design/catalog.md`.
 
@@ -56,11 +57,12 @@ pub struct UndoneChange {
     pub from: Option<DrivePath>,
 }
 
-/// What an undo has done, or what it would do. A folder that is restored, moved or removed in one step counts
-/// once, whatever it contains.
+/// What an undo has done, or what it would do. A folder that is restored, moved or removed in one
+/// step counts once, whatever it contains.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct UndoReport {
-    /// The start of the period. It is later than requested if the history does not go back that far.
+    /// The start of the period. It is later than requested if the history does not go back that
+    /// far.
     pub since: Timestamp,
     /// Number of changes with [`UndoAction::Restore`].
     pub restored: u64,
@@ -72,7 +74,8 @@ pub struct UndoReport {
     pub removed: u64,
     /// The first 1,000 changes.
     pub changes: Vec<UndoneChange>,
-    /// The files and folders that are left alone, usually because someone else has changed them since.
+    /// The files and folders that are left alone, usually because someone else has changed them
+    /// since.
     pub problems: Problems,
 }
 
@@ -88,23 +91,25 @@ impl History<'_> {
     /// Returns what [`History::undo`] would do now, and changes nothing.
     ///
     /// # Errors
-    /// `Unsupported` on a device; `Invalid` if the period contains millions of changes; catalog errors.
+    /// `Unsupported` on a device; `Invalid` if the period contains millions of changes; catalog
+    /// errors.
     pub fn preview_undo(&self, actor: &Actor, filter: &ChangeFilter) -> Result<UndoReport> {
         let _lock = self.commits.lock_copies(actor)?;
         Plan::new(*self, actor, filter)?.report()
     }
 
-    /// Takes back the changes that match `filter`: overwrites, moves, deletions and new files. Attributes such
-    /// as permissions have no history, and stay as they are.
+    /// Takes back the changes that match `filter`: overwrites, moves, deletions and new files.
+    /// Attributes such as permissions have no history, and stay as they are.
     ///
-    /// A file whose last change does not match is left alone and reported. If a file has matching changes both
-    /// before and after someone else's change, it returns to the state after that other change. A new folder
-    /// stays if others have put something into it.
+    /// A file whose last change does not match is left alone and reported. If a file has matching
+    /// changes both before and after someone else's change, it returns to the state after that
+    /// other change. A new folder stays if others have put something into it.
     ///
     /// Reads the whole history of the project. An undo of up to about 25,000 files is atomic.
     ///
     /// # Errors
-    /// Same as [`History::preview_undo`]; `Conflict` if one of the files changes meanwhile; `QuotaExceeded`.
+    /// Same as [`History::preview_undo`]; `Conflict` if one of the files changes meanwhile;
+    /// `QuotaExceeded`.
     pub fn undo(&self, actor: &Actor, filter: &ChangeFilter) -> Result<UndoReport> {
         self.take_back(actor, filter, true)
     }

@@ -1,8 +1,8 @@
 //! Decides which reversals can be applied without touching anyone else's work.
 //!
-//! The plan starts with all reversals, and drops each one that conflicts with the tree that the rest would
-//! produce. A dropped node stays where it is, which can cause further conflicts, so the checks repeat until
-//! they find none.
+//! The plan starts with all reversals, and drops each one that conflicts with the tree that the
+//! rest would produce. A dropped node stays where it is, which can cause further conflicts, so the
+//! checks repeat until they find none.
 
 use super::reversals::{Changes, Reversal};
 use super::{UndoAction, UndoReport, UndoneChange};
@@ -43,8 +43,8 @@ pub(super) struct Plan<'a> {
     pub(super) reversals: BTreeMap<NodeId, Reversal>,
     /// The node that gets each name back.
     claims: HashMap<Location, NodeId>,
-    /// Nodes with work that must survive the undo, each with the time of that work. A folder that appeared
-    /// before that time is not removed if it contains the node.
+    /// Nodes with work that must survive the undo, each with the time of that work. A folder that
+    /// appeared before that time is not removed if it contains the node.
     protected: HashMap<NodeId, Timestamp>,
     problems: Problems,
     /// A cache of the folders that have been read. `None` for a folder that has left the history.
@@ -54,7 +54,8 @@ pub(super) struct Plan<'a> {
 impl<'a> Plan<'a> {
     /// Plans to take back the changes that match `filter`, with the rights and locks of `actor`.
     pub(super) fn new(history: History<'a>, actor: &Actor, filter: &ChangeFilter) -> Result<Self> {
-        // Before the start of the history, the records of other people's changes may have been purged.
+        // Before the start of the history, the records of other people's changes may have been
+        // purged.
         let since = filter
             .since
             .map_or(history.start(), |since| since.max(history.start()));
@@ -110,8 +111,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Does not give back names whose folder was already deleted when the node left it. Such a node was
-    /// restored from that folder, so the way back is to delete the node.
+    /// Does not give back names whose folder was already deleted when the node left it. Such a node
+    /// was restored from that folder, so the way back is to delete the node.
     fn drop_hidden_names(&mut self) -> Result<()> {
         for id in self.ids() {
             stop::check()?;
@@ -135,7 +136,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Keeps only the reversals of nodes that are under the path of `filter` before or after the undo.
+    /// Keeps only the reversals of nodes that are under the path of `filter` before or after the
+    /// undo.
     fn restrict_to_path(&mut self, filter: &ChangeFilter) -> Result<()> {
         if filter.path.is_root() {
             return Ok(());
@@ -161,7 +163,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Checks that others have not used the node's earlier names since, or deleted its present folder.
+    /// Checks that others have not used the node's earlier names since, or deleted its present
+    /// folder.
     fn check_names(
         &self,
         reversal: &Reversal,
@@ -183,7 +186,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Returns the nearest deleted folder at or above `folder`, if a change that is not selected deleted it.
+    /// Returns the nearest deleted folder at or above `folder`, if a change that is not selected
+    /// deleted it.
     fn ancestor_deleted_by_others(&self, folder: NodeId) -> Result<Option<NodeId>> {
         let mut current = folder;
         for _ in 0..MAX_PATH_DEPTH {
@@ -267,8 +271,8 @@ impl<'a> Plan<'a> {
         Ok(has_changed)
     }
 
-    /// Keeps the new folders that contain protected nodes, and restores them if they have been deleted again.
-    /// Returns true if there were any.
+    /// Keeps the new folders that contain protected nodes, and restores them if they have been
+    /// deleted again. Returns true if there were any.
     fn keep_needed_folders(&mut self) -> Result<bool> {
         if !self
             .reversals
@@ -307,8 +311,8 @@ impl<'a> Plan<'a> {
         Ok(!needed.is_empty())
     }
 
-    /// Returns the folders at or above `folder` that the undo would leave deleted, and that appeared before
-    /// `time`. Returns none if keeping them would not bring `folder` into the tree.
+    /// Returns the folders at or above `folder` that the undo would leave deleted, and that
+    /// appeared before `time`. Returns none if keeping them would not bring `folder` into the tree.
     fn removed_ancestors(
         &self,
         folder: NodeId,
@@ -340,7 +344,8 @@ impl<'a> Plan<'a> {
         Ok(removed)
     }
 
-    /// Gives up on nodes that belong in a folder that stays deleted. Returns true if there were any.
+    /// Gives up on nodes that belong in a folder that stays deleted. Returns true if there were
+    /// any.
     fn drop_unreachable(&mut self) -> Result<bool> {
         let mut has_changed = false;
         for id in self.ids() {
@@ -353,7 +358,8 @@ impl<'a> Plan<'a> {
                 is_unreachable |= self.position(*folder)? == Position::Unreachable;
             }
             if reversal.content.is_some() && self.best_position(id)? == Position::Unreachable {
-                // A file that is in the tree now is being removed, and keeps a hard link in a deleted folder.
+                // A file that is in the tree now is being removed, and keeps a hard link in a
+                // deleted folder.
                 is_unreachable |= !is_in_tree(self.history.catalog(), id)?;
             }
             if is_unreachable {
@@ -364,8 +370,8 @@ impl<'a> Plan<'a> {
         Ok(has_changed)
     }
 
-    /// Lets a node keep its present names because of `error`, and does the same for the nodes that wanted
-    /// those names. A change of content stays in the plan.
+    /// Lets a node keep its present names because of `error`, and does the same for the nodes that
+    /// wanted those names. A change of content stays in the plan.
     fn give_up(&mut self, id: NodeId, error: Error) -> Result<()> {
         let mut pending = vec![(id, error)];
         while let Some((id, error)) = pending.pop() {
@@ -505,7 +511,8 @@ impl<'a> Plan<'a> {
         Ok(names)
     }
 
-    /// Returns the position of a folder that contains node `id` after the undo, preferring one in the tree.
+    /// Returns the position of a folder that contains node `id` after the undo, preferring one in
+    /// the tree.
     pub(super) fn best_position(&self, id: NodeId) -> Result<Position> {
         let names = self.names_after(id)?;
         let mut best = if names.is_empty() {
@@ -553,8 +560,9 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// Returns `folder` and the folders above it as they are after the undo, without the root. The list
-    /// continues through deleted folders, and ends early at a cycle or at a folder that has left the history.
+    /// Returns `folder` and the folders above it as they are after the undo, without the root. The
+    /// list continues through deleted folders, and ends early at a cycle or at a folder that has
+    /// left the history.
     fn ancestors_after(&self, folder: NodeId) -> Result<Vec<(NodeId, Folder)>> {
         let mut ancestors = Vec::new();
         let mut seen = HashSet::new();
@@ -600,7 +608,8 @@ impl<'a> Plan<'a> {
         Ok(names.into())
     }
 
-    /// Returns a folder as it is now, or `None` for the root and for a folder that has left the history.
+    /// Returns a folder as it is now, or `None` for the root and for a folder that has left the
+    /// history.
     fn folder(&self, id: NodeId) -> Result<Option<Folder>> {
         if let Some(folder) = self.folders.borrow().get(&id) {
             return Ok(folder.clone());

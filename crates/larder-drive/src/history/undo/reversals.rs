@@ -43,8 +43,8 @@ pub(super) fn name_count(node: &Node) -> usize {
     }
 }
 
-/// The changes since the start of the period, divided into the selected ones and the *other* ones. A change
-/// after the end of the period is another change, whoever made it.
+/// The changes since the start of the period, divided into the selected ones and the *other* ones.
+/// A change after the end of the period is another change, whoever made it.
 #[derive(Default)]
 pub(super) struct Changes {
     /// The nodes whose last change is selected.
@@ -125,8 +125,8 @@ impl History<'_> {
         Ok(is_selected)
     }
 
-    /// Returns the reversal of `run`, which are the last changes of one node, oldest first. Returns `None` if
-    /// the node was deleted permanently, or is still hidden.
+    /// Returns the reversal of `run`, which are the last changes of one node, oldest first. Returns
+    /// `None` if the node was deleted permanently, or is still hidden.
     fn reversal(&self, run: &[PastChange]) -> Result<Option<Reversal>> {
         let Some(node) = self.retained_node(run[0].node)?.filter(|node| !node.draft) else {
             return Ok(None);

@@ -1,8 +1,8 @@
 //! A read-only catalog that shows a project as it was at one time.
 //!
-//! Nodes keep their ids, so inode numbers are stable and hard links stay linked. Attributes have no history
-//! of their own: a file has the mode, owner and mtime that it had last with the content of that time, and
-//! folders and extended attributes are as they are now.
+//! Nodes keep their ids, so inode numbers are stable and hard links stay linked. Attributes have no
+//! history of their own: a file has the mode, owner and mtime that it had last with the content of
+//! that time, and folders and extended attributes are as they are now.
 
 use crate::drive::holds::HistoryHold;
 use crate::removed_names::RemovedNames;
@@ -19,8 +19,8 @@ use parking_lot::Mutex;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-/// The links of a file that has or had more names than this are counted only once. Otherwise, listing them
-/// would take quadratic time.
+/// The links of a file that has or had more names than this are counted only once. Otherwise,
+/// listing them would take quadratic time.
 const MAX_UNCACHED_NAMES: usize = 4;
 /// Maximum number of files whose link count is cached. A full cache is cleared.
 const MAX_CACHED_FILES: usize = 4096;
@@ -58,7 +58,8 @@ impl PastCatalog {
         }
     }
 
-    /// Returns `result`, unless a purge may have removed part of the history while it was being read.
+    /// Returns `result`, unless a purge may have removed part of the history while it was being
+    /// read.
     fn if_complete<T>(&self, result: Result<T>) -> Result<T> {
         self.present
             .retention()
@@ -75,7 +76,8 @@ impl PastCatalog {
 
     /// Returns all names that a node may have had: its present names, and those that it has lost.
     fn candidate_names(&self, id: NodeId) -> Result<BTreeSet<Location>> {
-        // Read the present names first. A name that is removed meanwhile is then in both lists, not in none.
+        // Read the present names first. A name that is removed meanwhile is then in both lists, not
+        // in none.
         let mut names = BTreeSet::from_iter(self.present.catalog().names(id)?);
         names.extend(self.removed_names.of(id)?);
         Ok(names)
@@ -98,8 +100,8 @@ impl PastCatalog {
         Ok(names)
     }
 
-    /// Returns the first name of a node and its link count, or `None` if it had no name. `known` is a name
-    /// that the node is known to have had.
+    /// Returns the first name of a node and its link count, or `None` if it had no name. `known` is
+    /// a name that the node is known to have had.
     fn links(&self, id: NodeId, known: Option<&Location>) -> Result<Option<(Location, u32)>> {
         if let Some(links) = self.link_counts.lock().get(&id) {
             return Ok(Some(links.clone()));
@@ -125,8 +127,8 @@ impl PastCatalog {
         Ok(Some(links))
     }
 
-    /// Completes the state that was found under the name `at`. A state has the names that its node had when
-    /// the state ended, which may be none.
+    /// Completes the state that was found under the name `at`. A state has the names that its node
+    /// had when the state ended, which may be none.
     fn with_links(&self, node: Node, at: Location) -> Result<Node> {
         let links = if node.is_folder() {
             None
@@ -158,7 +160,8 @@ impl PastCatalog {
 
     fn find_node(&self, id: NodeId) -> Result<Node> {
         if id == NodeId::ROOT {
-            // All folders have a link count of 1, which tools such as find(1) understand as "not counted".
+            // All folders have a link count of 1, which tools such as find(1) understand as "not
+            // counted".
             return Ok(self.with_past_times(Node {
                 nlink: 1,
                 ..self.present.node(id)?
@@ -313,7 +316,8 @@ impl CatalogHistory for PastCatalog {
     larder_store::forward_catalog!(this => this.present.catalog(); author_at);
 }
 
-/// The feed is always empty. It uses the project's cursors, so that devices notice a restore from a backup.
+/// The feed is always empty. It uses the project's cursors, so that devices notice a restore from a
+/// backup.
 impl CatalogFeed for PastCatalog {
     fn changes(&self, _: &Cursor, _: usize) -> Result<(Vec<CatalogChange>, Cursor)> {
         Ok((Vec::new(), self.latest_cursor()?))

@@ -1,6 +1,8 @@
-//! Opens a past instant of a project as a read-only drive, which every frontend can serve like any other.
+//! Opens a past instant of a project as a read-only drive, which every frontend can serve like any
+//! other.
 //!
-//! `catalog` answers lookups from the history, and holds that history so that the purge leaves it alone.
+//! `catalog` answers lookups from the history, and holds that history so that the purge leaves it
+//! alone.
 //!
 //! See `docs/decisions/0620-the-past-is-a-read-only-catalog.md`.
 
@@ -14,13 +16,15 @@ use larder_core::{Error, Result, Timestamp};
 use std::sync::{Arc, Weak};
 
 impl Drive {
-    /// Returns a read-only drive with the files that this project had at `time`. As long as that drive
-    /// exists, the purge keeps the history that it needs, for up to 7 days beyond the retention period. After
-    /// that, reading it fails. Files that are deleted permanently disappear from it immediately.
+    /// Returns a read-only drive with the files that this project had at `time`. As long as that
+    /// drive exists, the purge keeps the history that it needs, for up to 7 days beyond the
+    /// retention period. After that, reading it fails. Files that are deleted permanently disappear
+    /// from it immediately.
     ///
     /// # Errors
-    /// `Invalid` if `time` is not in the past, or if the history does not reach back that far; `Unavailable`
-    /// while a commit from before `time` is still in progress; `Unsupported` on a device or another view.
+    /// `Invalid` if `time` is not in the past, or if the history does not reach back that far;
+    /// `Unavailable` while a commit from before `time` is still in progress; `Unsupported` on a
+    /// device or another view.
     pub fn at(self: &Arc<Self>, time: Timestamp) -> Result<Arc<Drive>> {
         if self.placements().is_some() || self.past_time().is_some() {
             return Err(Error::unsupported(

@@ -1,4 +1,5 @@
-//! An overlay of uncommitted changes to a file, which maps changed byte ranges to their backing storage.
+//! An overlay of uncommitted changes to a file, which maps changed byte ranges to their backing
+//! storage.
 
 pub(in crate::mount) use crate::fragment::{BackingStore, Fragment};
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
-//! The content of an open file: the committed base version, layers of changes on top of it, and an append
-//! stream at the end.
+//! The content of an open file: the committed base version, layers of changes on top of it, and an
+//! append stream at the end.
 
 pub(super) mod layer;
 
@@ -15,7 +15,8 @@ use layer::{BackingStore, Fragment, Layer};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
-/// A stored version of the file. Bytes at or after the offset `limit` have since been cut off by truncation.
+/// A stored version of the file. Bytes at or after the offset `limit` have since been cut off by
+/// truncation.
 #[derive(Clone)]
 pub(super) struct Base {
     pub manifest: Arc<LazyManifest>,
@@ -35,14 +36,15 @@ impl Base {
         let base_end = to.min(self.limit);
         if offset < base_end {
             for entry in self.manifest.locate(offset) {
-                // No valid chunk exceeds `u32::MAX` bytes. Reading such an extent reports a length mismatch.
+                // No valid chunk exceeds `u32::MAX` bytes. Reading such an extent reports a length
+                // mismatch.
                 let clamp_u32 = |n: u64| u32::try_from(n).unwrap_or(u32::MAX);
                 let (located, chunk_len) = match entry {
                     ManifestEntry::Extent(located) => {
                         (located, clamp_u32(located.extent.len_bytes))
                     }
-                    // An unloaded manifest page is treated as a chunk of impossible length. Readers load
-                    // pages first, while readahead requests them like chunks.
+                    // An unloaded manifest page is treated as a chunk of impossible length. Readers
+                    // load pages first, while readahead requests them like chunks.
                     ManifestEntry::Page(located) => (located, u32::MAX),
                 };
                 let end = (located.start + located.extent.len_bytes).min(base_end);
@@ -74,7 +76,8 @@ impl Base {
     }
 }
 
-/// Visits the fragments of `range`. The topmost of `layers` that covers a part decides where its bytes are.
+/// Visits the fragments of `range`. The topmost of `layers` that covers a part decides where its
+/// bytes are.
 pub(super) fn walk<B>(
     layers: &[&Layer],
     base: &Base,
@@ -101,13 +104,13 @@ pub(super) fn walk<B>(
     )
 }
 
-/// If the version published by one fsync is replaced by the next fsync within this time, it is an interim
-/// version and is not kept in the history. Otherwise a database that commits every second would add 26 GB a
-/// day.
+/// If the version published by one fsync is replaced by the next fsync within this time, it is an
+/// interim version and is not kept in the history. Otherwise a database that commits every second
+/// would add 26 GB a day.
 const INTERIM_WINDOW_NS: i64 = MINUTE_NS;
 
-/// The content of an open file. A read takes each byte from the first of these that has it: `stream`, `live`,
-/// `frozen`, and finally the base version.
+/// The content of an open file. A read takes each byte from the first of these that has it:
+/// `stream`, `live`, `frozen`, and finally the base version.
 pub(super) struct OpenFileData {
     pub size: u64,
     /// The bytes in holes, for st_blocks.
@@ -135,8 +138,8 @@ pub(super) struct OpenFileData {
     pub generation: u64,
     /// The generation that is committed.
     pub committed_generation: u64,
-    /// The time at which an fsync published the committed version; `None` if a writer has closed the file
-    /// since.
+    /// The time at which an fsync published the committed version; `None` if a writer has closed
+    /// the file since.
     pub interim_since: Option<Timestamp>,
     /// The smallest size since `frozen` was set.
     pub min_size: u64,
@@ -177,7 +180,8 @@ impl OpenFileData {
         self.generation == self.committed_generation && self.frozen.is_none()
     }
 
-    /// Returns the base version. Its manifest contains only the pages that have already been loaded.
+    /// Returns the base version. Its manifest contains only the pages that have already been
+    /// loaded.
     pub fn base(&self) -> Base {
         let manifest = self.manifest.clone().unwrap_or_default();
         Base {
@@ -191,8 +195,8 @@ impl OpenFileData {
         self.stream.as_ref().map_or(self.size, AppendStream::start)
     }
 
-    /// Visits the fragments of `range` that lie before the start of the stream, until `visit` breaks with a
-    /// value.
+    /// Visits the fragments of `range` that lie before the start of the stream, until `visit`
+    /// breaks with a value.
     pub fn walk<B>(
         &self,
         range: Range<u64>,
@@ -231,8 +235,8 @@ impl OpenFileData {
         bytes
     }
 
-    /// Lays `fragment` over the existing content, and updates the size and the number of hole bytes. The
-    /// fragment must not overlap the stream.
+    /// Lays `fragment` over the existing content, and updates the size and the number of hole
+    /// bytes. The fragment must not overlap the stream.
     pub fn overlay(&mut self, fragment: Fragment) {
         if self.hole_bytes > 0 {
             self.hole_bytes -= self.holes_in(fragment.offset, fragment.end().min(self.size));
@@ -244,8 +248,8 @@ impl OpenFileData {
         self.size = self.size.max(fragment.end());
     }
 
-    /// Writes `bytes` to the staging area at offset `offset`, which may be past the end of the file. The
-    /// range must not overlap the stream.
+    /// Writes `bytes` to the staging area at offset `offset`, which may be past the end of the
+    /// file. The range must not overlap the stream.
     ///
     /// # Errors
     /// Staging errors, in which case nothing has changed.
@@ -267,11 +271,12 @@ impl OpenFileData {
         Ok(())
     }
 
-    /// Writes bytes that end in or after the stream, without blocking. Returns false if the memory budget is
-    /// exhausted.
+    /// Writes bytes that end in or after the stream, without blocking. Returns false if the memory
+    /// budget is exhausted.
     ///
     /// # Errors
-    /// Staging errors for any bytes before the start of the stream, in which case nothing has changed.
+    /// Staging errors for any bytes before the start of the stream, in which case nothing has
+    /// changed.
     pub fn write_to_stream(&mut self, at: u64, bytes: &[u8]) -> Result<bool> {
         let Some(stream) = &mut self.stream else {
             return Ok(false);
@@ -304,8 +309,8 @@ impl OpenFileData {
         Ok(true)
     }
 
-    /// Returns true if more than `max` bytes are staged. To amortize the cost, recounts only after another
-    /// `max` bytes have been staged.
+    /// Returns true if more than `max` bytes are staged. To amortize the cost, recounts only after
+    /// another `max` bytes have been staged.
     pub fn exceeds_staged_limit(&mut self, max: u64) -> bool {
         if self.staged_since_recount <= max {
             return false;
@@ -314,8 +319,8 @@ impl OpenFileData {
         self.live.staged_bytes() > max
     }
 
-    /// Closes the stream, moving its unstored bytes to the staging area. No block may be in the middle of
-    /// chunking.
+    /// Closes the stream, moving its unstored bytes to the staging area. No block may be in the
+    /// middle of chunking.
     ///
     /// # Errors
     /// Staging errors, in which case nothing has changed.
@@ -345,8 +350,8 @@ impl OpenFileData {
         Ok(())
     }
 
-    /// Returns the chunk at the end of the file, if a new append stream can begin at the start of that chunk
-    /// and extend it.
+    /// Returns the chunk at the end of the file, if a new append stream can begin at the start of
+    /// that chunk and extend it.
     pub fn last_chunk(&self) -> Option<Fragment> {
         let last = self.walk(self.size.checked_sub(1)?..self.size, ControlFlow::Break)?;
         let BackingStore::Chunk {
@@ -404,7 +409,8 @@ impl OpenFileData {
     /// Sets the size of the file. No block may be in the middle of chunking.
     ///
     /// # Errors
-    /// Staging errors if the file grows and the stream has to be closed, in which case nothing has changed.
+    /// Staging errors if the file grows and the stream has to be closed, in which case nothing has
+    /// changed.
     pub fn resize(&mut self, size: u64) -> Result<()> {
         if size > self.size {
             self.close_stream()?;
@@ -434,7 +440,8 @@ impl OpenFileData {
         Ok(())
     }
 
-    /// Returns the committed version if it is only an interim version that the commit at `now` supersedes.
+    /// Returns the committed version if it is only an interim version that the commit at `now`
+    /// supersedes.
     pub fn interim(&self, now: Timestamp) -> Option<ManifestRoot> {
         let age_ns = now.0.saturating_sub(self.interim_since?.0);
         (0..INTERIM_WINDOW_NS)
@@ -458,8 +465,8 @@ impl OpenFileData {
     }
 }
 
-/// Returns true if `error` may mean that existing content is unreadable. The content may be damaged, or only
-/// on a server that is unreachable, denies access or has purged it.
+/// Returns true if `error` may mean that existing content is unreadable. The content may be
+/// damaged, or only on a server that is unreachable, denies access or has purged it.
 pub(super) fn is_unreadable_content(error: &Error) -> bool {
     let is_unavailable = matches!(
         error.kind(),

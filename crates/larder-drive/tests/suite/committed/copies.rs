@@ -1,5 +1,5 @@
-//! Tests that a large copy is made in several commits, appears atomically, and leaves nothing behind if it
-//! fails.
+//! Tests that a large copy is made in several commits, appears atomically, and leaves nothing
+//! behind if it fails.
 
 use super::{Fixture, fixture, name, path};
 use larder_core::{Error, ErrorKind, NodeId, Result, Stop};

@@ -4,7 +4,8 @@ use super::{Fixture, SECOND, path};
 use larder_core::{ErrorKind, Stop, Timestamp};
 use larder_drive::RestorePoint;
 
-/// The number of saves, one per second. This is more than the number of versions that history loads at once.
+/// The number of saves, one per second. This is more than the number of versions that history loads
+/// at once.
 const SAVES: u64 = 7000;
 
 #[test]

@@ -1,5 +1,5 @@
-//! Tests which changes count as the loss of old files, and that an undo from the start of a burst takes all of
-//! it back.
+//! Tests which changes count as the loss of old files, and that an undo from the start of a burst
+//! takes all of it back.
 
 use super::{Fixture, path};
 use larder_core::{NodeId, Timestamp};
@@ -10,7 +10,8 @@ use larder_store::catalog::Unlink;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// Returns a drive with `count` old files in `/d/e`, and the commits that are made in it from now on.
+/// Returns a drive with `count` old files in `/d/e`, and the commits that are made in it from now
+/// on.
 fn with_old_files(count: usize) -> (Fixture, Vec<String>, Arc<Mutex<Vec<Losses>>>) {
     let mut f = Fixture::new();
     f.mkdir("/d");
@@ -45,7 +46,8 @@ fn put_backdated(f: &Fixture, file: &str) {
         .expect("the content is stored");
 }
 
-/// Checks that `attack`, applied to each of many old files, is reported once and can be undone from there.
+/// Checks that `attack`, applied to each of many old files, is reported once and can be undone from
+/// there.
 fn check_attack(attack: fn(&Fixture, &str)) {
     let (f, files, commits) = with_old_files(BURST_FILES + 40);
     f.put("/earlier", "honest work");

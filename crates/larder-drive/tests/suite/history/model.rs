@@ -1,7 +1,8 @@
-//! A model test of the history. Two users make random changes to a few overlapping paths, and restore and undo
-//! in between. Three properties must hold:
+//! A model test of the history. Two users make random changes to a few overlapping paths, and
+//! restore and undo in between. Three properties must hold:
 //!
-//! 1. No later operation changes the view of an earlier time, whether it is listed or opened as a drive.
+//! 1. No later operation changes the view of an earlier time, whether it is listed or opened as a
+//!    drive.
 //! 2. After a restore to a time, every path of that time has its content, or is reported.
 //! 3. An undo keeps the other user's work, and is exact if nobody else has changed anything since.
 
@@ -85,7 +86,8 @@ impl Model {
             }
         }
         model.f.advance_secs(1);
-        // Go backward, so that the later views rely on what the open view has learned from the change feed.
+        // Go backward, so that the later views rely on what the open view has learned from the
+        // change feed.
         for (number, step) in model.steps.iter().enumerate().rev() {
             assert_eq!(
                 model.f.tree_at(step.time),
@@ -135,7 +137,8 @@ impl Model {
         )
     }
 
-    /// Attempts a random change. Returns its description, or `None` if a file system would reject it.
+    /// Attempts a random change. Returns its description, or `None` if a file system would reject
+    /// it.
     fn change(&mut self) -> Option<String> {
         let (from, to) = (self.any_path(), self.any_path());
         let (source, target) = (self.f.location(&from), self.f.location(&to));
@@ -234,7 +237,8 @@ impl Model {
             }
         }
         if to.is_none() && then.get(&from).is_some_and(Option::is_some) {
-            // Restoring a single file writes into it, as an editor would, which its hard links show too.
+            // Restoring a single file writes into it, as an editor would, which its hard links show
+            // too.
             let nodes = &self.steps[self.steps.len() - 1].nodes;
             for (at, _) in nodes
                 .iter()
@@ -256,7 +260,8 @@ impl Model {
         assert_eq!(reported, problems);
     }
 
-    /// Undoes one user's changes since a random time, checks property 3, and sometimes reverts the undo.
+    /// Undoes one user's changes since a random time, checks property 3, and sometimes reverts the
+    /// undo.
     fn undo(&mut self) {
         let last = self.steps.len() - 1;
         let first = last.saturating_sub(self.random.below(12) as usize);
@@ -301,8 +306,9 @@ impl Model {
         }
     }
 
-    /// Checks the undo after step `last`. A node that `user` has not changed since step `first` keeps its names
-    /// and content. A file that others have written in that time keeps the content that they wrote last.
+    /// Checks the undo after step `last`. A node that `user` has not changed since step `first`
+    /// keeps its names and content. A file that others have written in that time keeps the content
+    /// that they wrote last.
     fn check_others_work(&self, user: &str, first: usize, last: usize, report: &UndoReport) {
         let (before, after) = (&self.steps[last], &self.steps[last + 1]);
         for id in before.nodes.values() {

@@ -6,8 +6,8 @@ use larder_drive::{Actor, Frontend, RestorePoint};
 use std::collections::BTreeMap;
 
 impl Fixture {
-    /// Returns every path that existed at `time`, with its content (`None` for folders). Lists folders in
-    /// pages of two entries.
+    /// Returns every path that existed at `time`, with its content (`None` for folders). Lists
+    /// folders in pages of two entries.
     pub(super) fn tree_at(&self, time: Timestamp) -> BTreeMap<String, Option<String>> {
         let mut found = BTreeMap::new();
         let mut folders = vec![DrivePath::default()];

@@ -154,7 +154,8 @@ fn restoring_a_folder_or_its_files_gives_the_same_state() {
         let then = f.drive.now();
         let before = f.tree();
         f.put("/d/changed", "two");
-        // A device made this change long before it uploaded it, and the node keeps the device's times.
+        // A device made this change long before it uploaded it, and the node keeps the device's
+        // times.
         let node = f.id("/d/changed");
         let ctime = Timestamp(then.0 - 1_000_000_000);
         let base_ctime = Some(f.drive.node(node).expect("node exists").ctime);

@@ -1,5 +1,5 @@
-//! Property tests that a path never loses any of its past contents, and that a deleted folder is restored as
-//! it was.
+//! Property tests that a path never loses any of its past contents, and that a deleted folder is
+//! restored as it was.
 
 use super::{Fixture, path};
 use larder_drive::RestorePoint;
@@ -69,7 +69,8 @@ impl Fixture {
     }
 }
 
-/// Generates the steps before a top-level folder is deleted, the steps after, and the index of that folder.
+/// Generates the steps before a top-level folder is deleted, the steps after, and the index of that
+/// folder.
 fn history() -> impl Strategy<Value = (Vec<Step>, Vec<Step>, usize)> {
     (
         prop::collection::vec(step(), 1..30),
@@ -78,8 +79,8 @@ fn history() -> impl Strategy<Value = (Vec<Step>, Vec<Step>, usize)> {
     )
 }
 
-/// Checks that every content a path ever had is among its versions, that a deleted folder is restored as it
-/// was, and that all folders can be viewed as of any past time.
+/// Checks that every content a path ever had is among its versions, that a deleted folder is
+/// restored as it was, and that all folders can be viewed as of any past time.
 fn check(before: &[Step], after: &[Step], deleted_folder: usize) -> TestCaseResult {
     let f = Fixture::new();
     let mut contents_by_path: BTreeMap<String, Vec<String>> = BTreeMap::new();

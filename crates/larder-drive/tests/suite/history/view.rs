@@ -1,4 +1,5 @@
-//! Tests read-only drives of the past. The model test compares them with the trees that it has recorded.
+//! Tests read-only drives of the past. The model test compares them with the trees that it has
+//! recorded.
 
 use super::{Fixture, path};
 use larder_core::stop::Stop;

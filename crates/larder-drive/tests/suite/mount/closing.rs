@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 /// A callback to run while a node is being read.
 type Hook = Arc<Mutex<Option<Box<dyn FnOnce() + Send>>>>;
 
-/// A key-value store that simulates a concurrent thread by running a closure once, right after a node is
-/// read.
+/// A key-value store that simulates a concurrent thread by running a closure once, right after a
+/// node is read.
 #[derive(Default)]
 struct InterruptedKv {
     memory: MemoryKv,

@@ -140,7 +140,8 @@ impl Device {
         );
     }
 
-    /// Writes more than is buffered in memory, so that the commit has to split the data into chunks.
+    /// Writes more than is buffered in memory, so that the commit has to split the data into
+    /// chunks.
     pub fn write_large(&self, handle: Handle) {
         self.write(handle, &noise(1, 100_000));
     }
@@ -194,7 +195,8 @@ impl Device {
         assert!(matches!(outcome, StepOutcome::Sent), "{outcome:?}");
     }
 
-    /// Advances the time by `elapsed` and uploads pending changes immediately, as happens on unmount.
+    /// Advances the time by `elapsed` and uploads pending changes immediately, as happens on
+    /// unmount.
     pub fn push_immediately(&self, elapsed: Duration) {
         {
             let (uploader, now) = &mut *self.uploader.lock();
@@ -214,7 +216,8 @@ impl Device {
         assert!(matches!(outcome, StepOutcome::Failed(..)), "{outcome:?}");
     }
 
-    /// Returns the number of content bytes uploaded, which is zero unless `server.stores_chunks` is set.
+    /// Returns the number of content bytes uploaded, which is zero unless `server.stores_chunks` is
+    /// set.
     pub fn sent_bytes(&self) -> u64 {
         self.uploader.lock().0.sent_bytes()
     }
@@ -232,8 +235,8 @@ impl Device {
         catch_up(&self.deps).expect("changes were applied");
     }
 
-    /// Purges all history up to now, as happens when the disk is full. A file that is opened after a version
-    /// was replaced does not protect that version.
+    /// Purges all history up to now, as happens when the disk is full. A file that is opened after
+    /// a version was replaced does not protect that version.
     pub fn purge(&self) {
         self.deps
             .drive
@@ -247,7 +250,8 @@ impl Device {
         self.clock.advance(1_000_000_000);
     }
 
-    /// Returns the names in the root folder, after checking that the device and the server agree on them.
+    /// Returns the names in the root folder, after checking that the device and the server agree on
+    /// them.
     #[track_caller]
     pub fn names(&self) -> Vec<String> {
         let list_names = |catalog: &dyn Catalog| -> Vec<String> {

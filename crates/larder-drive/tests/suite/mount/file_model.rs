@@ -246,7 +246,8 @@ impl Machine {
         }
     }
 
-    /// Copies the way callers of copy_file_range(2) do, repeating the call until it is done or returns 0.
+    /// Copies the way callers of copy_file_range(2) do, repeating the call until it is done or
+    /// returns 0.
     fn copy(&self, from: FileOffset, to: FileOffset, len: u64) -> u64 {
         let mut total_copied = 0;
         while total_copied < len {
@@ -277,8 +278,8 @@ impl Machine {
             );
             return;
         }
-        // Stop at the current end of the file. The copy extends the file, so a later call would otherwise
-        // copy the new data too.
+        // Stop at the current end of the file. The copy extends the file, so a later call would
+        // otherwise copy the new data too.
         let len = len.min((self.live.len() as u64).saturating_sub(from));
         let copied = self.copy(self.rdwr.at(from), self.append.at(to), len);
         let from = (from as usize).min(self.live.len());

@@ -94,8 +94,8 @@ impl Machine {
         self.model.lookup(&self.resolve(position))
     }
 
-    /// Compares a result with the model, then applies the operation to the model. The callback `inode_of`
-    /// extracts the inode number of a new node from the result.
+    /// Compares a result with the model, then applies the operation to the model. The callback
+    /// `inode_of` extracts the inode number of a new node from the result.
     fn check_result<T: Debug>(
         &mut self,
         op: &Op,

@@ -16,8 +16,8 @@ fn world() -> World {
 fn a_new_writer_starts_from_the_latest_commit() {
     let mut world = world();
     let id = world.put("file", b"old").expect("the content is stored");
-    // This subscriber is notified after the commit but before the mount, because the mount is recreated below
-    // and so subscribes later.
+    // This subscriber is notified after the commit but before the mount, because the mount is
+    // recreated below and so subscribes later.
     let (committed, is_committed) = channel();
     let (resume, resumed) = channel::<()>();
     let gate = parking_lot::Mutex::new((committed, resumed));

@@ -1,5 +1,5 @@
-//! Tests races in which another frontend passes its checks, a mount then changes the same names, and the
-//! frontend commits afterwards.
+//! Tests races in which another frontend passes its checks, a mount then changes the same names,
+//! and the frontend commits afterwards.
 
 use super::world::{Backend, RDWR, ROOT, World, name};
 use larder_core::{ErrorKind, NodeId, Result};
@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
-/// A gate that pauses another frontend's change to one node, after the check for writers and before the
-/// commit. Dropping the gate lets the change continue.
+/// A gate that pauses another frontend's change to one node, after the check for writers and before
+/// the commit. Dropping the gate lets the change continue.
 struct Gate {
     is_reached: Receiver<()>,
     _resume: Sender<()>,
@@ -144,8 +144,8 @@ fn removal_spares_a_concurrently_created_file() {
     );
 }
 
-/// Calls `change` while another frontend removes the folder `top`, and returns its result. `change` receives
-/// the folder `top/sub` and the file `open`, which a process has open for writing.
+/// Calls `change` while another frontend removes the folder `top`, and returns its result. `change`
+/// receives the folder `top/sub` and the file `open`, which a process has open for writing.
 fn while_removed(change: fn(&World, NodeId, NodeId) -> Result<()>) -> Result<()> {
     let world = World::new(Backend::Memory);
     let folder = |parent, text| {
@@ -230,8 +230,8 @@ fn folder_being_removed_rejects_new_entries() {
     }
 }
 
-/// Replaces a file repeatedly while looking it up. `is_open` selects whether the old file is still open when
-/// it is replaced.
+/// Replaces a file repeatedly while looking it up. `is_open` selects whether the old file is still
+/// open when it is replaced.
 fn look_up_during_replacement(is_open: bool) {
     let world = World::new(Backend::Memory);
     let file = name("file");

@@ -123,7 +123,8 @@ impl Device {
         }
     }
 
-    /// Starts reading `count` chunks at chunk index `first`. The result is sent to the returned channel.
+    /// Starts reading `count` chunks at chunk index `first`. The result is sent to the returned
+    /// channel.
     fn start_read(
         &self,
         first: usize,
@@ -317,7 +318,8 @@ fn chunks_of_a_long_read_are_stored_in_batches() {
 
 #[test]
 fn arrived_chunks_can_be_read_while_the_server_stalls() {
-    // Unless they arrive slowly, the last ten of these chunks are held back to be stored with the next chunk.
+    // Unless they arrive slowly, the last ten of these chunks are held back to be stored with the
+    // next chunk.
     const ARRIVED: usize = 27;
     let device = Device::new(32, TIMEOUT);
     device.server.chunks.hold(&device.ids[ARRIVED..]);
@@ -518,8 +520,8 @@ fn reads_fail_fast_after_a_timeout_until_the_server_responds() {
         device.read(0).expect_err("the server is silent").kind(),
         ErrorKind::Unavailable
     );
-    // Every 5 s, one read retries the server and waits for the result. On a busy machine, that may be one of
-    // these reads.
+    // Every 5 s, one read retries the server and waits for the result. On a busy machine, that may
+    // be one of these reads.
     let started = Instant::now();
     let fails_at_once = |chunk| {
         let response = device.start_read(chunk, 1, ReadContext::default());

@@ -1,6 +1,6 @@
-//! Tests files that are unlinked while a device has them open. A file that was removed on the device stays
-//! removed, whatever is written and uploaded afterwards. No other device writes in these tests, so there must
-//! be no conflicts.
+//! Tests files that are unlinked while a device has them open. A file that was removed on the
+//! device stays removed, whatever is written and uploaded afterwards. No other device writes in
+//! these tests, so there must be no conflicts.
 
 use super::device::{Device, is_missing};
 use super::name;

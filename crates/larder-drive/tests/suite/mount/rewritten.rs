@@ -87,8 +87,8 @@ fn later_changes_do_not_overtake_deferred_ones() {
     device.push_due(TICK);
     device.write(handle, b"two");
     device.mount.fsync(handle).expect("the file is synced");
-    // This runs right after the queue was read and all of its entries were deferred. The mode change prevents
-    // the two writes from being coalesced.
+    // This runs right after the queue was read and all of its entries were deferred. The mode
+    // change prevents the two writes from being coalesced.
     let hook_device = device.clone();
     device.faults.after_next_outbox_read(Box::new(move || {
         let attrs = Attrs {
@@ -253,7 +253,8 @@ fn write_at(device: &Device, handle: Handle, offset: usize, content: &[u8]) {
     device.mount.fsync(handle).expect("the file is synced");
 }
 
-/// Makes commit `number` of a database with a rollback journal, which exists only during the commit.
+/// Makes commit `number` of a database with a rollback journal, which exists only during the
+/// commit.
 fn commit_with_journal(device: &Device, database: Handle, number: usize, duration: Duration) {
     let (_, journal) = device.create("database-journal", b"pages as they were");
     write_at(

@@ -140,7 +140,8 @@ impl Device {
         wait_until("the fetcher is idle", || self.fetcher().is_idle());
     }
 
-    /// Fetches all files. They are queued during a pause, so that the calls do not depend on timing.
+    /// Fetches all files. They are queued during a pause, so that the calls do not depend on
+    /// timing.
     fn fetch_all(&self, limit_bytes_per_s: Option<u64>) {
         let fetcher = self.fetcher();
         self.command(FetchCommand::Pause);

@@ -67,8 +67,8 @@ fn restored_files_have_no_privileges() {
 #[test]
 fn files_in_a_restored_folder_have_no_privileges() {
     type RestoreOp = fn(&[NodeId; 4]) -> Op;
-    // Each case gives the index of the node in `top/middle/deep/program` that is restored, and the operation
-    // that restores it.
+    // Each case gives the index of the node in `top/middle/deep/program` that is restored, and the
+    // operation that restores it.
     let cases: [(usize, RestoreOp); 6] = [
         (0, |ids| Op::Undelete {
             node: ids[0],

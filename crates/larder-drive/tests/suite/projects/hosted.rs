@@ -140,7 +140,8 @@ fn gc_keeps_cached_chunks_that_an_edit_needs() {
     }
     upload.write(b"more").expect("the end is stored");
     video.extend_from_slice(b"more");
-    // Garbage collection reads the catalog before the edit is committed, and deletes chunks afterwards.
+    // Garbage collection reads the catalog before the edit is committed, and deletes chunks
+    // afterwards.
     server.chunks.leases().begin_sweep();
     let mut live = HashSet::new();
     server
@@ -266,7 +267,8 @@ fn edit_and_its_fetch_request_commit_atomically() {
         .expect("the catalog opens");
     let is_requested = Arc::new(AtomicBool::new(false));
     let is_requested_in_callback = is_requested.clone();
-    // This callback runs right after the commit, before any later commit could add the fetch request.
+    // This callback runs right after the commit, before any later commit could add the fetch
+    // request.
     let on_commit = move |event: &CommitEvent<'_>| {
         let request = catalog
             .record(RawTable::Fetches, &video.0.to_be_bytes())

@@ -6,7 +6,8 @@ use larder_policy::folder_sync::{
 };
 use std::collections::BTreeMap;
 
-/// An accented letter as one code point, and as two. Source: Unicode Standard Annex #15, NFC and NFD.
+/// An accented letter as one code point, and as two. Source: Unicode Standard Annex #15, NFC and
+/// NFD.
 const COMPOSED: &str = "\u{e9}";
 const DECOMPOSED: &str = "e\u{301}";
 
@@ -100,9 +101,9 @@ impl LocalDisk {
         disk_paths
     }
 
-    /// Returns the on-disk path for an item with the server path `path`, using an alias if the name collides.
-    /// `folder` is the on-disk path of its parent, and `from` is its current on-disk path, or empty if the
-    /// item is new.
+    /// Returns the on-disk path for an item with the server path `path`, using an alias if the name
+    /// collides. `folder` is the on-disk path of its parent, and `from` is its current on-disk
+    /// path, or empty if the item is new.
     pub fn allocate_path(
         &mut self,
         tree: &Tree,

@@ -5,7 +5,8 @@ use larder_policy::conflict::Side;
 use larder_policy::folder_sync::Item;
 use proptest::prelude::*;
 
-/// One event. The numbers are indexes into the names, or into the items or folders that exist at that point.
+/// One event. The numbers are indexes into the names, or into the items or folders that exist at
+/// that point.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// A user writes a file or makes a folder.
@@ -33,8 +34,8 @@ pub enum Event {
         attribute: Attribute,
         value: u16,
     },
-    /// A sync run that is interrupted after `steps` steps. Each action pops the last entry of `faults`, if
-    /// any.
+    /// A sync run that is interrupted after `steps` steps. Each action pops the last entry of
+    /// `faults`, if any.
     Run {
         steps: u32,
         faults: Vec<Option<Fault>>,

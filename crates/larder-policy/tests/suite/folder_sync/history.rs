@@ -1,8 +1,10 @@
-//! Random histories in which users change both folders and a simple executor applies the plans. The executor
-//! can be interrupted after any step, steps can fail, and users can write files while they are being copied.
+//! Random histories in which users change both folders and a simple executor applies the plans. The
+//! executor can be interrupted after any step, steps can fail, and users can write files while they
+//! are being copied.
 //!
-//! In the end both folders must be equal, including the mtimes of subfolders, and must contain everything
-//! that no user removed. This also holds on disks where names collide and some items need local aliases.
+//! In the end both folders must be equal, including the mtimes of subfolders, and must contain
+//! everything that no user removed. This also holds on disks where names collide and some items
+//! need local aliases.
 
 mod copies;
 mod faults;
@@ -199,8 +201,8 @@ impl World {
         has_folder && self.actual_path(on, path).is_none()
     }
 
-    /// Returns the actual path for an item that takes the free `path`. `from` is its current actual path, or
-    /// empty if the item is new.
+    /// Returns the actual path for an item that takes the free `path`. `from` is its current actual
+    /// path, or empty if the item is new.
     fn allocate_path(&mut self, on: Side, path: &[u8], from: &[u8]) -> TreePath {
         if on == Side::Remote {
             return path.to_vec();
@@ -302,7 +304,8 @@ impl World {
         Some(())
     }
 
-    /// Performs an action, unless it is no longer possible. The last step records it in the common state.
+    /// Performs an action, unless it is no longer possible. The last step records it in the common
+    /// state.
     fn execute(&mut self, action: SyncAction) -> Option<()> {
         if self.inject_fault(&action) {
             return Some(());
@@ -347,8 +350,8 @@ impl World {
                     }
                     _ => drop(remove_subtree(&mut self.base, &path)),
                 }
-                // Any item that had the conflict copy's name is gone locally, and may be deleted on the
-                // server next.
+                // Any item that had the conflict copy's name is gone locally, and may be deleted on
+                // the server next.
                 remove_subtree(&mut self.base, &to);
                 self.step()?;
                 let Some(actual_path) = self.actual_path(Side::Local, &path) else {

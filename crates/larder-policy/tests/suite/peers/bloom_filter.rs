@@ -1,5 +1,5 @@
-//! Checks the Bloom filter parameters against the design document that older clients follow. The quotations
-//! are from that document.
+//! Checks the Bloom filter parameters against the design document that older clients follow. The
+//! quotations are from that document.
 
 use larder_core::ChunkId;
 use larder_policy::peers::{BloomFilter, FocusRound};
@@ -45,8 +45,8 @@ fn window_counts_match_the_spec() {
             (windows, windows),
             "{line}"
         );
-        // "where total_slices = ceil(blob_bytes / 450)". The two large examples state 0.4% more slices than
-        // this formula gives.
+        // "where total_slices = ceil(blob_bytes / 450)". The two large examples state 0.4% more
+        // slices than this formula gives.
         assert_eq!(
             BloomFilter::windows_for(blob_bytes.div_ceil(450)),
             windows,

@@ -1,4 +1,5 @@
-//! Simulates one reader with a chosen set of peers, and up to 10,000 peers with churn, loss and liars.
+//! Simulates one reader with a chosen set of peers, and up to 10,000 peers with churn, loss and
+//! liars.
 
 use super::world::{CHUNK_BYTES, CHUNKS, Flaw, Kind, MS, Peer, World};
 use larder_policy::Tick;
@@ -102,8 +103,8 @@ fn slow_or_lying_peer_loses_its_parts() {
     }
 }
 
-/// Requests a chunk that takes `time` to send from the only source. Returns true if it arrives within an
-/// hour.
+/// Requests a chunk that takes `time` to send from the only source. Returns true if it arrives
+/// within an hour.
 fn arrives_in(time: Duration) -> bool {
     let mut sources = Sources::default();
     let mut now = Tick(0);
@@ -132,8 +133,8 @@ fn only_source_gets_a_timeout_of_minutes() {
     );
 }
 
-/// Runs a call for 32 chunks that 60 peers offer. Only the given source responds. Returns the duration of the
-/// call in seconds, and whether it received all chunks.
+/// Runs a call for 32 chunks that 60 peers offer. Only the given source responds. Returns the
+/// duration of the call in seconds, and whether it received all chunks.
 fn call_with_silent_peers(responder: Option<SourceId>) -> (u64, bool) {
     let mut sources = Sources::default();
     let mut wanted = WantedChunks::new(32);
@@ -183,9 +184,9 @@ fn call_without_server_tries_each_peer_and_terminates() {
     }
 }
 
-/// Simulates offices in which 20% of the peers lie, 5% are silent and 5% are slow, and one chunk in 50 is
-/// lost. Half of the honest peers go offline periodically. A third of them have an earlier version of the
-/// file, and start with a focused sync.
+/// Simulates offices in which 20% of the peers lie, 5% are silent and 5% are slow, and one chunk in
+/// 50 is lost. Half of the honest peers go offline periodically. A third of them have an earlier
+/// version of the file, and start with a focused sync.
 ///
 /// Returns the guarantees that were violated.
 fn simulate(count: usize, flaw: Flaw) -> Vec<&'static str> {

@@ -1,5 +1,5 @@
-//! Simulates offices of peers behind slow uplinks, on a virtual clock. Each peer fetches one file, and
-//! [`Sources`], [`BloomFilter`] and [`FocusRound`] make all of its decisions.
+//! Simulates offices of peers behind slow uplinks, on a virtual clock. Each peer fetches one file,
+//! and [`Sources`], [`BloomFilter`] and [`FocusRound`] make all of its decisions.
 
 use larder_core::ChunkId;
 use larder_policy::Tick;
@@ -61,8 +61,8 @@ pub struct Peer {
     /// The chunks that this peer's calls are fetching.
     requested: u64,
     free_at: u64,
-    /// The chunks that the last Bloom filter claims, the chunks that the peer actually had, and when the
-    /// filter was built.
+    /// The chunks that the last Bloom filter claims, the chunks that the peer actually had, and
+    /// when the filter was built.
     filter: Option<(u64, u64, u64)>,
     sources: Sources,
 }
@@ -317,8 +317,8 @@ impl World {
         })
     }
 
-    /// Receives the chunk that is due and starts sending the next one. Returns the time of the next event, or
-    /// the outcome as `Err` once the request is over.
+    /// Receives the chunk that is due and starts sending the next one. Returns the time of the next
+    /// event, or the outcome as `Err` once the request is over.
     fn advance(
         &mut self,
         peer_index: usize,
@@ -368,7 +368,8 @@ impl World {
         Ok(arrives_at.min(request.deadline))
     }
 
-    /// Queues a chunk behind the chunks that its source is already sending. Returns its arrival time.
+    /// Queues a chunk behind the chunks that its source is already sending. Returns its arrival
+    /// time.
     fn send(&mut self, to: usize, from: usize) -> u64 {
         let (free_at, pace, sent) = match self.peers.get_mut(from) {
             Some(peer) => (&mut peer.free_at, peer.pace, &mut peer.sent_chunks),

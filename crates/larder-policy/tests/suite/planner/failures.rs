@@ -47,8 +47,8 @@ fn simultaneous_failures_count_as_one() {
             .for_each(|request| world.fail(request.id, SERVER_DOWN, u32::MAX));
         assert_eq!(world.started(), []);
         world.now = world.planner.wake_at().expect("a retry is scheduled");
-        // The planner also wakes when a chunk's own backoff expires, but the chunk must still wait for the
-        // server's backoff.
+        // The planner also wakes when a chunk's own backoff expires, but the chunk must still wait
+        // for the server's backoff.
         while world.now.since(start) < retry::BASE_DELAY * (1 << round) {
             assert_eq!(world.started(), []);
             world.now = world.planner.wake_at().expect("a retry is scheduled");

@@ -100,8 +100,8 @@ impl Machine {
         (ignores_pause || !job.is_paused).then_some(job.rank)
     }
 
-    /// Returns the most urgent (numerically lowest) rank among the jobs that want the chunk and are not
-    /// paused.
+    /// Returns the most urgent (numerically lowest) rank among the jobs that want the chunk and are
+    /// not paused.
     fn rank(&self, chunk: u32) -> Option<u8> {
         let wants = |job: &&Job| job.missing.contains(&chunk);
         self.jobs

@@ -85,8 +85,8 @@ fn one_call_is_reserved_for_waiting_applications() {
     assert_eq!(world.started_chunks(), [0, 1, 2]);
     world.transfer(2, Urgency::Reader, 200..204);
     assert_eq!(world.started_chunks(), [200]);
-    // A failure halves the window to below the number of calls in flight. The reserved call is still
-    // available.
+    // A failure halves the window to below the number of calls in flight. The reserved call is
+    // still available.
     world.handle(PlannerEvent::Arrived(RequestId(4)));
     world.fail(
         RequestId(1),
@@ -96,8 +96,8 @@ fn one_call_is_reserved_for_waiting_applications() {
     assert_eq!(world.started_chunks(), [201]);
 }
 
-/// Completes chunks one by one over a link with 100 ms latency, for long enough to reach a steady state.
-/// Returns the requests still in flight.
+/// Completes chunks one by one over a link with 100 ms latency, for long enough to reach a steady
+/// state. Returns the requests still in flight.
 fn run_high_latency(world: &mut World) -> Vec<RequestId> {
     let mut in_flight: Vec<RequestId> = world.started().iter().map(|request| request.id).collect();
     for _ in 0..1000 {
@@ -394,8 +394,8 @@ fn full_planner_rejects_bulk_work_but_accepts_readers() {
     assert_eq!(world.planner.stats().jobs, 2);
 }
 
-/// Prints the measured times. So that the test passes on a busy machine, the limit is a hundred times the
-/// measured time and applies to the median of many batches.
+/// Prints the measured times. So that the test passes on a busy machine, the limit is a hundred
+/// times the measured time and applies to the median of many batches.
 #[test]
 #[ignore = "slow; tests/run runs it"]
 fn choosing_among_a_million_chunks_takes_under_100_us() {

@@ -181,8 +181,8 @@ fn an_urgent_file_waits_for_one_less_urgent_chunk() {
     }
 }
 
-/// Reads chunks one by one while 80 other chunks are being fetched. Returns the number of reads and the
-/// number of repeated requests.
+/// Reads chunks one by one while 80 other chunks are being fetched. Returns the number of reads and
+/// the number of repeated requests.
 fn read_during_a_fetch(mib_per_s: u32, size_bytes: fn(u32) -> u32) -> (u32, u32) {
     let mut connection = Connection::new(mib_per_s, size_bytes);
     connection.transfer(1, Urgency::Pin, 0..80);

@@ -124,7 +124,8 @@ impl World {
         self.handle(PlannerEvent::Failed(request, failure, jitter));
     }
 
-    /// Completes all requests one by one. Returns their chunk numbers in the order the requests started.
+    /// Completes all requests one by one. Returns their chunk numbers in the order the requests
+    /// started.
     pub fn run_to_completion(&mut self) -> Vec<u32> {
         let mut order = Vec::new();
         let mut in_flight = std::collections::VecDeque::new();

@@ -1,8 +1,8 @@
-//! The tus 1.0 protocol: append-only resumable uploads, for applications and web pages that support it.
-//! `request` parses its headers. Source: <https://tus.io/protocols/resumable-upload>
+//! The tus 1.0 protocol: append-only resumable uploads, for applications and web pages that support
+//! it. `request` parses its headers. Source: <https://tus.io/protocols/resumable-upload>
 //!
-//! If a connection breaks, the bytes received so far must be kept. A request that carries data is therefore
-//! handled by a detached task, which stores the data even if the client has disconnected.
+//! If a connection breaks, the bytes received so far must be kept. A request that carries data is
+//! therefore handled by a detached task, which stores the data even if the client has disconnected.
 
 mod request;
 
@@ -37,8 +37,8 @@ const EXTENSIONS: &str =
     "creation,creation-with-upload,checksum,expiration,termination,concatenation";
 /// The media type of appended data.
 const OFFSET_MEDIA_TYPE: &str = "application/offset+octet-stream";
-/// A body without a checksum is stored in parts of at most this size, so a server that is killed loses at
-/// most one part.
+/// A body without a checksum is stored in parts of at most this size, so a server that is killed
+/// loses at most one part.
 const MAX_PART_BYTES: u64 = 32 << 20;
 /// The tus status code for data that does not match the client's checksum.
 const CHECKSUM_MISMATCH: u16 = 460;
@@ -154,13 +154,13 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
             };
             request.store(0, checksum).await
         }
-        // An earlier request with the same Idempotency-Key has already sent data. The client resumes after
-        // it.
+        // An earlier request with the same Idempotency-Key has already sent data. The client
+        // resumes after it.
         (status, _) => status,
     };
     if stored.is_err() && call.idempotent.is_none() {
-        // Cancel the upload, because the client does not know its URL and cannot resume it. If canceling
-        // fails, the upload expires eventually.
+        // Cancel the upload, because the client does not know its URL and cannot resume it. If
+        // canceling fails, the upload expires eventually.
         let _ = run_blocking(&queue, &call, move |services, caller| {
             services.uploads().cancel(caller, &id)
         })
@@ -220,8 +220,8 @@ async fn append_bytes(streamed: StreamedCall) -> Result<Response<Body>, Failure>
         services.uploads().status(caller, &upload_id)
     })
     .await?;
-    // Skip this check for a concatenated upload. It accepts no data at all, so the request is rejected later
-    // with a more specific error.
+    // Skip this check for a concatenated upload. It accepts no data at all, so the request is
+    // rejected later with a more specific error.
     if status.received_bytes != offset && status.upload.partial_ids.is_empty() {
         let message = format!("{UPLOAD_OFFSET}: expected {}", status.received_bytes);
         return Err(Failure::new(
@@ -253,8 +253,8 @@ async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> 
         ..
     } = streamed;
     let _lock = lock_upload(&queue, &call, &append_locks).await?;
-    // Publish the file first if it is complete, because a client that sees the final offset assumes that the
-    // file is stored.
+    // Publish the file first if it is complete, because a client that sees the final offset assumes
+    // that the file is stored.
     let shared_call = call.clone();
     let status = run_blocking(&queue, &call, move |services, caller| {
         services.uploads().finish(caller, shared_call.param("id"))
@@ -305,8 +305,8 @@ impl AppendRequest {
     /// Stores the body starting at `offset`, and publishes the file once it is complete.
     ///
     /// # Errors
-    /// 460 if the body does not match `checksum`, and 400 if the connection breaks. Also errors from
-    /// [`BodyWriter::push`] and [`larder_services::Uploads::finish`].
+    /// 460 if the body does not match `checksum`, and 400 if the connection breaks. Also errors
+    /// from [`BodyWriter::push`] and [`larder_services::Uploads::finish`].
     async fn store(
         mut self,
         mut offset: u64,
@@ -375,8 +375,8 @@ impl AppendRequest {
     }
 }
 
-/// Checks that the caller may use the upload in the path, and acquires its append lock, preempting other
-/// requests.
+/// Checks that the caller may use the upload in the path, and acquires its append lock, preempting
+/// other requests.
 async fn lock_upload(
     queue: &UserQueue,
     call: &Arc<ApiCall>,
@@ -489,8 +489,8 @@ fn checksum_mismatch_error() -> Failure {
     .hint("send the data again")
 }
 
-/// Converts `text` to a header value. The text is always ASCII, because it came from a header or consists of
-/// constants and IDs.
+/// Converts `text` to a header value. The text is always ASCII, because it came from a header or
+/// consists of constants and IDs.
 fn header_value(text: &str) -> HeaderValue {
     HeaderValue::try_from(text).expect("the text is visible ASCII")
 }

@@ -1,5 +1,5 @@
-//! Parses the headers of tus requests, which the parent module then handles. The upload metadata can contain
-//! Larder-specific keys such as `project`, `path` and `if_version`.
+//! Parses the headers of tus requests, which the parent module then handles. The upload metadata
+//! can contain Larder-specific keys such as `project`, `path` and `if_version`.
 
 use crate::uploads::check_size;
 use crate::uploads::hashing::HashFunction;
@@ -71,11 +71,12 @@ pub(super) fn hash_function_names() -> String {
 }
 
 impl CreationRequest {
-    /// Parses the headers of a creation request. The project and folder can also be given in `query`, because
-    /// clients send no metadata with partial uploads.
+    /// Parses the headers of a creation request. The project and folder can also be given in
+    /// `query`, because clients send no metadata with partial uploads.
     ///
     /// # Errors
-    /// 400 if a header is malformed or the length or name is missing, and 413 if the file is too large.
+    /// 400 if a header is malformed or the length or name is missing, and 413 if the file is too
+    /// large.
     pub(super) fn from_request(headers: &HeaderMap, query: &Query<'_>) -> Result<Self, Failure> {
         let metadata = text(headers, UPLOAD_METADATA)?;
         let pairs = parse_metadata(metadata.unwrap_or_default())?;
@@ -110,8 +111,8 @@ impl CreationRequest {
         let path = match field("filename").filter(|name| !name.is_empty()) {
             Some(name) => {
                 let folder = field("path").or(query.text("path")?).unwrap_or_default();
-                // Uppy, a browser upload library, sets `relativePath` to the file's path within a dropped
-                // folder, or to the text `null` for other files.
+                // Uppy, a browser upload library, sets `relativePath` to the file's path within a
+                // dropped folder, or to the text `null` for other files.
                 let relative_path = field("relativePath").unwrap_or_default();
                 let subfolder = relative_path
                     .rsplit_once('/')
@@ -172,7 +173,8 @@ fn parse_digits(name: &str, text: &str) -> Result<u64, Failure> {
     number.ok_or_else(|| Failure::invalid(name, "expected a number"))
 }
 
-/// Returns the keys and values of the Upload-Metadata header. Values are base64, and may be missing.
+/// Returns the keys and values of the Upload-Metadata header. Values are base64, and may be
+/// missing.
 fn parse_metadata(metadata: &str) -> Result<Vec<(&str, String)>, Failure> {
     let mut pairs: Vec<(&str, String)> = Vec::new();
     for pair in metadata

@@ -227,8 +227,8 @@ fn password_sent_with_a_code_is_not_cached() {
         .with_secret(secret)
         .build()
         .expect("the secret is usable");
-    // The clock is at 0, and a code for that time counts as already used, so use the code for 30 seconds
-    // later.
+    // The clock is at 0, and a code for that time counts as already used, so use the code for 30
+    // seconds later.
     let confirmed = services
         .logins()
         .confirm_second_factor(&ann, &app.generate(30).to_string());

@@ -1,9 +1,9 @@
-//! Obtains a certificate from an ACME CA such as Let's Encrypt, and renews it while the server runs. The
-//! protocol is in `order`.
+//! Obtains a certificate from an ACME CA such as Let's Encrypt, and renews it while the server
+//! runs. The protocol is in `order`.
 //!
-//! The certificate and the account credentials are kept in the data directory, so a restart does not order a
-//! new certificate. Until the CA has issued one, the server uses a self-signed certificate. A failure here
-//! never stops the server.
+//! The certificate and the account credentials are kept in the data directory, so a restart does
+//! not order a new certificate. Until the CA has issued one, the server uses a self-signed
+//! certificate. A failure here never stops the server.
 //!
 //! See `docs/decisions/0271-built-in-acme.md`.
 
@@ -21,20 +21,20 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The file in the data directory that holds the certificate and its key. Keeping both in one file ensures
-/// that they always match.
+/// The file in the data directory that holds the certificate and its key. Keeping both in one file
+/// ensures that they always match.
 pub const CERTIFICATE_FILE: &str = "tls-acme.pem";
 /// The file in the data directory that holds the ACME account.
 pub const RECORD_FILE: &str = "tls-acme.json";
 /// The maximum interval between checks of the certificate, because the clock may be adjusted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3600);
-/// Minimum time between two attempts. Let's Encrypt allows five failures for a name in an hour. Source:
-/// <https://letsencrypt.org/docs/rate-limits/>
+/// Minimum time between two attempts. Let's Encrypt allows five failures for a name in an hour.
+/// Source: <https://letsencrypt.org/docs/rate-limits/>
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(12 * 60);
 /// The maximum backoff that is added to [`MIN_RETRY_DELAY`] after repeated failures.
 const MAX_BACKOFF: Duration = Duration::from_secs(6 * 3600);
-/// The number of doublings by which the backoff of [`retry::delay`] is advanced, so that it starts at about
-/// four minutes.
+/// The number of doublings by which the backoff of [`retry::delay`] is advanced, so that it starts
+/// at about four minutes.
 const SKIPPED_DOUBLINGS: u32 = 10;
 /// The error type for an account that the CA does not know. See RFC 8555 § 6.7.
 const UNKNOWN_ACCOUNT: &str = "urn:ietf:params:acme:error:accountDoesNotExist";
@@ -48,7 +48,8 @@ pub struct AcmeSettings {
     pub email: Option<String>,
     /// The URL of the CA's ACME directory.
     pub directory: String,
-    /// The certificates to trust when connecting to the CA. If empty, the system's certificates are used.
+    /// The certificates to trust when connecting to the CA. If empty, the system's certificates are
+    /// used.
     pub trust_anchors: Vec<TrustAnchor>,
 }
 
@@ -77,8 +78,8 @@ pub struct Renewal {
     pub jitter: fn() -> u32,
 }
 
-/// Loads the certificate from the data directory. If it is missing or corrupt, creates a self-signed one for
-/// `domains` to use until the CA has issued a certificate.
+/// Loads the certificate from the data directory. If it is missing or corrupt, creates a
+/// self-signed one for `domains` to use until the CA has issued a certificate.
 pub fn load(data_dir: &Path, domains: Vec<String>) -> Result<Tls> {
     let file = data_dir.join(CERTIFICATE_FILE);
     let origin = || "--tls-acme".to_owned();
@@ -139,7 +140,8 @@ impl Renewal {
             .ok_or_else(|| already_expired().with_hint("check this machine's clock"))
     }
 
-    /// Returns the time until renewal is due, capped at [`CHECK_INTERVAL`], or `None` if it is due now.
+    /// Returns the time until renewal is due, capped at [`CHECK_INTERVAL`], or `None` if it is due
+    /// now.
     fn time_until_due(&self, record: &Record) -> Option<Duration> {
         let is_current = record.fingerprint == self.tls.fingerprint()
             && record.directory == self.settings.directory
@@ -150,8 +152,8 @@ impl Renewal {
             .map(|remaining| remaining.min(CHECK_INTERVAL))
     }
 
-    /// Obtains a certificate and starts using it. Registers a new account unless `record` has one for this
-    /// CA.
+    /// Obtains a certificate and starts using it. Registers a new account unless `record` has one
+    /// for this CA.
     async fn renew(&self, record: Option<Record>) -> Result<Record> {
         let AcmeSettings {
             domains, directory, ..
@@ -240,8 +242,8 @@ fn is_unknown_account(error: &instant_acme::Error) -> bool {
     matches!(error, instant_acme::Error::Api(problem) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT))
 }
 
-/// Returns the delay after `failures` consecutive failures. `jitter` picks a value within a range, as in
-/// [`retry::delay`].
+/// Returns the delay after `failures` consecutive failures. `jitter` picks a value within a range,
+/// as in [`retry::delay`].
 fn retry_delay(failures: u32, jitter: u32) -> Duration {
     MIN_RETRY_DELAY
         + retry::delay(

@@ -1,5 +1,5 @@
-//! Orders a certificate through the ACME protocol (RFC 8555). The CA validates the domain names by connecting
-//! to this server with the TLS-ALPN-01 challenge (RFC 8737).
+//! Orders a certificate through the ACME protocol (RFC 8555). The CA validates the domain names by
+//! connecting to this server with the TLS-ALPN-01 challenge (RFC 8737).
 
 use super::AcmeSettings;
 use crate::tls::challenges::Challenges;
@@ -59,7 +59,8 @@ pub(crate) async fn register(client: HttpClient, settings: &AcmeSettings) -> Res
     let contact: Vec<&str> = contact.as_deref().into_iter().collect();
     let account = NewAccount {
         contact: &contact,
-        // The help text of the ACME setting says that using it implies agreeing to the CA's terms of service.
+        // The help text of the ACME setting says that using it implies agreeing to the CA's terms
+        // of service.
         terms_of_service_agreed: true,
         only_return_existing: false,
     };
@@ -92,8 +93,8 @@ pub(crate) async fn order(
     Ok(format!("{key}\n{chain}"))
 }
 
-/// For each name that the CA has not validated recently, adds a challenge certificate to `challenges` and
-/// tells the CA to start validating.
+/// For each name that the CA has not validated recently, adds a challenge certificate to
+/// `challenges` and tells the CA to start validating.
 async fn prepare_challenges(order: &mut Order, challenges: &Challenges) -> Result<(), Error> {
     let mut authorizations = order.authorizations();
     while let Some(authorization) = authorizations.next().await {
@@ -112,7 +113,8 @@ async fn prepare_challenges(order: &mut Order, challenges: &Challenges) -> Resul
     Ok(())
 }
 
-/// Creates the challenge certificate for `name`. `digest` is the value that the CA expects it to contain.
+/// Creates the challenge certificate for `name`. `digest` is the value that the CA expects it to
+/// contain.
 fn challenge_certificate(name: &str, digest: &[u8]) -> Result<CertifiedKey, Error> {
     let to_error = |error: rcgen::Error| Error::Other(error.into());
     let key = KeyPair::generate().map_err(to_error)?;
@@ -120,8 +122,8 @@ fn challenge_certificate(name: &str, digest: &[u8]) -> Result<CertifiedKey, Erro
     params.custom_extensions = vec![CustomExtension::new_acme_identifier(digest)];
     let certificate = params.self_signed(&key).map_err(to_error)?;
     let key = any_ecdsa_type(&key.into()).map_err(|error| Error::Other(error.into()))?;
-    // Skip rustls's check that the key matches the certificate, because that check rejects the ACME extension
-    // as an unknown critical extension.
+    // Skip rustls's check that the key matches the certificate, because that check rejects the ACME
+    // extension as an unknown critical extension.
     Ok(CertifiedKey::new(vec![certificate.into()], key))
 }
 

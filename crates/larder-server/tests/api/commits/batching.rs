@@ -1,5 +1,5 @@
-//! Tests that the nodes created by one request are batched into shared commits, but are still applied in
-//! order and exactly once.
+//! Tests that the nodes created by one request are batched into shared commits, but are still
+//! applied in order and exactly once.
 
 use super::{FIRST_ID, entry, location, node, push, push_ok, world};
 use crate::support::{World, name};
@@ -94,8 +94,8 @@ fn before_commit(faults: &Faults, commits_to_skip: usize, act: Box<dyn FnOnce() 
 #[test]
 fn no_node_is_lost_to_a_concurrent_earlier_request() {
     let entries = creations(5);
-    // Simulate an earlier request that is still running, and have it apply the first entry before each
-    // possible commit in turn. Looking up an entry also counts as a commit.
+    // Simulate an earlier request that is still running, and have it apply the first entry before
+    // each possible commit in turn. Looking up an entry also counts as a commit.
     for commits_to_skip in 0..2 * entries.len() {
         let (world, ed) = world();
         let drive = world.drive.clone();

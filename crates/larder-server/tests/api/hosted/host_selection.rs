@@ -1,5 +1,5 @@
-//! Tests which host device the server uses when several have a file, including after one has sent wrong
-//! content.
+//! Tests which host device the server uses when several have a file, including after one has sent
+//! wrong content.
 
 use super::{HOME, HostDevice, create, manifest_root, register_device, report};
 use crate::support::{World, frames, random};
@@ -242,7 +242,8 @@ fn open_transfers_are_not_read_for_each_chunk() {
     (0..OPEN_TRANSFERS).for_each(|_| request());
 
     let reader = world.device("vic");
-    // Reads a chunk, and returns the number of items that the server read from its store to serve it.
+    // Reads a chunk, and returns the number of items that the server read from its store to serve
+    // it.
     let read = |chunk: &Vec<u8>| {
         let before = world.faults.items_read();
         let response = world.chunks(&reader, film.node, &[ChunkId::from_body(chunk)]);

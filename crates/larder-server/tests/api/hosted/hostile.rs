@@ -1,5 +1,5 @@
-//! Tests malicious host devices over real connections. A reader never receives unverified data, and never
-//! waits for the host of a different file.
+//! Tests malicious host devices over real connections. A reader never receives unverified data, and
+//! never waits for the host of a different file.
 
 use super::{HostDevice, announce, create};
 use crate::support::{TIMEOUT, World, frames, handshake};
@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::net::TcpListener;
 
-/// The first byte of a binary WebSocket frame. `MASKED_AND_LONG` is the second byte of a masked frame with a
-/// 64-bit length. Source: RFC 6455 § 5.2.
+/// The first byte of a binary WebSocket frame. `MASKED_AND_LONG` is the second byte of a masked
+/// frame with a 64-bit length. Source: RFC 6455 § 5.2.
 const BINARY: u8 = 0x82;
 const MASKED_AND_LONG: u8 = 0xff;
 
@@ -89,7 +89,8 @@ impl RawDevice {
     }
 }
 
-/// Returns the frame header for a message of `length` bytes. The mask is zero, so the payload is unchanged.
+/// Returns the frame header for a message of `length` bytes. The mask is zero, so the payload is
+/// unchanged.
 fn frame_header(length: u64) -> Vec<u8> {
     [
         &[BINARY, MASKED_AND_LONG][..],
@@ -164,7 +165,8 @@ fn content_that_contradicts_its_manifest_is_corrupt() {
     let host = HostDevice::new(&world, KeepHosted::Never);
     host.serve(&world, |body, _| body.to_vec());
     let length = host.body.len() as u64;
-    // The chunk is shorter or longer than declared, or is not the manifest page that it is declared to be.
+    // The chunk is shorter or longer than declared, or is not the manifest page that it is declared
+    // to be.
     for (len_bytes, depth) in [(length + 1, 0), (length - 1, 0), (length, 1)] {
         let extents = vec![Extent {
             id: ChunkId::from_body(&host.body),

@@ -10,8 +10,9 @@ use larder_services::{Caller, HostConnection, ProjectChange};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Connects a device from the address `source_address`. The device listens on the address `listen_address`,
-/// and reports the peers in `remembered_peers` as remembered from earlier connections.
+/// Connects a device from the address `source_address`. The device listens on the address
+/// `listen_address`, and reports the peers in `remembered_peers` as remembered from earlier
+/// connections.
 fn connect(
     world: &World,
     device: &Caller,
@@ -205,8 +206,8 @@ fn state_claiming_all_chunks() -> WireHostState {
     state
 }
 
-/// Shares a cache that claims to have every chunk and responds to each request with `body`. Returns a counter
-/// of the requests.
+/// Shares a cache that claims to have every chunk and responds to each request with `body`. Returns
+/// a counter of the requests.
 fn share_cache(
     world: &World,
     device: &Caller,

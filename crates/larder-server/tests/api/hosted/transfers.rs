@@ -1,4 +1,5 @@
-//! Tests transfers of device-hosted files: where the content comes from, and how the transfers finish.
+//! Tests transfers of device-hosted files: where the content comes from, and how the transfers
+//! finish.
 
 use super::{HOME, HostDevice};
 use crate::support::World;

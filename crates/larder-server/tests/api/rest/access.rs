@@ -1,5 +1,5 @@
-//! Checks the response of every REST endpoint to every kind of caller against a table, and checks that the
-//! table covers all endpoints.
+//! Checks the response of every REST endpoint to every kind of caller against a table, and checks
+//! that the table covers all endpoints.
 
 use super::{USER_PASSWORD, ok, send};
 use crate::callers::People;
@@ -9,8 +9,8 @@ use larder_core::{HOUR_NS, Role};
 use larder_services::{Caller, NewInvite, NewToken, Scopes, TokenKind};
 use serde_json::{Value, json};
 
-/// The expected result for each caller: 0 if the request is allowed, otherwise the status. The callers are,
-/// in this order:
+/// The expected result for each caller: 0 if the request is allowed, otherwise the status. The
+/// callers are, in this order:
 ///
 /// - a caller without valid credentials
 /// - the owner's app passwords with the scopes `read` and `write`
@@ -229,9 +229,9 @@ const EXPECTED: &[(&str, Row)] = &[
     ),
 ];
 
-/// Like `Row`, for the endpoints below `/api/rooms/{room_id}`. The callers are the room's creator, the sender
-/// and the receiver of a transfer, another participant, a guest of another room, an admin who has not joined,
-/// the sender's read-only token, and a stranger.
+/// Like `Row`, for the endpoints below `/api/rooms/{room_id}`. The callers are the room's creator,
+/// the sender and the receiver of a transfer, another participant, a guest of another room, an
+/// admin who has not joined, the sender's read-only token, and a stranger.
 type RoomRow = [u16; 8];
 
 const IN_ROOM: RoomRow = [0, 0, 0, 0, 404, 404, 404, 404];
@@ -268,7 +268,8 @@ fn rejection(response: &TestResponse) -> u16 {
     }
 }
 
-/// Returns callers for an admin's app password and device, neither of which sends the password. See [`Row`].
+/// Returns callers for an admin's app password and device, neither of which sends the password. See
+/// [`Row`].
 fn admin_tokens(world: &World, admin: &Caller) -> [Caller; 2] {
     let token = |new: NewToken| {
         let created = world

@@ -299,8 +299,8 @@ fn interrupted_batch_resumes_where_it_stopped() {
         .commit(&killed, Vec::new(), ops, Durability::Power)
         .expect("the file is deleted");
 
-    // In the meantime, other users have recreated `x` and freed the name `taken`, so both changes would
-    // succeed if they were applied again.
+    // In the meantime, other users have recreated `x` and freed the name `taken`, so both changes
+    // would succeed if they were applied again.
     world.put(ROOT, "x", b"of another user");
     let ops = vec![Op::Unlink {
         parent: ROOT,

@@ -1,4 +1,5 @@
-//! Tests devices as their users see them: status, commands, selective sync rules and bandwidth limits.
+//! Tests devices as their users see them: status, commands, selective sync rules and bandwidth
+//! limits.
 
 use super::{caller, ok, send, send_bytes};
 use crate::support::World;
@@ -62,7 +63,8 @@ fn quiet_world() -> World {
     })
 }
 
-/// Waits until the server requests a status report on the stream, and returns a report to send in response.
+/// Waits until the server requests a status report on the stream, and returns a report to send in
+/// response.
 fn requested_report(world: &World, stream: &mut Body) -> Value {
     let event = world.next_frame(stream).expect("the stream is open");
     let event = String::from_utf8_lossy(&event);

@@ -597,7 +597,8 @@ fn owner_can_purge_a_single_version() {
     let line = |until: &str| format!("DELETE /api/projects/home/versions?path=file&until={until}");
     send(&world, Ok(&ed), &line(until(1)), &[], &Value::Null).assert_problem(403, "denied");
     ok(&world, &ann, &line(until(1)), Value::Null);
-    // Deleting the same version again fails, and so does deleting the current version, which has no end time.
+    // Deleting the same version again fails, and so does deleting the current version, which has no
+    // end time.
     for index in [1, 0] {
         send(&world, Ok(&ann), &line(until(index)), &[], &Value::Null)
             .assert_problem(404, "not-found");

@@ -59,8 +59,8 @@ fn an_event_is_read_once_for_all_members() {
     for reader in &mut readers {
         assert_eq!(paths_until(reader, "first").0, ["first"]);
     }
-    // Allow one store read per socket. If each socket read the event separately, it would need several reads,
-    // and creating the folder needs some too.
+    // Allow one store read per socket. If each socket read the event separately, it would need
+    // several reads, and creating the folder needs some too.
     let max_reads = readers.len() as u64;
     world
         .faults
@@ -73,8 +73,8 @@ fn an_event_is_read_once_for_all_members() {
 
 #[test]
 fn a_busy_member_delays_no_events() {
-    // With four threads, each user gets one. The heartbeat interval is long so that no heartbeat needs that
-    // thread.
+    // With four threads, each user gets one. The heartbeat interval is long so that no heartbeat
+    // needs that thread.
     let heartbeat_interval = Duration::from_secs(3600);
     let world = World::with(|settings| ApiSettings {
         max_jobs: 4,

@@ -1,5 +1,5 @@
-//! Fuzzes the parsers with randomly mutated valid requests. Every request must get a response, and never an
-//! internal error.
+//! Fuzzes the parsers with randomly mutated valid requests. Every request must get a response, and
+//! never an internal error.
 
 use super::{caller, ok};
 use crate::support::World;
@@ -36,8 +36,8 @@ const ENTRIES: &str = r#"{"entries":[{"op":"0123456789abcdef0123456789abcdef","s
 const RULES: &str =
     r##"{"version":0,"text":"# films\nexclude Films/**/*.[m-p]kv\npin \"a b\"\n"}"##;
 
-/// Builds a request from a request line, header fields and a body. Returns `None` if an HTTP server would
-/// reject it.
+/// Builds a request from a request line, header fields and a body. Returns `None` if an HTTP server
+/// would reject it.
 fn build_request([line, fields, body]: [Vec<u8>; 3]) -> Option<Request<Full<Bytes>>> {
     let space = line.iter().position(|byte| *byte == b' ')?;
     let mut request = Request::builder()

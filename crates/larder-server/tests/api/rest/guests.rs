@@ -138,7 +138,8 @@ fn guest_uploads_stay_within_the_limits_of_their_link() {
         json!({ "path": "", "kind": "upload", "upload_bytes": 10 }),
     );
     assert_eq!(start(&world, &guest, "a", 11).json()["code"], "too-large");
-    // Unfinished uploads may add up to three times the limit, but published files may not exceed it.
+    // Unfinished uploads may add up to three times the limit, but published files may not exceed
+    // it.
     let urls = [(); 4].map(|()| upload_url(&world, &guest, "a", 10));
     assert_eq!(
         urls.each_ref()

@@ -1,5 +1,5 @@
-//! Tests history: who made a change, earlier states of files and folders, and restoring many deletions at
-//! once.
+//! Tests history: who made a change, earlier states of files and folders, and restoring many
+//! deletions at once.
 
 mod without_server;
 

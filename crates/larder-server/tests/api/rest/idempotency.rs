@@ -12,8 +12,8 @@ const RESTORE: &str = "/api/projects/home/versions/restore";
 /// Endpoints that create something, but whose retries are tested elsewhere:
 ///
 /// - A tus client finds its upload again in a different way, which the `tus` module tests.
-/// - Creating recovery codes requires a code from an authenticator app, so it is tested in the binary's
-///   `people/sessions.rs`.
+/// - Creating recovery codes requires a code from an authenticator app, so it is tested in the
+///   binary's `people/sessions.rs`.
 /// - The `files` module tests restoring deleted and replaced files.
 /// - The `schedules` module tests triggering a run.
 const TESTED_ELSEWHERE: [&str; 5] = [
@@ -24,8 +24,8 @@ const TESTED_ELSEWHERE: [&str; 5] = [
     "/api/schedules/{id}/runs",
 ];
 
-/// Endpoints that create nothing, or nothing that could be duplicated. Add a new endpoint here only if that
-/// is true for it.
+/// Endpoints that create nothing, or nothing that could be duplicated. Add a new endpoint here only
+/// if that is true for it.
 const NON_CREATING_ENDPOINTS: &[&str] = &[
     // Guests share one name, so a key could return another guest's upload.
     "/api/guest/{token}/tus",

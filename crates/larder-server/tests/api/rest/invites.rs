@@ -1,5 +1,5 @@
-//! Tests invitations over the REST API: accepting with an account, signing up without one, and guessing
-//! secrets.
+//! Tests invitations over the REST API: accepting with an account, signing up without one, and
+//! guessing secrets.
 
 use super::{KEY, caller, ok, send};
 use crate::support::{TestResponse, World};

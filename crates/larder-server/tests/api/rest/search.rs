@@ -28,8 +28,8 @@ fn search(world: &World, requester: &Caller, query: &str) -> Vec<String> {
     }
 }
 
-/// Creates files whose names contain some form of `été`, and some other files. Returns the folder that holds
-/// most of the matches.
+/// Creates files whose names contain some form of `été`, and some other files. Returns the folder
+/// that holds most of the matches.
 fn make_files(world: &World) -> NodeId {
     let folder = world.folder(ROOT, "Photos").id;
     world.put(ROOT, "\u{e9}t\u{e9}.txt", b"1");

@@ -80,7 +80,8 @@ impl<'a> SocketReader<'a> {
         bytes
     }
 
-    /// Responds to pings until the next message starts, and returns the length of the message's payload.
+    /// Responds to pings until the next message starts, and returns the length of the message's
+    /// payload.
     fn begin_message(&mut self) -> usize {
         let mut head = self.read_bytes(2);
         while head == [PING, 0] {
@@ -161,8 +162,8 @@ fn slow_client_is_told_to_resync() {
 
 #[test]
 fn client_stays_connected_during_a_slow_send() {
-    // The server disconnects a client that is silent for three heartbeats. One second is long enough that a
-    // busy machine is unlikely to stall the client for that long.
+    // The server disconnects a client that is silent for three heartbeats. One second is long
+    // enough that a busy machine is unlikely to stall the client for that long.
     let heartbeat_interval = Duration::from_secs(1);
     let world = World::with(|settings| ApiSettings {
         heartbeat_interval,

@@ -1,5 +1,5 @@
-//! Tests the settings that sync clients change: the user's bandwidth limit and a device's selective sync
-//! folders.
+//! Tests the settings that sync clients change: the user's bandwidth limit and a device's selective
+//! sync folders.
 
 use super::{caller, ok, send};
 use crate::support::World;

@@ -1,4 +1,5 @@
-//! Tests that every response formats times as RFC 3339 in UTC, and never as numbers or other date formats.
+//! Tests that every response formats times as RFC 3339 in UTC, and never as numbers or other date
+//! formats.
 
 use super::{USER_PASSWORD, caller, ok, sessions};
 use crate::support::{START_S, World};
@@ -9,8 +10,9 @@ use serde_json::{Value, json};
 /// A number within this many seconds of the test's start time is treated as a timestamp.
 const NEAR_S: f64 = 366.0 * 24.0 * 3600.0;
 
-/// Returns the values in a response that are times in another format: a number of seconds, milliseconds or
-/// nanoseconds, or a date that is not in UTC. `day` fields are skipped, because they have no time.
+/// Returns the values in a response that are times in another format: a number of seconds,
+/// milliseconds or nanoseconds, or a date that is not in UTC. `day` fields are skipped, because
+/// they have no time.
 fn misformatted_times(value: &Value) -> Vec<&Value> {
     let number = match value {
         Value::Array(all) => return all.iter().flat_map(misformatted_times).collect(),
@@ -41,8 +43,8 @@ fn misformatted_times(value: &Value) -> Vec<&Value> {
     }
 }
 
-/// Endpoints that are not checked: the API description itself, and endpoints whose data only a running server
-/// has.
+/// Endpoints that are not checked: the API description itself, and endpoints whose data only a
+/// running server has.
 const UNCHECKED_ENDPOINTS: &[&str] = &[
     "/api/jobs/{id}",
     "/api/openapi.json",
@@ -66,7 +68,8 @@ fn ok_with_valid_times(world: &World, requester: &Caller, line: &str, body: Valu
     response
 }
 
-/// Creates one of each kind of object that has a time. Returns the substitutions for the path placeholders.
+/// Creates one of each kind of object that has a time. Returns the substitutions for the path
+/// placeholders.
 fn create_fixtures(world: &World, ann: &Caller) -> [(&'static str, String); 9] {
     let post = |path: &str, body: Value| {
         ok_with_valid_times(world, ann, &format!("POST /api/{path}"), body)

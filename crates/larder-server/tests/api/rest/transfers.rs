@@ -1,4 +1,5 @@
-//! Tests transfers, in which a client reads a requested file from the returned URL and reports its progress.
+//! Tests transfers, in which a client reads a requested file from the returned URL and reports its
+//! progress.
 
 use super::{KEY, caller, ok, send};
 use crate::support::{World, encode_ids, frames, random};

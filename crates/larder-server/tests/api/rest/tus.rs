@@ -1,4 +1,5 @@
-//! Tests tus uploads, which grow by appending. The received bytes are kept whenever a connection breaks.
+//! Tests tus uploads, which grow by appending. The received bytes are kept whenever a connection
+//! breaks.
 
 use super::uploads::read;
 use super::{KEY, caller, send_bytes};
@@ -80,8 +81,8 @@ pub(super) fn offset(world: &World, requester: &Caller, url: &str) -> (u16, Opti
     )
 }
 
-/// Returns a request that appends `bytes` at offset 0, and whose body then continues with the frames from
-/// `next_frame`.
+/// Returns a request that appends `bytes` at offset 0, and whose body then continues with the
+/// frames from `next_frame`.
 fn unfinished_request(
     url: String,
     bytes: Bytes,

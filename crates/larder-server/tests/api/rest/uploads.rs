@@ -1,5 +1,5 @@
-//! Tests chunked uploads, in which each chunk is verified by its length and hash, and the file is published
-//! exactly once.
+//! Tests chunked uploads, in which each chunk is verified by its length and hash, and the file is
+//! published exactly once.
 
 use super::{KEY, caller, ok, send, send_bytes};
 use crate::support::{TestResponse, World, name, random};
@@ -14,7 +14,8 @@ const CHUNK_BYTES: usize = 100_000;
 const BYTES: (&str, &str) = ("Content-Type", "application/octet-stream");
 const FORM: (&str, &str) = ("Content-Type", "multipart/form-data; boundary=x1");
 
-/// Starts an upload of `file` as `a.bin`, with the additional fields in `extra_fields`. Returns the response.
+/// Starts an upload of `file` as `a.bin`, with the additional fields in `extra_fields`. Returns the
+/// response.
 #[track_caller]
 fn start(world: &World, requester: &Caller, file: &[u8], extra_fields: &Value) -> Value {
     ok(
@@ -295,7 +296,8 @@ fn a_conflict_keeps_the_upload() {
     );
     assert!(read(&world, "a.bin") == file);
 
-    // If an empty file cannot be published, the client never learns the upload's id, so no upload may remain.
+    // If an empty file cannot be published, the client never learns the upload's id, so no upload
+    // may remain.
     let empty = start_request(b"", &json!({ "if_version": 0 }));
     send(&world, Ok(&ann), "POST /api/sync/upload/start", &[], &empty)
         .assert_problem(412, "conflict");
@@ -444,8 +446,8 @@ fn interrupted_upload_can_be_resumed() {
         &[BYTES],
         file[..CHUNK_BYTES].to_vec(),
     );
-    // The last chunk is corrupted in transit and has no hash of its own. The file's hash reveals the
-    // corruption.
+    // The last chunk is corrupted in transit and has no hash of its own. The file's hash reveals
+    // the corruption.
     let damaged = send_chunk(&world, &ann, &upload, 2, &[BYTES], random(CHUNK_BYTES));
     damaged.assert_problem(400, "invalid");
     let done = send_chunk(

@@ -1,5 +1,5 @@
-//! Test helpers: an in-memory drive behind the device API and the REST API, which are called without a
-//! socket.
+//! Test helpers: an in-memory drive behind the device API and the REST API, which are called
+//! without a socket.
 
 #![allow(dead_code, reason = "each test file uses only some of the helpers")]
 
@@ -93,7 +93,8 @@ impl TestResponse {
         self.headers.get(name).and_then(|value| value.to_str().ok())
     }
 
-    /// Checks that the response is a problem document with all required fields, and returns the document.
+    /// Checks that the response is a problem document with all required fields, and returns the
+    /// document.
     #[track_caller]
     pub fn assert_problem(&self, status: u16, kind: &str) -> Value {
         assert_eq!(self.status, status, "{}", self.text());
@@ -125,7 +126,8 @@ const USERS: [(&str, Role); 3] = [
     ("ed", Role::Editor),
     ("vic", Role::Viewer),
 ];
-/// The hash of the users' password `secret`, with a memory cost so low that verifying it takes no time.
+/// The hash of the users' password `secret`, with a memory cost so low that verifying it takes no
+/// time.
 const PASSWORD_HASH: &str =
     "$argon2id$v=19$m=8,t=1,p=1$YSBzYWx0IG9mIHRlc3RzIQ$OxgZLOt/j8swpt0WyHZjawmnAOznncaMNjEb5rVd+qU";
 
@@ -205,8 +207,8 @@ impl World {
         Self::with_random(noise, change)
     }
 
-    /// Like [`World::with`], but with the given source of random bytes, for a test that has to know the
-    /// generated IDs and tokens.
+    /// Like [`World::with`], but with the given source of random bytes, for a test that has to know
+    /// the generated IDs and tokens.
     pub fn with_random(
         random: fn(&mut [u8]),
         change: impl FnOnce(ApiSettings) -> ApiSettings,

@@ -1,4 +1,5 @@
-//! Tests each check of a registration and an assertion, using a response that fails only that check.
+//! Tests each check of a registration and an assertion, using a response that fails only that
+//! check.
 
 use super::*;
 use larder_testkit::fuzz;
@@ -9,8 +10,8 @@ const ORIGIN: &str = "https://drive.example:8443";
 const CREATE: &str = "webauthn.create";
 const GET: &str = "webauthn.get";
 
-/// A passkey record in the format that existing drives store, together with the attestation that it was
-/// created from and one assertion. The keys and signatures were generated with OpenSSL.
+/// A passkey record in the format that existing drives store, together with the attestation that it
+/// was created from and one assertion. The keys and signatures were generated with OpenSSL.
 #[derive(Deserialize)]
 struct Fixture {
     record: Passkey,
@@ -230,8 +231,8 @@ fn registration_checks_the_credential_and_its_key() {
             |r| r.credential = vec![1; MAX_CREDENTIAL_BYTES + 1],
             Some("it is too long"),
         ),
-        // An Ed25519 key that claims the algorithm ES256, a key that claims the curve Ed448, and an RSA key
-        // that is too short.
+        // An Ed25519 key that claims the algorithm ES256, a key that claims the curve Ed448, and an
+        // RSA key that is too short.
         (|r| r.key[4] = 0x26, UNSUPPORTED),
         (|r| r.key[6] = 0x07, UNSUPPORTED),
         (

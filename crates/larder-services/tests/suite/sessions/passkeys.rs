@@ -1,4 +1,5 @@
-//! Tests passkeys, using a fake authenticator that can also sign data that a real browser would never send.
+//! Tests passkeys, using a fake authenticator that can also sign data that a real browser would
+//! never send.
 
 use super::{begin, caller};
 use crate::support::{SECOND, Store, error_kind, log_in, operator, services, users};
@@ -64,7 +65,8 @@ impl Authenticator {
         json!({ "type": kind, "challenge": challenge, "origin": self.origin }).to_string()
     }
 
-    /// Returns the CBOR attestation object for the key. Source: W3C Web Authentication Level 3, § 6.5.
+    /// Returns the CBOR attestation object for the key. Source: W3C Web Authentication Level 3,
+    /// § 6.5.
     fn attestation(self) -> Vec<u8> {
         let public = self.key_pair().public_key().as_ref().to_vec();
         let cose = b"\xa4\x01\x01\x03\x27\x20\x06\x21\x58\x20";

@@ -1,4 +1,5 @@
-//! Test helpers: services on top of in-memory projects, with fault injection in the catalog of `home`.
+//! Test helpers: services on top of in-memory projects, with fault injection in the catalog of
+//! `home`.
 
 use larder_core::{ErrorKind, Name, NodeId, Result, Role, Timestamp};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, DriveSettings, Frontend, WriteTarget};
@@ -21,8 +22,9 @@ pub const DAY: i64 = 24 * 3600 * SECOND;
 
 /// Fills `bytes` with a value that no other call in the same test returns.
 ///
-/// Ids determine the order of records with the same timestamp, so each test thread has its own sequence,
-/// which does not depend on the tests that run in parallel. Spawned threads share a separate sequence.
+/// Ids determine the order of records with the same timestamp, so each test thread has its own
+/// sequence, which does not depend on the tests that run in parallel. Spawned threads share a
+/// separate sequence.
 pub fn random(bytes: &mut [u8]) {
     thread_local!(static OWN: Cell<u64> = const { Cell::new(1) });
     static SHARED: AtomicU64 = AtomicU64::new(1 << 32);
@@ -82,8 +84,8 @@ impl Store {
         self.open_with(self.projects.clone())
     }
 
-    /// Opens the services with `store` in place of the usual project store, for example a wrapper that
-    /// simulates damage.
+    /// Opens the services with `store` in place of the usual project store, for example a wrapper
+    /// that simulates damage.
     pub fn open_with(&self, store: Arc<dyn ProjectStore>) -> Result<Arc<Services>> {
         let Self { catalog, clock, .. } = self;
         let chunks = Arc::new(Faulty::new(
@@ -164,7 +166,8 @@ pub fn log_in(services: &Services, name: &str) -> Option<Caller> {
         .expect("the account is readable")
 }
 
-/// Returns `caller` as if its request came from a client at 10.0.0.1 that identifies itself as `name`.
+/// Returns `caller` as if its request came from a client at 10.0.0.1 that identifies itself as
+/// `name`.
 pub fn sent_by(caller: Caller, name: &str) -> Caller {
     let client = RequestClient::new(
         IpAddr::from([10, 0, 0, 1]),
@@ -205,8 +208,8 @@ pub fn add_project(services: &Services, caller: &Caller, name: &str) -> ProjectR
     added.expect("the project is added")
 }
 
-/// Gives a user a role in a project. A user who is not yet a member is added by an admin, because other
-/// callers would need the user's consent.
+/// Gives a user a role in a project. A user who is not yet a member is added by an admin, because
+/// other callers would need the user's consent.
 pub fn set_role(
     services: &Services,
     caller: &Caller,

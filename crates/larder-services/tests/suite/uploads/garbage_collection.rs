@@ -1,5 +1,5 @@
-//! Tests that garbage collection keeps the received parts of an upload, and deletes the parts of a canceled
-//! upload.
+//! Tests that garbage collection keeps the received parts of an upload, and deletes the parts of a
+//! canceled upload.
 
 use super::{PART_BYTES, read, send_part, start, upload_spec};
 use crate::support::{add_project, random, users};

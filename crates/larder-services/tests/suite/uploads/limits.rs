@@ -1,5 +1,5 @@
-//! Tests that uploads are limited, expire, and are canceled when their user loses access, and that they leave
-//! no records behind.
+//! Tests that uploads are limited, expire, and are canceled when their user loses access, and that
+//! they leave no records behind.
 
 use super::{PART_BYTES, concatenate, read, send, send_part, start, upload_spec};
 use crate::quota::limit_project;

@@ -17,8 +17,8 @@ struct Client<'a> {
 }
 
 impl Client<'_> {
-    /// Returns an offset for the next part: a random part boundary for fixed-size parts, otherwise the end of
-    /// the received bytes.
+    /// Returns an offset for the next part: a random part boundary for fixed-size parts, otherwise
+    /// the end of the received bytes.
     fn offset(&mut self, services: &Services) -> usize {
         if self.upload.part_bytes > 0 {
             let count = self.file.len().div_ceil(PART_BYTES);

@@ -1,10 +1,10 @@
-//! Folder change tokens: numbers that change whenever anything below a folder changes. Clients compare them
-//! to see whether a listing is still current.
+//! Folder change tokens: numbers that change whenever anything below a folder changes. Clients
+//! compare them to see whether a listing is still current.
 //!
-//! Commits do not update tokens. Instead, each read processes the new change feed entries and gives all
-//! ancestors of the changed nodes a new token. New tokens are kept in memory and persisted in batches of a
-//! few thousand. After a restart, the feed is replayed from the persisted position, and the same folders get
-//! newer tokens.
+//! Commits do not update tokens. Instead, each read processes the new change feed entries and gives
+//! all ancestors of the changed nodes a new token. New tokens are kept in memory and persisted in
+//! batches of a few thousand. After a restart, the feed is replayed from the persisted position,
+//! and the same folders get newer tokens.
 //!
 //! See `docs/decisions/0220-lazy-folder-change-tokens.md`.
 
@@ -15,12 +15,14 @@ use larder_core::{ErrorKind, NodeId, Result, Timestamp};
 use serde::{Deserialize, Serialize};
 use std::collections::{HashMap, HashSet};
 
-/// The maximum number of changes read per step. The final step begins once fewer than this many remain.
+/// The maximum number of changes read per step. The final step begins once fewer than this many
+/// remain.
 const CHANGES_PER_STEP: usize = 1024;
-/// The maximum number of steps per reader. If there are more changes, all folders are treated as changed,
-/// because having clients list them again is faster than processing millions of changes.
+/// The maximum number of steps per reader. If there are more changes, all folders are treated as
+/// changed, because having clients list them again is faster than processing millions of changes.
 const MAX_STEPS: usize = 256;
-/// The state is persisted once this many new tokens (about 100 KB) or processed changes have accumulated.
+/// The state is persisted once this many new tokens (about 100 KB) or processed changes have
+/// accumulated.
 const PERSIST_THRESHOLD: usize = 4096;
 
 /// The state of the change tokens after the processed part of the feed.
@@ -35,8 +37,9 @@ struct TokenState {
 }
 
 impl TokenState {
-    /// Returns a token that no folder has had. It is at least the current time in microseconds, so that a
-    /// server restored from a backup does not reissue tokens that it issued after the backup.
+    /// Returns a token that no folder has had. It is at least the current time in microseconds, so
+    /// that a server restored from a backup does not reissue tokens that it issued after the
+    /// backup.
     fn issue(&mut self, at: Timestamp) -> u64 {
         let now = u64::try_from(at.0 / 1000).unwrap_or_default();
         self.last_token = now.max(self.last_token.saturating_add(1));
@@ -59,8 +62,8 @@ impl KvCatalog {
     /// Implements [`change_tokens`](crate::catalog::CatalogFeed::change_tokens).
     pub(super) fn read_change_tokens(&self, folders: &[NodeId], at: Timestamp) -> Result<Vec<u64>> {
         for _ in 0..MAX_STEPS {
-            // The lock is released between steps, so that another reader that needs the same changes can
-            // continue the work.
+            // The lock is released between steps, so that another reader that needs the same
+            // changes can continue the work.
             let tokens = &mut *self.change_tokens.lock();
             if self.catch_up(tokens, at)? {
                 return self.folder_tokens(tokens, folders);
@@ -85,7 +88,8 @@ impl KvCatalog {
         match found
             .and_then(|(changes, cursor)| self.apply_feed_changes(tokens, changes, cursor, at))
         {
-            // The feed no longer reaches back that far, is damaged, or contains entries from a newer release.
+            // The feed no longer reaches back that far, is damaged, or contains entries from a
+            // newer release.
             Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {
                 self.invalidate_all_tokens(tokens, at)?;
                 Ok(true)
@@ -94,12 +98,13 @@ impl KvCatalog {
         }
     }
 
-    /// Issues new tokens for `changes`, which were just read from the feed up to `cursor`. Returns true at
-    /// the end of the feed. After an error, the next reader processes the same changes again.
+    /// Issues new tokens for `changes`, which were just read from the feed up to `cursor`. Returns
+    /// true at the end of the feed. After an error, the next reader processes the same changes
+    /// again.
     ///
-    /// Only the final step blocks commits. If a folder is moved during an earlier step, a change inside it
-    /// may not reach its new ancestors, but the move itself is among the later changes and gives them new
-    /// tokens.
+    /// Only the final step blocks commits. If a folder is moved during an earlier step, a change
+    /// inside it may not reach its new ancestors, but the move itself is among the later changes
+    /// and gives them new tokens.
     fn apply_feed_changes(
         &self,
         tokens: &mut ChangeTokens,
@@ -263,7 +268,8 @@ mod tests {
     use std::sync::{Arc, mpsc};
     use std::time::Duration;
 
-    /// The timeout for a commit that should not block. It is generous because the machine may be busy.
+    /// The timeout for a commit that should not block. It is generous because the machine may be
+    /// busy.
     const TIMEOUT: Duration = Duration::from_secs(60);
 
     type Hook = Arc<Mutex<Option<Box<dyn FnOnce() + Send>>>>;

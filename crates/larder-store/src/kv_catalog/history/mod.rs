@@ -1,5 +1,5 @@
-//! The history of deleted nodes and replaced versions, including restoring and purging them. `names` records
-//! name changes, and `queries` queries the history.
+//! The history of deleted nodes and replaced versions, including restoring and purging them.
+//! `names` records name changes, and `queries` queries the history.
 
 mod names;
 pub(super) mod queries;
@@ -125,8 +125,8 @@ impl Txn<'_> {
                 Some(node) if in_use.contains(&node.id) => {}
                 Some(node) if hooks.map_or(Ok(false), |hooks| hooks.is_needed(self, &node))? => {}
                 Some(node) if node.nlink == 0 => {
-                    // In a permanently deleted tree, purge files even if they recently lost another hard
-                    // link, which would normally keep them in the history.
+                    // In a permanently deleted tree, purge files even if they recently lost another
+                    // hard link, which would normally keep them in the history.
                     let before = if deletion.parent == NodeId::NOWHERE {
                         Timestamp(i64::MAX)
                     } else {
@@ -147,14 +147,14 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Purges `top`, its contents and the nodes previously deleted from it, deepest first. Returns false if
-    /// `limit` was reached, in which case another commit continues. A file below `top` stays in the history
-    /// if one of its other hard links was removed at or after `before`.
+    /// Purges `top`, its contents and the nodes previously deleted from it, deepest first. Returns
+    /// false if `limit` was reached, in which case another commit continues. A file below `top`
+    /// stays in the history if one of its other hard links was removed at or after `before`.
     fn purge_tree(&mut self, top: Node, before: Timestamp, limit: usize) -> Result<bool> {
         // On a device, a node may have been deleted twice, and a folder may contain itself.
         let mut deleted = HashSet::from([top.id]);
-        // Each node is paired with the key that points to it. The key is deleted together with the node,
-        // never earlier.
+        // Each node is paired with the key that points to it. The key is deleted together with the
+        // node, never earlier.
         let mut stack: Vec<(Node, Option<Vec<u8>>)> = vec![(top, None)];
         while let Some((node, _)) = stack.last() {
             let budget = limit.saturating_sub(self.committed.purged);

@@ -1,8 +1,8 @@
 //! Records which names a node had and when, so that it can be found by a former path.
 //!
-//! A node's original name needs no record until the node leaves it. A period that has ended is never changed:
-//! a node that gets a name back starts a new period, so that it does not appear to have had the name
-//! all along.
+//! A node's original name needs no record until the node leaves it. A period that has ended is
+//! never changed: a node that gets a name back starts a new period, so that it does not appear to
+//! have had the name all along.
 
 use crate::catalog::{Arrival, Deleted, FormerName};
 use crate::kv_catalog::keys;
@@ -10,12 +10,13 @@ use crate::kv_catalog::txn::Txn;
 use larder_core::{Name, Node, NodeId, Result, SECOND_NS, Timestamp};
 use std::collections::BTreeSet;
 
-/// A new file that is published within this many nanoseconds counts as visible since its creation. This saves
-/// a record for nearly every file that a mount creates.
+/// A new file that is published within this many nanoseconds counts as visible since its creation.
+/// This saves a record for nearly every file that a mount creates.
 const SHORT_DRAFT_NS: i64 = SECOND_NS;
 
 impl Txn<'_> {
-    /// Records that `node` had a name until `moved_at`. A draft needs no record, because it was not visible.
+    /// Records that `node` had a name until `moved_at`. A draft needs no record, because it was not
+    /// visible.
     pub fn record_former_name(
         &mut self,
         parent: NodeId,
@@ -60,7 +61,8 @@ impl Txn<'_> {
         }
     }
 
-    /// Returns up to `limit` keys of the entries of a folder or, if it is empty, of its deleted entries.
+    /// Returns up to `limit` keys of the entries of a folder or, if it is empty, of its deleted
+    /// entries.
     pub(in crate::kv_catalog) fn child_keys(
         &self,
         folder: NodeId,
@@ -74,8 +76,8 @@ impl Txn<'_> {
         }
     }
 
-    /// Returns the node for a key from [`Txn::child_keys`], or `None` if the key is a deletion record and the
-    /// node has since moved elsewhere.
+    /// Returns the node for a key from [`Txn::child_keys`], or `None` if the key is a deletion
+    /// record and the node has since moved elsewhere.
     pub(in crate::kv_catalog) fn child_node(
         &self,
         folder: NodeId,
@@ -95,12 +97,12 @@ impl Txn<'_> {
         Ok(self.read(&keys::mirror_cursor())?.is_some())
     }
 
-    /// Marks folders that a purge has only partly deleted. The marker is needed because a device may still
-    /// restore such a folder, and no change feed entry says which names are gone. Does nothing on a device
-    /// that is purging its own history.
+    /// Marks folders that a purge has only partly deleted. The marker is needed because a device
+    /// may still restore such a folder, and no change feed entry says which names are gone. Does
+    /// nothing on a device that is purging its own history.
     ///
-    /// `remaining` lists the nodes that the purge found but did not delete, each with the key that points to
-    /// it. Folders come before their contents.
+    /// `remaining` lists the nodes that the purge found but did not delete, each with the key that
+    /// points to it. Folders come before their contents.
     pub(in crate::kv_catalog) fn mark_partly_purged(
         &mut self,
         remaining: &[(Node, Option<Vec<u8>>)],
@@ -122,8 +124,8 @@ impl Txn<'_> {
         Ok(())
     }
 
-    /// Returns the most recent hard link removed from a file at or after `time` while the file had other
-    /// links.
+    /// Returns the most recent hard link removed from a file at or after `time` while the file had
+    /// other links.
     pub(in crate::kv_catalog) fn last_unlinked(
         &self,
         id: NodeId,
@@ -142,8 +144,8 @@ impl Txn<'_> {
         Ok(last)
     }
 
-    /// Moves a file to the history, recording it as deleted under the name in `deletion`, a hard link that
-    /// the file lost earlier. The other links are forgotten.
+    /// Moves a file to the history, recording it as deleted under the name in `deletion`, a hard
+    /// link that the file lost earlier. The other links are forgotten.
     pub(in crate::kv_catalog) fn move_to_history(&mut self, mut node: Node, deletion: Deleted) {
         for parent in [deletion.parent, node.id] {
             self.write(
@@ -166,8 +168,8 @@ impl Txn<'_> {
         name: &Name,
         node: &Node,
     ) -> Result<()> {
-        // If the node left this name at the same instant, its period continues. An arrival and a departure
-        // with the same time therefore always mean that the node arrived first.
+        // If the node left this name at the same instant, its period continues. An arrival and a
+        // departure with the same time therefore always mean that the node arrived first.
         let departure = keys::former(parent, name, self.at, node.id);
         if self.read(&departure)?.is_some() {
             self.write(departure, None);
@@ -222,10 +224,10 @@ impl Txn<'_> {
         }
     }
 
-    /// Returns the keys of a node's deletion records under a name. A name can have many deletions, so this
-    /// first tries the one key that matches the node's ctime. All deletions of the name are scanned only if
-    /// the node has changed since its last deletion, or on a device, where a node may have been deleted more
-    /// than once.
+    /// Returns the keys of a node's deletion records under a name. A name can have many deletions,
+    /// so this first tries the one key that matches the node's ctime. All deletions of the name are
+    /// scanned only if the node has changed since its last deletion, or on a device, where a node
+    /// may have been deleted more than once.
     pub(in crate::kv_catalog) fn deletion_keys(
         &self,
         node: &Node,
@@ -248,9 +250,9 @@ impl Txn<'_> {
         Ok(matching_keys)
     }
 
-    /// Turns the records of a node's deletion under a name into former names, because the node is no longer
-    /// deleted. With `has_other_links`, they become removed hard links instead, which can still be restored.
-    /// Returns true if there were any records.
+    /// Turns the records of a node's deletion under a name into former names, because the node is
+    /// no longer deleted. With `has_other_links`, they become removed hard links instead, which can
+    /// still be restored. Returns true if there were any records.
     pub(in crate::kv_catalog) fn retire_deletions(
         &mut self,
         parent: NodeId,
@@ -275,8 +277,8 @@ impl Txn<'_> {
         Ok(had_record)
     }
 
-    /// Like `retire_deletions`, for a hard link that was removed while the file had others. Scans only the
-    /// names that this file lost.
+    /// Like `retire_deletions`, for a hard link that was removed while the file had others. Scans
+    /// only the names that this file lost.
     pub(in crate::kv_catalog) fn retire_removed_links(
         &mut self,
         parent: NodeId,

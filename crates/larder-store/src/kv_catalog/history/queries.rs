@@ -45,8 +45,9 @@ pub(in crate::kv_catalog) fn visit_past_changes(
         }
         Ok(true)
     };
-    // The real creation times of the nodes whose `btime` differs. If a client has set `btime` several times, all
-    // records but the first hold a client's value. The earliest is the safe choice.
+    // The real creation times of the nodes whose `btime` differs. If a client has set `btime`
+    // several times, all records but the first hold a client's value. The earliest is the safe
+    // choice.
     let mut created_at: HashMap<NodeId, Timestamp> = HashMap::new();
     for_each_pair(kv, keys::ARRIVALS, |key, value| {
         let Arrival { node, at, version } = keys::decode(value)?;
@@ -104,13 +105,15 @@ pub(in crate::kv_catalog) fn visit_past_changes(
     })
 }
 
-/// Returns a page of the names that nodes have lost. `after` is a key, or the prefix of the next kind of key.
+/// Returns a page of the names that nodes have lost. `after` is a key, or the prefix of the next
+/// kind of key.
 pub(in crate::kv_catalog) fn removed_names_page(
     kv: &dyn Kv,
     after: Option<&[u8]>,
     limit: usize,
 ) -> Result<RemovedNamesPage> {
-    // Former names come last, because a restore between two pages turns a deletion into a former name.
+    // Former names come last, because a restore between two pages turns a deletion into a former
+    // name.
     let after = after.unwrap_or(keys::DELETED);
     let (kind, next_kind) = if after.starts_with(keys::DELETED) {
         (keys::DELETED, Some(keys::UNLINKED))
@@ -143,8 +146,8 @@ pub(in crate::kv_catalog) fn removed_names_page(
     Ok(RemovedNamesPage { names, next })
 }
 
-/// Merges, in key order, the deletion records under two key prefixes. The first is for nodes that lost their
-/// last name, and the second is for files that lost one of several hard links.
+/// Merges, in key order, the deletion records under two key prefixes. The first is for nodes that
+/// lost their last name, and the second is for files that lost one of several hard links.
 pub(in crate::kv_catalog) fn deletions(
     kv: &dyn Kv,
     [deleted_prefix, unlinked_prefix]: [Vec<u8>; 2],

@@ -1,5 +1,6 @@
-//! Garbage collection support for device-hosted content. A collection reads the records of such content
-//! before it scans any catalog. Chunks of content that devices report during the collection are kept.
+//! Garbage collection support for device-hosted content. A collection reads the records of such
+//! content before it scans any catalog. Chunks of content that devices report during the collection
+//! are kept.
 
 use super::{KvCatalog, keys};
 use crate::catalog::{HostedContent, RawTable};
@@ -18,8 +19,8 @@ pub(super) enum ChunkRetention {
     Possessed,
     /// A device hosts the chunks. Only the manifest pages are kept.
     Hosted,
-    /// A device hosts the chunks, but chunks that are also stored here are kept. The project need not possess
-    /// every chunk that the content lists.
+    /// A device hosts the chunks, but chunks that are also stored here are kept. The project need
+    /// not possess every chunk that the content lists.
     HostedAndKept,
 }
 
@@ -42,7 +43,8 @@ struct KnownContent {
 }
 
 impl HostedMarks<'_> {
-    /// Marks the content `root` as referenced by a project's catalog, and returns how to treat its chunks.
+    /// Marks the content `root` as referenced by a project's catalog, and returns how to treat its
+    /// chunks.
     pub(super) fn mark_referenced(
         &mut self,
         project: ProjectNumber,
@@ -63,8 +65,8 @@ impl HostedMarks<'_> {
         }
     }
 
-    /// Marks the received portion of an upload as referenced. Its chunks are always kept, because the user
-    /// uploads all of them and does not rely on a host device.
+    /// Marks the received portion of an upload as referenced. Its chunks are always kept, because
+    /// the user uploads all of them and does not rely on a host device.
     pub(super) fn mark_upload_referenced(
         &mut self,
         project: ProjectNumber,
@@ -76,7 +78,8 @@ impl HostedMarks<'_> {
         })
     }
 
-    /// Returns the contents that no catalog references, with their [`HostedContent::last_referenced_at`].
+    /// Returns the contents that no catalog references, with their
+    /// [`HostedContent::last_referenced_at`].
     pub(crate) fn unreferenced(self) -> HashMap<HostedKey, Timestamp> {
         let unreferenced = self
             .contents
@@ -138,8 +141,8 @@ impl KvCatalog {
             )?;
             Ok(true)
         })?;
-        // In the keys of other projects, the project number comes before the table, so scan all records and
-        // filter by table.
+        // In the keys of other projects, the project number comes before the table, so scan all
+        // records and filter by table.
         let projects_prefix = project_kv::projects_prefix(keys::RECORDS);
         self.for_each_pair(&projects_prefix, |key, value| {
             if let Some((table, digest)) = project_kv::key_suffix(key).split_first()

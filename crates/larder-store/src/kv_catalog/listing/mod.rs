@@ -5,11 +5,12 @@ use crate::catalog::{Catalog, DirEntry};
 use crate::kv::Kv;
 use larder_core::{Error, ErrorKind, Name, Node, NodeId, Result};
 
-/// A listing loads its nodes with one range scan if the id range spans at most this many ids per wanted node.
+/// A listing loads its nodes with one range scan if the id range spans at most this many ids per
+/// wanted node.
 const MAX_SCANNED_IDS_PER_NODE: usize = 2;
 
-/// Returns up to `limit` entries after a name. Callers treat a short page as the last one, so this keeps
-/// reading if entries are removed concurrently.
+/// Returns up to `limit` entries after a name. Callers treat a short page as the last one, so this
+/// keeps reading if entries are removed concurrently.
 pub(super) fn entries_after(
     catalog: &KvCatalog,
     parent: NodeId,
@@ -46,8 +47,8 @@ pub(super) fn entries_after(
     }
 }
 
-/// The keys and node ids of a page of folder entries. The keys share one buffer, because allocating each
-/// separately would be a large part of a listing's cost.
+/// The keys and node ids of a page of folder entries. The keys share one buffer, because allocating
+/// each separately would be a large part of a listing's cost.
 #[derive(Default)]
 struct EntryKeys {
     keys: Vec<u8>,
@@ -93,8 +94,9 @@ fn append_entries(
     Ok(())
 }
 
-/// Returns the nodes of `ids`, in that order. Uses a range scan if the ids are close together, as they are
-/// for files that were created together, because a scan costs a third as much as individual lookups.
+/// Returns the nodes of `ids`, in that order. Uses a range scan if the ids are close together, as
+/// they are for files that were created together, because a scan costs a third as much as
+/// individual lookups.
 fn load_nodes(catalog: &KvCatalog, ids: &[NodeId]) -> Result<Vec<Option<Node>>> {
     let (Some(first), Some(last)) = (ids.iter().min(), ids.iter().max()) else {
         return Ok(Vec::new());
@@ -113,7 +115,8 @@ fn load_nodes(catalog: &KvCatalog, ids: &[NodeId]) -> Result<Vec<Option<Node>>> 
             .collect();
     }
     let before = keys::node(NodeId(first.0 - 1));
-    // The ids in scan order, with their positions in the result. Several names may refer to the same node.
+    // The ids in scan order, with their positions in the result. Several names may refer to the
+    // same node.
     let mut wanted: Vec<(NodeId, usize)> = ids.iter().copied().zip(0..).collect();
     wanted.sort_unstable();
     let mut wanted = wanted.into_iter().peekable();

@@ -1,8 +1,8 @@
-//! Lock handling in commits: checking the locks that block a commit, and applying the locks it acquires and
-//! releases.
+//! Lock handling in commits: checking the locks that block a commit, and applying the locks it
+//! acquires and releases.
 //!
-//! The in-memory [`LockTable`](crate::locks::LockTable) is updated together with the records in the index,
-//! while other commits are excluded.
+//! The in-memory [`LockTable`](crate::locks::LockTable) is updated together with the records in the
+//! index, while other commits are excluded.
 //!
 //! See `docs/decisions/0274-check-locks-in-the-commit.md`.
 
@@ -27,8 +27,8 @@ pub(super) fn check_locks(catalog: &dyn Catalog, commit: &Commit) -> Result<()> 
         })
 }
 
-/// Computes a commit's lock changes and updates the lock records. If no locks are involved, this returns
-/// after checking a single flag.
+/// Computes a commit's lock changes and updates the lock records. If no locks are involved, this
+/// returns after checking a single flag.
 ///
 /// # Errors
 /// See [`LockOp`]; index errors.
@@ -108,8 +108,8 @@ fn linked_nodes(changes: &[CatalogChange]) -> impl Iterator<Item = NodeId> {
     })
 }
 
-/// Returns the nodes that a commit deleted or renamed. A lock does not move with its node, but it survives as
-/// long as the file has another name. Source: RFC 4918 § 9.6.1 and § 9.9.
+/// Returns the nodes that a commit deleted or renamed. A lock does not move with its node, but it
+/// survives as long as the file has another name. Source: RFC 4918 § 9.6.1 and § 9.9.
 fn deleted_or_renamed(txn: &Txn<'_>) -> Result<Vec<NodeId>> {
     let changes = &txn.committed.changes;
     let linked_nodes: HashSet<NodeId> = linked_nodes(changes).collect();

@@ -8,7 +8,8 @@ use crate::kv_catalog::txn::Txn;
 use larder_core::{Node, Result};
 use std::collections::HashSet;
 
-/// Returns how this commit changes the set of deleted files. Call this after the commit's last operation.
+/// Returns how this commit changes the set of deleted files. Call this after the commit's last
+/// operation.
 pub(super) fn deletions(txn: &Txn<'_>) -> Result<Deletions> {
     let mut result = Deletions::default();
     let mut seen = HashSet::new();
@@ -41,8 +42,8 @@ pub(super) fn deletions(txn: &Txn<'_>) -> Result<Deletions> {
     Ok(result)
 }
 
-/// Returns true if a node or one of its ancestors was already deleted before this commit. `before` is the
-/// node's state at that point.
+/// Returns true if a node or one of its ancestors was already deleted before this commit. `before`
+/// is the node's state at that point.
 fn was_in_history(txn: &Txn<'_>, before: Option<&Node>) -> Result<bool> {
     // A draft file has never been in the tree.
     let before = before.filter(|node| node.is_folder() || !node.draft);

@@ -1,8 +1,8 @@
 //! Project quotas, which limit the total size of a project's files, excluding deleted files.
 //!
-//! Deleted files stay in the history and in the totals, so their size must be subtracted. A folder is deleted
-//! in one step without visiting its contents, which are summed lazily when a quota check needs them. Until
-//! then, they count as if they still existed.
+//! Deleted files stay in the history and in the totals, so their size must be subtracted. A folder
+//! is deleted in one step without visiting its contents, which are summed lazily when a quota check
+//! needs them. Until then, they count as if they still existed.
 
 mod deletions;
 
@@ -14,13 +14,14 @@ use crate::catalog::{Commit, Committed, Expect, Op, SizeEstimate};
 use crate::kv::Kv;
 use larder_core::{Error, ErrorKind, Node, NodeId, Result, stop};
 
-/// The maximum number of deleted folders waiting to be summed (8 KiB). Beyond this, all deleted files are
-/// recounted.
+/// The maximum number of deleted folders waiting to be summed (8 KiB). Beyond this, all deleted
+/// files are recounted.
 const MAX_PENDING_FOLDERS: usize = 1024;
-/// The number of attempts to count the deleted files without blocking commits, which may invalidate the count
-/// by deleting or restoring files. A final attempt then blocks commits.
+/// The number of attempts to count the deleted files without blocking commits, which may invalidate
+/// the count by deleting or restoring files. A final attempt then blocks commits.
 const MAX_COUNT_ATTEMPTS: usize = 3;
-/// The maximum number of attempts to get an exact size while files are concurrently deleted and restored.
+/// The maximum number of attempts to get an exact size while files are concurrently deleted and
+/// restored.
 const MAX_CHECK_ATTEMPTS: usize = 10;
 
 /// The quota that a commit must stay within, from its `WithinQuota` precondition.
@@ -43,8 +44,8 @@ pub(super) struct Deletions {
     folders: Vec<NodeId>,
     /// The total size of the deleted files that the commit purges.
     purged_bytes: u128,
-    /// True if the commit restores files or deletes hard-linked files, which requires a recount of all
-    /// deleted files.
+    /// True if the commit restores files or deletes hard-linked files, which requires a recount of
+    /// all deleted files.
     needs_recount: bool,
 }
 
@@ -53,7 +54,8 @@ pub(super) struct Deletions {
 pub(super) struct DeletedFiles {
     /// True once a quota has been used. From then on, every commit adds the files it deletes.
     is_tracking: bool,
-    /// The total size of deleted files, excluding those in `folders`. `None` if a recount is needed.
+    /// The total size of deleted files, excluding those in `folders`. `None` if a recount is
+    /// needed.
     bytes: Option<u128>,
     /// Deleted folders whose contents have not been summed yet.
     folders: Vec<NodeId>,
@@ -70,9 +72,9 @@ impl DeletedFiles {
         self.bytes.is_some() && self.folders.is_empty()
     }
 
-    /// Checks the quota, if any, after a commit's last operation. `before` holds the totals before the first
-    /// operation. Returns the value to pass to [`DeletedFiles::add`] after the commit, or `None` if the quota
-    /// appears to be exceeded but deleted files must be recounted to be sure.
+    /// Checks the quota, if any, after a commit's last operation. `before` holds the totals before
+    /// the first operation. Returns the value to pass to [`DeletedFiles::add`] after the commit, or
+    /// `None` if the quota appears to be exceeded but deleted files must be recounted to be sure.
     ///
     /// # Errors
     /// `QuotaExceeded`, but only if the total size grows; index errors.
@@ -167,12 +169,12 @@ impl KvCatalog {
         }
     }
 
-    /// Executes a commit within its quota, and returns the result with the position of its batch. If the size
-    /// of deleted files turns out to be unknown, counts them and retries.
+    /// Executes a commit within its quota, and returns the result with the position of its batch.
+    /// If the size of deleted files turns out to be unknown, counts them and retries.
     ///
     /// # Errors
-    /// `QuotaExceeded`; `Unavailable` if concurrent restores invalidate every attempt; any error from the
-    /// operations.
+    /// `QuotaExceeded`; `Unavailable` if concurrent restores invalidate every attempt; any error
+    /// from the operations.
     pub(super) fn run_within_quota(
         &self,
         commit: Commit,
@@ -196,9 +198,9 @@ impl KvCatalog {
         run(commit, quota)?.ok_or_else(busy)
     }
 
-    /// Returns the quota that `commit` must stay within, if any. Deleted files that have not been counted yet
-    /// are counted first if the quota would otherwise reject the commit, or if the commit is a purge.
-    /// Counting can be slow, so this runs before the commit takes its lock.
+    /// Returns the quota that `commit` must stay within, if any. Deleted files that have not been
+    /// counted yet are counted first if the quota would otherwise reject the commit, or if the
+    /// commit is a purge. Counting can be slow, so this runs before the commit takes its lock.
     fn expected_quota(&self, commit: &Commit) -> Result<Option<Quota>> {
         let is_purge = matches!(commit.ops[..], [Op::PurgeHistory { .. }]);
         if is_purge && !self.deleted_files.lock().folders.is_empty() {
@@ -256,8 +258,8 @@ impl KvCatalog {
         self.try_count_deleted().map(drop)
     }
 
-    /// Makes one attempt to count the deleted files. Returns false if a commit deleted or restored files in
-    /// the meantime.
+    /// Makes one attempt to count the deleted files. Returns false if a commit deleted or restored
+    /// files in the meantime.
     fn try_count_deleted(&self) -> Result<bool> {
         let before = self.deleted_files.lock().clone();
         let mut bytes = before.known_bytes();
@@ -286,7 +288,8 @@ impl KvCatalog {
         Ok(is_current)
     }
 
-    /// Returns the number of bytes that restoring a node would add, or 0 if the node is not deleted.
+    /// Returns the number of bytes that restoring a node would add, or 0 if the node is not
+    /// deleted.
     fn restorable_bytes(&self, id: NodeId) -> Result<u128> {
         match self.find_node(id)?.filter(|node| node.nlink == 0) {
             Some(node) => self.subtree_bytes(&node),
@@ -294,8 +297,8 @@ impl KvCatalog {
         }
     }
 
-    /// Returns the size of a deleted file, or of the files in a deleted folder. Files in the folder that may
-    /// have a hard link elsewhere are not counted.
+    /// Returns the size of a deleted file, or of the files in a deleted folder. Files in the folder
+    /// that may have a hard link elsewhere are not counted.
     fn subtree_bytes(&self, top: &Node) -> Result<u128> {
         let mut bytes = allocated_bytes_in(top.manifest_root());
         let mut folders = Vec::from_iter(top.is_folder().then_some(top.id));

@@ -1,7 +1,8 @@
 //! Order-preserving encoding of secondary index entries.
 //!
-//! An entry consists of the index key, the terminator `00 00`, and the record's primary key. Within the index
-//! key, each `00` byte is escaped as `00 FF`, so entries sort by index key whatever bytes it contains.
+//! An entry consists of the index key, the terminator `00 00`, and the record's primary key. Within
+//! the index key, each `00` byte is escaped as `00 FF`, so entries sort by index key whatever bytes
+//! it contains.
 
 use crate::catalog::{IndexKey, RecordCursor, RecordRange, RecordScan, RecordTable};
 use crate::kv_catalog::keys;

@@ -1,7 +1,7 @@
 //! Storage, updates and scans of versioned records.
 //!
-//! The content attached to a record is stored under a separate key, so that garbage collection does not have
-//! to read the records themselves.
+//! The content attached to a record is stored under a separate key, so that garbage collection does
+//! not have to read the records themselves.
 
 mod index_keys;
 
@@ -47,8 +47,8 @@ pub(super) fn get_record(
     Ok(decode_with_root(kv, table, key, stored)?.map(|(record, _)| record))
 }
 
-/// Decodes the record `stored`, and returns it with its content and index keys. If the record was replaced
-/// before its content could be read, returns the new record.
+/// Decodes the record `stored`, and returns it with its content and index keys. If the record was
+/// replaced before its content could be read, returns the new record.
 fn decode_with_root(
     kv: &dyn Kv,
     table: RecordTable,
@@ -111,8 +111,8 @@ pub(super) fn scan_records(
             };
             match resolve_entry(kv, scan, &cursor, value)? {
                 Some(record) => found.push((cursor, record)),
-                // The record has left this index entry. Another record may have replaced it in the index at
-                // an earlier position, so read the page again.
+                // The record has left this index entry. Another record may have replaced it in the
+                // index at an earlier position, so read the page again.
                 None if scan.index.is_some() && attempts.next().is_some() => continue 'pages,
                 None => {}
             }
@@ -122,8 +122,8 @@ pub(super) fn scan_records(
     Ok(found)
 }
 
-/// Returns the record of an index entry, or `None` if the record has lost this entry since the entry was
-/// read.
+/// Returns the record of an index entry, or `None` if the record has lost this entry since the
+/// entry was read.
 fn resolve_entry(
     kv: &dyn Kv,
     scan: &RecordScan,
@@ -227,8 +227,9 @@ pub(super) fn remove_record(txn: &mut Txn<'_>, table: RecordTable, key: Vec<u8>)
     report_record(txn, table, key, header.feed_project)
 }
 
-/// Returns the version for the records that this commit puts. It is greater than all earlier versions.
-/// Because it is based on the clock, it also exceeds any versions lost by restoring a backup.
+/// Returns the version for the records that this commit puts. It is greater than all earlier
+/// versions. Because it is based on the clock, it also exceeds any versions lost by restoring a
+/// backup.
 fn next_record_version(txn: &mut Txn<'_>) -> Result<RecordVersion> {
     let last = txn
         .read_before(keys::LAST_VERSION)?
@@ -265,7 +266,8 @@ fn report_record(
     Ok(())
 }
 
-/// Returns the project whose feed receives this commit's changes. `own` is the catalog's own project.
+/// Returns the project whose feed receives this commit's changes. `own` is the catalog's own
+/// project.
 ///
 /// # Errors
 /// `Invalid` if node changes would end up in another project's feed.

@@ -1,7 +1,7 @@
 //! Group commit: concurrent callers share one sync of the log.
 //!
-//! A sync covers everything appended before it starts. Later callers wait for the next sync. One of them
-//! starts that sync as soon as the disk is free, and the others sleep until it completes.
+//! A sync covers everything appended before it starts. Later callers wait for the next sync. One of
+//! them starts that sync as soon as the disk is free, and the others sleep until it completes.
 //!
 //! See `docs/decisions/0401-small-request-cost.md`.
 
@@ -22,8 +22,8 @@ pub struct SyncStats {
 #[derive(Default)]
 pub(super) struct GroupCommit {
     state: Mutex<SyncState>,
-    /// One condition variable for even-numbered syncs and one for odd-numbered syncs. Two are enough, because
-    /// callers only wait for the running sync or the next one.
+    /// One condition variable for even-numbered syncs and one for odd-numbered syncs. Two are
+    /// enough, because callers only wait for the running sync or the next one.
     changed: [Condvar; 2],
 }
 
@@ -34,13 +34,15 @@ struct SyncState {
     /// The position that the running sync will make durable, if a sync is running.
     running_to: Option<LogPosition>,
     failure: Option<String>,
-    /// `stats.count` doubles as the number of the running sync, or of the next one if none is running.
+    /// `stats.count` doubles as the number of the running sync, or of the next one if none is
+    /// running.
     stats: SyncStats,
 }
 
 impl GroupCommit {
-    /// Waits until everything before `position` is durable. If no sync is running, this caller runs `sync` on
-    /// behalf of all waiters. `end` returns the end of the log and must not wait for a sync.
+    /// Waits until everything before `position` is durable. If no sync is running, this caller runs
+    /// `sync` on behalf of all waiters. `end` returns the end of the log and must not wait for a
+    /// sync.
     ///
     /// # Errors
     /// `Unavailable` if `sync` fails. All later calls then fail too.
@@ -66,8 +68,8 @@ impl GroupCommit {
                 self.condvar_for(number).wait(&mut state);
                 continue;
             }
-            // `end` takes the log lock, which an append may hold for a long time. Unlock the state in the
-            // meantime, so that other callers can return.
+            // `end` takes the log lock, which an append may hold for a long time. Unlock the state
+            // in the meantime, so that other callers can return.
             let count = state.stats.count;
             let covered = MutexGuard::unlocked(&mut state, &end);
             if state.running_to.is_some() || state.stats.count != count {
@@ -84,7 +86,8 @@ impl GroupCommit {
             match outcome {
                 Ok(()) => {
                     state.durable = covered;
-                    // Start the next sync before waking the waiters of this one, to keep the disk busy.
+                    // Start the next sync before waking the waiters of this one, to keep the disk
+                    // busy.
                     self.condvar_for(number + 1).notify_one();
                 }
                 Err(error) => {

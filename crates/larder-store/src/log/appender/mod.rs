@@ -1,7 +1,9 @@
-//! Appends records to the log under a single lock. Concurrent callers share one fdatasync (group commit).
+//! Appends records to the log under a single lock. Concurrent callers share one fdatasync (group
+//! commit).
 //!
-//! Records are immutable once appended. After a failed sync, all further appends are rejected, because the
-//! kernel may have dropped the pages it could not write and report success on the next sync.
+//! Records are immutable once appended. After a failed sync, all further appends are rejected,
+//! because the kernel may have dropped the pages it could not write and report success on the next
+//! sync.
 
 mod group_commit;
 mod padding;
@@ -24,13 +26,13 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// The number of appended bytes after which the kernel is asked to start writing, so that a sync has little
-/// left to write.
+/// The number of appended bytes after which the kernel is asked to start writing, so that a sync
+/// has little left to write.
 const WRITEBACK_BYTES: u32 = 8 << 20;
 /// A batch is written in pieces of approximately this size.
 const BATCH_WRITE_BYTES: usize = 4 << 20;
-/// The maximum size of a batch. A batch must lie within one segment, which may grow beyond its normal size to
-/// hold it, and offsets are 32 bits.
+/// The maximum size of a batch. A batch must lie within one segment, which may grow beyond its
+/// normal size to hold it, and offsets are 32 bits.
 const MAX_BATCH_BYTES: usize = 2 << 30;
 
 /// The writing end of the log.
@@ -39,8 +41,8 @@ pub(crate) struct Appender {
     segment_bytes: u32,
     log: Mutex<LogEnd>,
     group_commit: GroupCommit,
-    /// The error of a failed disk sync. Locked during each sync, because the kernel reports a write error to
-    /// only one caller.
+    /// The error of a failed disk sync. Locked during each sync, because the kernel reports a write
+    /// error to only one caller.
     disk_failure: Mutex<Option<String>>,
     /// If set, data counts as durable only once the replica has it too.
     replica: OnceLock<Replica>,
@@ -99,8 +101,8 @@ pub(crate) struct LogEndGuard<'a> {
 }
 
 impl Appender {
-    /// Opens the log for appending at the end of `unsynced`, the range not yet known to be durable. Creates
-    /// the segment for that position if it does not exist.
+    /// Opens the log for appending at the end of `unsynced`, the range not yet known to be durable.
+    /// Creates the segment for that position if it does not exist.
     pub(crate) fn open(
         segments: Arc<Segments>,
         segment_bytes: u32,
@@ -156,8 +158,9 @@ impl Appender {
         self.replica.get_or_init(|| replica);
     }
 
-    /// If there is a replica, returns the position after the last batch that clients can see. Data before it
-    /// must be durable before they do, because the next primary might otherwise not have it.
+    /// If there is a replica, returns the position after the last batch that clients can see. Data
+    /// before it must be durable before they do, because the next primary might otherwise not have
+    /// it.
     pub(crate) fn committed_end(&self) -> Option<LogPosition> {
         self.replica
             .get()
@@ -177,8 +180,8 @@ impl Appender {
     /// Locks the end of the log.
     ///
     /// # Errors
-    /// `Unavailable` after a sync failed or a failed write could not be undone, because the content of the
-    /// disk is then uncertain.
+    /// `Unavailable` after a sync failed or a failed write could not be undone, because the content
+    /// of the disk is then uncertain.
     pub(crate) fn lock(&self) -> Result<LogEndGuard<'_>> {
         let log = self.log.lock();
         if let Some(reason) = &log.poisoned {
@@ -197,8 +200,8 @@ impl Appender {
         self.log.lock().end
     }
 
-    /// Checks that the log has not been deleted or moved, in which case another store might now be at its
-    /// path.
+    /// Checks that the log has not been deleted or moved, in which case another store might now be
+    /// at its path.
     ///
     /// # Errors
     /// `Unavailable` if the current segment is gone; any error from fstat(2).
@@ -206,7 +209,8 @@ impl Appender {
         self.log.lock().file.check_in_place()
     }
 
-    /// Waits until everything before `position` is durable. The first caller syncs on behalf of all waiters.
+    /// Waits until everything before `position` is durable. The first caller syncs on behalf of all
+    /// waiters.
     ///
     /// # Errors
     /// Any error from fdatasync(2). After such an error, the store rejects writes.
@@ -215,8 +219,9 @@ impl Appender {
             .wait_durable(position, || self.end(), || self.sync_now())
     }
 
-    /// Rejects further appends while the store is closing, because the final checkpoint would miss them. Also
-    /// truncates the zero padding after the last record. If that fails, the next startup truncates it.
+    /// Rejects further appends while the store is closing, because the final checkpoint would miss
+    /// them. Also truncates the zero padding after the last record. If that fails, the next startup
+    /// truncates it.
     pub(crate) fn close(&self) {
         let mut log = self.log.lock();
         log.is_closed = true;
@@ -242,8 +247,8 @@ impl Appender {
             .inspect_err(|error| self.log.lock().poisoned = Some(error.to_string()))
     }
 
-    /// Like [`Appender::wait_durable`], but does not involve the replica. This is enough to upload the bytes,
-    /// but not to acknowledge them.
+    /// Like [`Appender::wait_durable`], but does not involve the replica. This is enough to upload
+    /// the bytes, but not to acknowledge them.
     pub(crate) fn wait_on_disk(&self, position: LogPosition) -> Result<()> {
         if self.replica.get().is_some() {
             self.sync_disk()
@@ -277,20 +282,22 @@ impl Appender {
         };
         let outcome = sync();
         let mut log = self.log.lock();
-        // Syncing a deleted file succeeds, so check explicitly. Garbage collection never deletes the current
-        // segment, so only something outside the store can have done that.
+        // Syncing a deleted file succeeds, so check explicitly. Garbage collection never deletes
+        // the current segment, so only something outside the store can have done that.
         let outcome = outcome.and_then(|()| log.file.check_not_deleted());
         match outcome.inspect_err(|_| self.segments.record_failed_sync()) {
             Ok(()) => {
-                // The synced segments are still at the front of the list, because other threads only append
-                // to it.
+                // The synced segments are still at the front of the list, because other threads
+                // only append to it.
                 log.unsynced_segments.drain(..files.len() - 1);
-                // If a segment was created during the sync, its directory entry may not be durable yet.
+                // If a segment was created during the sync, its directory entry may not be durable
+                // yet.
                 log.needs_dir_sync &= log.end.segment() != end.segment();
                 Ok(())
             }
             Err(error) => {
-                // After a failed fsync the kernel may drop dirty pages and report success the next time.
+                // After a failed fsync the kernel may drop dirty pages and report success the next
+                // time.
                 log.poisoned = Some(error.to_string());
                 *failure = Some(error.to_string());
                 Err(error)
@@ -311,8 +318,8 @@ impl LogEndGuard<'_> {
         self.log.end
     }
 
-    /// Appends a CHUNK record with the payload `stored`. The position in `header` is ignored. Returns the
-    /// header with the actual position.
+    /// Appends a CHUNK record with the payload `stored`. The position in `header` is ignored.
+    /// Returns the header with the actual position.
     ///
     /// # Errors
     /// Same as [`LogEndGuard::append_chunks`].
@@ -324,8 +331,8 @@ impl LogEndGuard<'_> {
     /// Appends CHUNK records with one write. Returns their headers with the actual positions.
     ///
     /// # Errors
-    /// `Invalid` if a payload is longer than [`MAX_PAYLOAD_BYTES`], `NoSpace` and other errors of the disk.
-    /// After an error nothing has changed.
+    /// `Invalid` if a payload is longer than [`MAX_PAYLOAD_BYTES`], `NoSpace` and other errors of
+    /// the disk. After an error nothing has changed.
     pub(crate) fn append_chunks(&mut self, records: &[ChunkRecord<'_>]) -> Result<Vec<Header>> {
         for ChunkRecord { header, stored } in records {
             check_payload(format_args!("chunk {}", header.id), stored.len())?;
@@ -361,15 +368,15 @@ impl LogEndGuard<'_> {
         Ok(headers)
     }
 
-    /// Appends a batch: a META record for each payload, then the COMMIT. Returns the headers of the META
-    /// records.
+    /// Appends a batch: a META record for each payload, then the COMMIT. Returns the headers of the
+    /// META records.
     ///
     /// # Errors
-    /// `Invalid` if a payload is longer than [`MAX_PAYLOAD_BYTES`] or the batch is too long, `NoSpace` and
-    /// other errors of the disk. After an error nothing has changed.
+    /// `Invalid` if a payload is longer than [`MAX_PAYLOAD_BYTES`] or the batch is too long,
+    /// `NoSpace` and other errors of the disk. After an error nothing has changed.
     pub(crate) fn append_batch(&mut self, payloads: &[Payload]) -> Result<Vec<Header>> {
-        // Payloads are normally well below the limit. Only a large value, which gets a payload of its own,
-        // can exceed it.
+        // Payloads are normally well below the limit. Only a large value, which gets a payload of
+        // its own, can exceed it.
         for payload in payloads {
             check_payload(
                 "value in a commit",
@@ -383,7 +390,8 @@ impl LogEndGuard<'_> {
 
     fn try_append_batch(&mut self, payloads: &[Payload]) -> Result<Vec<Header>> {
         let format = self.appender.segments.format();
-        // A batch never spans two segments: if one of them were compacted away, the rest would be invalid.
+        // A batch never spans two segments: if one of them were compacted away, the rest would be
+        // invalid.
         let total = payloads
             .iter()
             .map(|payload| HEADER_BYTES + payload.bytes.len())
@@ -434,10 +442,11 @@ impl LogEndGuard<'_> {
     /// # Errors
     /// `NoSpace`, `Unavailable` and other errors of the disk. After an error nothing has changed.
     pub(crate) fn roll(&mut self) -> Result<()> {
-        // If the directory was replaced, creating the next segment could overwrite another store's segment.
+        // If the directory was replaced, creating the next segment could overwrite another store's
+        // segment.
         self.log.file.check_in_place()?;
-        // Truncate before creating the next segment, because trailing zeros count as damage in any segment
-        // but the last.
+        // Truncate before creating the next segment, because trailing zeros count as damage in any
+        // segment but the last.
         self.log.truncate_padding()?;
         let number = self.log.end.segment() + 1;
         let file = self
@@ -452,8 +461,8 @@ impl LogEndGuard<'_> {
         Ok(())
     }
 
-    /// Releases the lock. If enough data has been appended, starts writeback and preallocates the next
-    /// blocks.
+    /// Releases the lock. If enough data has been appended, starts writeback and preallocates the
+    /// next blocks.
     pub(crate) fn release(mut self) {
         let from = self.log.writeback_offset;
         let end = self.log.end;
@@ -513,8 +522,8 @@ impl LogEndGuard<'_> {
         })
     }
 
-    /// Undoes all appends since `begin`, so that an incomplete record does not hide later ones. Returns
-    /// `error`.
+    /// Undoes all appends since `begin`, so that an incomplete record does not hide later ones.
+    /// Returns `error`.
     fn undo(&mut self, begin: &AppendStart, error: Error) -> Error {
         let AppendStart {
             end,
@@ -540,9 +549,9 @@ impl LogEndGuard<'_> {
     }
 }
 
-/// Checks the length of a payload, because replay treats an oversized record as damage. The limit also
-/// applies to the decoded payload of a META record. `description` identifies the payload in the error
-/// message.
+/// Checks the length of a payload, because replay treats an oversized record as damage. The limit
+/// also applies to the decoded payload of a META record. `description` identifies the payload in
+/// the error message.
 fn check_payload(description: impl Display, len: usize) -> Result<()> {
     if len > MAX_PAYLOAD_BYTES as usize {
         return Err(Error::invalid(format!(

@@ -1,15 +1,16 @@
 //! Zero padding after the last record of the current segment, which later records overwrite.
 //!
-//! Overwriting padding changes neither the file's length nor its blocks, so the sync does not wait for the
-//! file system journal. For 4 KiB on ext4, that takes 0.33 ms instead of 0.62 ms. This is purely an
-//! optimization: nothing may rely on the padding, and it is invisible outside the appender.
+//! Overwriting padding changes neither the file's length nor its blocks, so the sync does not wait
+//! for the file system journal. For 4 KiB on ext4, that takes 0.33 ms instead of 0.62 ms. This is
+//! purely an optimization: nothing may rely on the padding, and it is invisible outside the
+//! appender.
 //!
-//! A sync that has to extend the file anyway also writes new padding, whose length is the total size of the
-//! recent consecutive small syncs, up to a limit. A large sync writes no padding, so bulk data is written
-//! only once.
+//! A sync that has to extend the file anyway also writes new padding, whose length is the total
+//! size of the recent consecutive small syncs, up to a limit. A large sync writes no padding, so
+//! bulk data is written only once.
 //!
-//! During bulk appends, blocks are also preallocated ahead of the records, which only saves CPU time. They
-//! are released when the padding is truncated.
+//! During bulk appends, blocks are also preallocated ahead of the records, which only saves CPU
+//! time. They are released when the padding is truncated.
 //!
 //! See `docs/decisions/0338-pre-written-zeros.md`.
 
@@ -18,29 +19,30 @@ use crate::log::format::position::LogPosition;
 use larder_core::Result;
 use std::io::IoSlice;
 
-/// The maximum size of a small sync. Beyond this, writing the bytes twice (as zeros, then as records) costs
-/// as much as waiting for the file system journal.
+/// The maximum size of a small sync. Beyond this, writing the bytes twice (as zeros, then as
+/// records) costs as much as waiting for the file system journal.
 const SMALL_SYNC_BYTES: u64 = 64 << 10;
 /// The maximum length of the padding.
 const MAX_PADDING_BYTES: u64 = 1 << 20;
-/// Padding is limited to the segment size divided by this, so that it uses little of a small disk's reserved
-/// space.
+/// Padding is limited to the segment size divided by this, so that it uses little of a small disk's
+/// reserved space.
 const SEGMENT_DIVISOR: u64 = 16;
-/// The number of bytes to preallocate. This must last until the next preallocation, which happens after 8 MiB
-/// have been appended, plus up to 2 MiB if several chunks are stored at once.
+/// The number of bytes to preallocate. This must last until the next preallocation, which happens
+/// after 8 MiB have been appended, plus up to 2 MiB if several chunks are stored at once.
 const PREALLOCATE_BYTES: u64 = 10 << 20;
-/// The file system block size. Files occupy whole blocks, so padding to the end of a block uses no extra
-/// space.
+/// The file system block size. Files occupy whole blocks, so padding to the end of a block uses no
+/// extra space.
 const BLOCK_BYTES: u64 = 4 << 10;
-/// A block of zeros that is written repeatedly. Filling a buffer as long as the padding would take a third as
-/// long as the write itself.
+/// A block of zeros that is written repeatedly. Filling a buffer as long as the padding would take
+/// a third as long as the write itself.
 static ZEROS: [u8; BLOCK_BYTES as usize] = [0; BLOCK_BYTES as usize];
 
 /// The padding of the current segment.
 pub(super) struct Padding {
     /// The position after the padding. If there is no padding, this is before the end of the log.
     pub end: LogPosition,
-    /// The position after the preallocated blocks. If there are none, this is before the end of the log.
+    /// The position after the preallocated blocks. If there are none, this is before the end of the
+    /// log.
     allocated_end: LogPosition,
     segment_bytes: u64,
     max_bytes: u64,
@@ -66,11 +68,11 @@ impl Padding {
         }
     }
 
-    /// Writes new padding, if needed, before a sync of the current segment `file`. The log ends at `log_end`,
-    /// and the caller must hold the log lock.
+    /// Writes new padding, if needed, before a sync of the current segment `file`. The log ends at
+    /// `log_end`, and the caller must hold the log lock.
     pub(super) fn extend(&mut self, file: &DiskFile, log_end: LogPosition) {
-        // If a new segment was started since the last sync, this exceeds 1 GiB and so does not count as
-        // small.
+        // If a new segment was started since the last sync, this exceeds 1 GiB and so does not
+        // count as small.
         let appended = log_end.0.saturating_sub(self.last_sync_end.0);
         self.last_sync_end = log_end;
         let is_small = appended <= SMALL_SYNC_BYTES;
@@ -98,13 +100,13 @@ impl Padding {
         }
     }
 
-    /// Preallocates the next blocks of the current segment `file`. The log ends at `log_end`, and the caller
-    /// must hold the log lock.
+    /// Preallocates the next blocks of the current segment `file`. The log ends at `log_end`, and
+    /// the caller must hold the log lock.
     pub(super) fn preallocate(&mut self, file: &DiskFile, log_end: LogPosition) {
         let from = u64::from(log_end.offset());
         let len = PREALLOCATE_BYTES.min(self.segment_bytes / SEGMENT_DIVISOR);
-        // Skip preallocation if the segment is almost full, or if padding is disabled because the store is
-        // closing.
+        // Skip preallocation if the segment is almost full, or if padding is disabled because the
+        // store is closing.
         let is_useful = self.max_bytes > 0 && from + len <= self.segment_bytes;
         if is_useful && file.preallocate(from, len) {
             self.allocated_end = LogPosition(log_end.0 + len);

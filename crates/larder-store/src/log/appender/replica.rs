@@ -1,5 +1,5 @@
-//! Replicates the bytes of each sync to a [`TailStore`], so that the next primary has them. Bytes that
-//! are already in the backup are skipped.
+//! Replicates the bytes of each sync to a [`TailStore`], so that the next primary has them. Bytes
+//! that are already in the backup are skipped.
 
 use crate::log::backup_format::{self, RemoteLog, TailRow, TailStore};
 use crate::log::format::position::LogPosition;
@@ -11,7 +11,8 @@ use std::sync::Arc;
 
 /// The maximum number of log bytes per row.
 const MAX_ROW_BYTES: u32 = 4 << 20;
-/// A row that skips bytes still repeats this many, so that a failover can check that it continues the backup.
+/// A row that skips bytes still repeats this many, so that a failover can check that it continues
+/// the backup.
 const OVERLAP_BYTES: u32 = 4 << 10;
 
 /// The remote replica of the WAL tail.
@@ -40,11 +41,11 @@ impl Replica {
         }
     }
 
-    /// Replicates the log up to `end`. Calls `while_waiting` once while the last row is in flight, unless an
-    /// earlier row fails.
+    /// Replicates the log up to `end`. Calls `while_waiting` once while the last row is in flight,
+    /// unless an earlier row fails.
     ///
-    /// Even if the backup has all of the bytes, a row is stored, because only the tail is fenced. That row
-    /// proves that the backup entry was stored before the next primary looked for it.
+    /// Even if the backup has all of the bytes, a row is stored, because only the tail is fenced.
+    /// That row proves that the backup entry was stored before the next primary looked for it.
     pub(super) fn store(
         &self,
         segments: &Segments,
@@ -63,7 +64,8 @@ impl Replica {
             let overlap_offset = stored_end.offset().saturating_sub(OVERLAP_BYTES).max(1);
             let start = LogPosition::new(stored_end.segment(), overlap_offset).max(*replicated_end);
             let read = read_row(segments, start..end.max(stored_end));
-            // Bytes that have reached the backup in the meantime may have been offloaded during the read.
+            // Bytes that have reached the backup in the meantime may have been offloaded during the
+            // read.
             if uploads.stored_end() != stored_end {
                 continue;
             }

@@ -1,9 +1,9 @@
 //! Paces chunk writers on a drive with a WAL tail, so that large uploads bypass the database.
 //!
-//! The *backlog* is the end of the log that is neither in the WAL tail nor in the backup. A commit has to
-//! wait for the backlog, so writers normally keep it short by syncing. While nobody commits, they leave it to
-//! the uploader instead, and the next sync skips whatever has reached the backup. This module only affects
-//! speed: a sync is correct whatever is decided here.
+//! The *backlog* is the end of the log that is neither in the WAL tail nor in the backup. A commit
+//! has to wait for the backlog, so writers normally keep it short by syncing. While nobody commits,
+//! they leave it to the uploader instead, and the next sync skips whatever has reached the backup.
+//! This module only affects speed: a sync is correct whatever is decided here.
 //!
 //! See `docs/decisions/0690-large-uploads-bypass-the-database.md`.
 
@@ -38,8 +38,8 @@ impl Bypass {
         } = &*context.engine;
         let uploads = &context.remote.uploads;
         let settings = context.backup.settings.bypass;
-        // Each round waits for one more upload. Only the bytes up to `end` count, so that other writers
-        // cannot keep this one waiting.
+        // Each round waits for one more upload. Only the bytes up to `end` count, so that other
+        // writers cannot keep this one waiting.
         let end = appender.end();
         while self.is_open(context) {
             let stored_end = uploads.stored_end();
@@ -75,7 +75,8 @@ impl Bypass {
             state.bytes_until_bypass = state.bytes_until_bypass.saturating_sub(written_bytes);
         }
         if committed_end != state.committed_end {
-            // If someone's commit is waiting behind an upload, more of their commits are likely to follow.
+            // If someone's commit is waiting behind an upload, more of their commits are likely to
+            // follow.
             let is_delayed =
                 segments.bytes_in(appender.durable_end()..committed_end) > settings.large_bytes();
             let bytes = if is_delayed {

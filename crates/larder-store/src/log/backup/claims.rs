@@ -1,4 +1,5 @@
-//! Checks that precede taking a backup away from another server, either by a restore or by reclaiming it.
+//! Checks that precede taking a backup away from another server, either by a restore or by
+//! reclaiming it.
 
 use super::deps::BackupDeps;
 use super::restore::has_drive;
@@ -10,20 +11,22 @@ use larder_core::{Error, ErrorKind, Result, Timestamp};
 use std::collections::HashSet;
 use std::path::Path;
 
-/// The server that a restore would take the backup away from. It may still be running however old its last
-/// upload is, because an idle server uploads nothing.
+/// The server that a restore would take the backup away from. It may still be running however old
+/// its last upload is, because an idle server uploads nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CurrentPrimary {
     /// The server's host name.
     pub host: String,
     /// The time of the newest restore point, if there is one that can be read.
     pub last_upload: Option<Timestamp>,
-    /// True if the server belongs to a cluster, whose database may have changes that the backup lacks.
+    /// True if the server belongs to a cluster, whose database may have changes that the backup
+    /// lacks.
     pub is_in_cluster: bool,
 }
 
-/// Returns the server that a restore into `folder` would replace, without writing anything. Returns `None` if
-/// there is no backup, if the restore has already claimed it, or if `folder` contains a drive.
+/// Returns the server that a restore into `folder` would replace, without writing anything. Returns
+/// `None` if there is no backup, if the restore has already claimed it, or if `folder` contains a
+/// drive.
 ///
 /// # Errors
 /// `Denied` if the key is wrong; object store and disk errors.
@@ -58,11 +61,12 @@ pub fn current_primary(
     }))
 }
 
-/// Returns the backup's latest epoch, and the manifest from which this data directory can continue after
-/// claiming the next one. Returns `None` if no other server has taken over the backup.
+/// Returns the backup's latest epoch, and the manifest from which this data directory can continue
+/// after claiming the next one. Returns `None` if no other server has taken over the backup.
 ///
 /// # Errors
-/// `Conflict` if the backup belongs to a cluster or another drive, or lacks objects that the manifest lists.
+/// `Conflict` if the backup belongs to a cluster or another drive, or lacks objects that the
+/// manifest lists.
 pub(super) fn plan_reclaim(remote: &RemoteLog) -> Result<Option<(u32, BackupManifest)>> {
     let objects = &remote.objects;
     let local = remote.local();

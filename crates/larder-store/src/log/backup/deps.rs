@@ -17,8 +17,8 @@ pub struct BackupDeps {
     pub objects: Arc<dyn ObjectStore>,
     /// The key that encrypts all objects.
     pub key: [u8; 32],
-    /// This machine's name. If this server takes over the backup, the former primary displays the name to
-    /// tell the user which server replaced it.
+    /// This machine's name. If this server takes over the backup, the former primary displays the
+    /// name to tell the user which server replaced it.
     pub host: String,
     /// Returns the wall clock time.
     pub now: Arc<dyn Fn() -> Timestamp + Send + Sync>,
@@ -42,24 +42,27 @@ pub struct BackupSettings {
     pub interval_ns: i64,
     /// The backup retention: how long earlier restore points are kept, in nanoseconds.
     pub retention_ns: i64,
-    /// The capacity of the drive in bytes, which is the maximum size of the log. If `None`, it is derived
-    /// from the size of the disk when the store is opened.
+    /// The capacity of the drive in bytes, which is the maximum size of the log. If `None`, it is
+    /// derived from the size of the disk when the store is opened.
     pub drive_bytes: Option<u64>,
     /// Whether data may be offloaded. If false, the capacity of the drive is that of its disk.
     pub offloads: bool,
-    /// The target for the log's local disk usage in bytes. If `None`, data is offloaded only when the disk is
-    /// nearly full.
+    /// The target for the log's local disk usage in bytes. If `None`, data is offloaded only when
+    /// the disk is nearly full.
     pub local_bytes: Option<u64>,
-    /// The names of small files directly in the data directory that are backed up too, if they exist.
+    /// The names of small files directly in the data directory that are backed up too, if they
+    /// exist.
     pub files: Vec<String>,
     /// The limits for uploads that bypass a WAL tail.
     pub bypass: BypassSettings,
 }
 
-/// The limits within which large uploads go straight to the backup, instead of through the WAL tail.
+/// The limits within which large uploads go straight to the backup, instead of through the WAL
+/// tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BypassSettings {
-    /// Writers wait once this many bytes are in neither place (64 MiB). A commit can be behind as many.
+    /// Writers wait once this many bytes are in neither place (64 MiB). A commit can be behind as
+    /// many.
     pub window_bytes: u64,
     /// How long writers wait for the backup to advance before they use the WAL tail again (2 s).
     pub timeout: Duration,
@@ -71,7 +74,8 @@ impl BypassSettings {
         self.window_bytes / 8
     }
 
-    /// Returns the number of chunk bytes after which a writer syncs, unless it bypasses the WAL tail.
+    /// Returns the number of chunk bytes after which a writer syncs, unless it bypasses the WAL
+    /// tail.
     pub(super) fn sync_interval_bytes(self) -> u64 {
         self.window_bytes / 32
     }
@@ -139,12 +143,13 @@ pub struct BackupStatus {
     pub is_complete: bool,
     /// The time since the backup was last up to date, in nanoseconds.
     pub lag_ns: i64,
-    /// The number of log bytes not yet in the backup. They exist only on this machine and in the WAL tail, if
-    /// any.
+    /// The number of log bytes not yet in the backup. They exist only on this machine and in the
+    /// WAL tail, if any.
     pub unsent_bytes: u64,
     /// The total size of the objects that the newest backup manifest references.
     pub current_bytes: u64,
-    /// The total size of the objects needed only by earlier restore points, including their manifests.
+    /// The total size of the objects needed only by earlier restore points, including their
+    /// manifests.
     pub retained_bytes: u64,
     /// Bytes that the log occupies on the disk.
     pub local_bytes: u64,
@@ -154,7 +159,8 @@ pub struct BackupStatus {
     pub error: Option<String>,
     /// The objects that were found missing or damaged, and have not been repaired.
     pub lost_objects: BTreeSet<String>,
-    /// True if some chunks are quarantined, because neither the disk nor the backup has them intact.
+    /// True if some chunks are quarantined, because neither the disk nor the backup has them
+    /// intact.
     pub has_lost_chunks: bool,
     /// Request counters since startup.
     pub traffic: TrafficStats,

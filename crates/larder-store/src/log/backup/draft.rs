@@ -1,8 +1,8 @@
-//! Uploads segment parts, segment metadata and files, and adds them to the next backup manifest. The manifest
-//! itself is stored elsewhere.
+//! Uploads segment parts, segment metadata and files, and adds them to the next backup manifest.
+//! The manifest itself is stored elsewhere.
 //!
-//! An object is added to the manifest only once it is stored, and an object removed from the manifest is
-//! recorded as pending deletion. The work can therefore resume after any error.
+//! An object is added to the manifest only once it is stored, and an object removed from the
+//! manifest is recorded as pending deletion. The work can therefore resume after any error.
 
 use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackupManifest, SegmentMetadata, SegmentPart,
@@ -22,8 +22,8 @@ use std::ops::Range;
 
 /// Small parts are merged up to this size, so that a slowly growing segment has few parts.
 const MAX_MERGED_BYTES: u32 = 1 << 20;
-/// Payloads of at least this size are offloaded and are excluded from segment metadata. Small files stay
-/// local, as do manifest pages (at most 40 KiB), which every garbage collection reads.
+/// Payloads of at least this size are offloaded and are excluded from segment metadata. Small files
+/// stay local, as do manifest pages (at most 40 KiB), which every garbage collection reads.
 const LARGE_PAYLOAD_BYTES: u32 = 64 << 10;
 
 /// The next backup manifest, built up while its objects are uploaded.
@@ -52,8 +52,8 @@ pub(super) struct IndexSnapshot {
 }
 
 impl IndexSnapshot {
-    /// Makes a checkpoint and opens the files of the index. `compacted` lists the segments that no longer
-    /// exist on disk.
+    /// Makes a checkpoint and opens the files of the index. `compacted` lists the segments that no
+    /// longer exist on disk.
     pub(super) fn take(engine: &Engine, mut compacted: BTreeSet<u32>) -> Result<Self> {
         let end = engine.appender.end();
         engine.checkpoint()?;
@@ -62,8 +62,8 @@ impl IndexSnapshot {
             engine.checkpoint()?;
         }
         if !compacted.is_empty() {
-            // If the index still references a missing segment, the segment was not compacted but deleted by
-            // accident, so keep it in the backup.
+            // If the index still references a missing segment, the segment was not compacted but
+            // deleted by accident, so keep it in the backup.
             engine.for_each_slot(&[], |_, slot| {
                 if let Slot::Chunk(location) | Slot::Pointer(location) = Slot::decode(&slot)? {
                     compacted.remove(&location.position.segment());
@@ -151,8 +151,8 @@ impl ManifestDraft {
         Ok(())
     }
 
-    /// Reads a range of segment `number`. Bytes already uploaded as deltas are taken from the deltas, because
-    /// the local data may have been corrupted since.
+    /// Reads a range of segment `number`. Bytes already uploaded as deltas are taken from the
+    /// deltas, because the local data may have been corrupted since.
     fn log_bytes(&self, segments: &Segments, number: u32, range: &Range<u32>) -> Result<Vec<u8>> {
         let start = LogPosition::new(number, range.start);
         let mut bytes = segments.read_exact(start, range.len())?;
@@ -205,9 +205,9 @@ impl ManifestDraft {
         Ok(())
     }
 
-    /// Uploads the new index files. The log must already be uploaded up to the snapshot's checkpoint.
-    /// Compacted segments are removed from the manifest only now, because a restore from the previous index
-    /// would replay them.
+    /// Uploads the new index files. The log must already be uploaded up to the snapshot's
+    /// checkpoint. Compacted segments are removed from the manifest only now, because a restore
+    /// from the previous index would replay them.
     pub(super) fn upload_index(
         &mut self,
         remote: &RemoteLog,
@@ -265,8 +265,8 @@ impl ManifestDraft {
         Ok(())
     }
 
-    /// Returns the name and content of each file in `names` that is new or has changed since it was backed
-    /// up.
+    /// Returns the name and content of each file in `names` that is new or has changed since it was
+    /// backed up.
     pub(super) fn changed_files(
         &self,
         remote: &RemoteLog,
@@ -352,9 +352,9 @@ pub(super) fn large_payloads(segments: &Segments, number: u32) -> Result<Vec<Ran
     Ok(payloads)
 }
 
-/// Encodes the metadata of segment `number`, which is everything except its large payloads. Returns `None` if
-/// the metadata is damaged or would be more than half of the segment, in which case it is read from the parts
-/// instead.
+/// Encodes the metadata of segment `number`, which is everything except its large payloads. Returns
+/// `None` if the metadata is damaged or would be more than half of the segment, in which case it is
+/// read from the parts instead.
 pub(super) fn encode_segment_meta(segments: &Segments, number: u32) -> Result<Option<Vec<u8>>> {
     let len = segments.file(number)?.len()?;
     let len =

@@ -1,5 +1,5 @@
-//! Reads the bytes just before a position in the local log, to check that the log matches a backup or a WAL
-//! tail. The store does not need to be open.
+//! Reads the bytes just before a position in the local log, to check that the log matches a backup
+//! or a WAL tail. The store does not need to be open.
 
 use crate::log::backup_format::manifest::EndMark;
 use crate::log::disk::Disk;
@@ -10,8 +10,8 @@ use larder_core::{Result, existing};
 /// The number of bytes that an [`EndMark`] covers.
 const MARKED_BYTES: u32 = 4 << 10;
 
-/// Returns an end mark for `position`, which holds a hash of the log bytes just before that position. Returns
-/// `None` if that segment is not on disk.
+/// Returns an end mark for `position`, which holds a hash of the log bytes just before that
+/// position. Returns `None` if that segment is not on disk.
 pub(super) fn end_mark(disk: &Disk, position: LogPosition) -> Result<Option<EndMark>> {
     let bytes = bytes_before(disk, position, position.offset().min(MARKED_BYTES))?;
     Ok(bytes.map(|bytes| EndMark {

@@ -1,7 +1,7 @@
 //! Prepares a data directory for failover, on a drive that has a WAL tail.
 //!
-//! Together, the backup and the WAL tail contain every acknowledged write. Local data beyond them is trusted
-//! only if no other server has been primary since.
+//! Together, the backup and the WAL tail contain every acknowledged write. Local data beyond them
+//! is trusted only if no other server has been primary since.
 
 use super::deps::BackupDeps;
 use super::end_marks;
@@ -18,7 +18,8 @@ use crate::log::settings::LogDeps;
 use larder_core::{Error, Result};
 use std::path::Path;
 
-/// Keeps a standby server's data directory close to the backup, so that a failover has little to download.
+/// Keeps a standby server's data directory close to the backup, so that a failover has little to
+/// download.
 pub struct Standby {
     disk: Disk,
     deps: LogDeps,
@@ -51,13 +52,13 @@ impl Standby {
         Ok(last.map_or(0, |(last, _)| last))
     }
 
-    /// Downloads the index and the last segment of the newest backup manifest. Does nothing if there is no
-    /// complete backup, or if this directory was the last primary. Locks the directory while it runs, and
-    /// returns early if the thread's work is canceled.
+    /// Downloads the index and the last segment of the newest backup manifest. Does nothing if
+    /// there is no complete backup, or if this directory was the last primary. Locks the directory
+    /// while it runs, and returns early if the thread's work is canceled.
     ///
     /// # Errors
-    /// `Exists` if the directory contains a drive that must not be overwritten; `Denied` if a key is wrong;
-    /// object store and disk errors.
+    /// `Exists` if the directory contains a drive that must not be overwritten; `Denied` if a key
+    /// is wrong; object store and disk errors.
     pub fn catch_up(&mut self) -> Result<()> {
         let _lock = self.disk.lock_root()?;
         let remote = self.backup.remote_log(&self.disk, &self.deps)?;
@@ -91,8 +92,8 @@ impl Standby {
     }
 }
 
-/// Claims the backup for the epoch of `tail`, and makes sure that the directory contains every acknowledged
-/// write. Returns the manifest from which the new primary continues.
+/// Claims the backup for the epoch of `tail`, and makes sure that the directory contains every
+/// acknowledged write. Returns the manifest from which the new primary continues.
 ///
 /// # Errors
 /// `Unavailable` if there is a newer primary; any error from [`Standby::catch_up`].
@@ -124,8 +125,8 @@ pub(super) fn prepare_failover(
         last_primary.is_some_and(|(_, marker)| is_this_directory(remote, marker.as_ref()));
     let keeps_local_data = match &previous {
         Some(previous) if was_primary && remote.local().has_tail => {
-            // An initial end of 0 means that the database may have been lost, in which case it cannot have
-            // any writes that are missing from this disk.
+            // An initial end of 0 means that the database may have been lost, in which case it
+            // cannot have any writes that are missing from this disk.
             (tail.initial_end() == 0 || is_intact(remote, deps)?)
                 && has_last_bytes(remote, previous, tail)?
         }
@@ -139,9 +140,9 @@ pub(super) fn prepare_failover(
             primaries::lost_error(&lost).with_hint("start the server that was primary last")
         );
     }
-    // Update the directory before writing the epoch marker. If the update came second and failed, the marker
-    // would make a stale directory look like the last primary's, and would fence a server that has continued
-    // the backup without the database.
+    // Update the directory before writing the epoch marker. If the update came second and failed,
+    // the marker would make a stale directory look like the last primary's, and would fence a
+    // server that has continued the backup without the database.
     if keeps_local_data {
         remote.update(|_| {})?;
     } else {
@@ -190,8 +191,8 @@ fn is_this_directory(remote: &RemoteLog, primary: Option<&EpochMarker>) -> bool 
         && remote.disk.path(superblock::FILE_NAME).exists()
 }
 
-/// Returns true if the disk cannot have lost any writes. After a power loss the WAL tail may be ahead of the
-/// disk, because both are written concurrently.
+/// Returns true if the disk cannot have lost any writes. After a power loss the WAL tail may be
+/// ahead of the disk, because both are written concurrently.
 fn is_intact(remote: &RemoteLog, deps: &LogDeps) -> Result<bool> {
     let boot = (!deps.boot_id.is_empty()).then(|| boot_hash(&deps.boot_id));
     let is_intact = remote
@@ -201,9 +202,9 @@ fn is_intact(remote: &RemoteLog, deps: &LogDeps) -> Result<bool> {
     Ok(is_intact && !remote.disk.path(segments::SYNC_FAILED).exists())
 }
 
-/// Returns true if the disk contains the last bytes of both `manifest` and the WAL tail. The directory's
-/// token in the epoch marker is not enough to identify it, because an old snapshot of the primary's directory
-/// has the same token.
+/// Returns true if the disk contains the last bytes of both `manifest` and the WAL tail. The
+/// directory's token in the epoch marker is not enough to identify it, because an old snapshot of
+/// the primary's directory has the same token.
 fn has_last_bytes(
     remote: &RemoteLog,
     manifest: &BackupManifest,

@@ -1,6 +1,8 @@
-//! Fetches offloaded chunks in the background, for prefetching and for readers that must not block a thread.
+//! Fetches offloaded chunks in the background, for prefetching and for readers that must not block
+//! a thread.
 //!
-//! This is only an optimization. A read of a chunk that is still offloaded fetches the chunk itself.
+//! This is only an optimization. A read of a chunk that is still offloaded fetches the chunk
+//! itself.
 
 use super::offloader::Offloader;
 use super::uploader::BackupContext;
@@ -39,14 +41,14 @@ struct Queue {
     runs: VecDeque<Run>,
     /// The chunks of all queued and running requests, with the readers waiting for them.
     waiters: HashMap<ChunkId, Vec<Arc<Waiter>>>,
-    /// Chunks recently fetched for a waiting reader. If such a chunk is still offloaded, the disk had no room
-    /// for it, and the reader must fetch it directly.
+    /// Chunks recently fetched for a waiting reader. If such a chunk is still offloaded, the disk
+    /// had no room for it, and the reader must fetch it directly.
     recently_fetched: VecDeque<ChunkId>,
     threads: usize,
 }
 
-/// A waiting reader. Each pending chunk holds a reference, and the callback runs when the last one is
-/// dropped.
+/// A waiting reader. Each pending chunk holds a reference, and the callback runs when the last one
+/// is dropped.
 struct Waiter {
     on_done: Mutex<Option<FetchCallback>>,
     error: Mutex<Option<Error>>,
@@ -83,7 +85,8 @@ impl Fetcher {
         }
         let ids: Vec<ChunkId> = offloaded.iter().map(|(id, _)| *id).collect();
         queue.add(offloaded);
-        // Keep a reference until after the lock is released, so that the callback cannot run under the lock.
+        // Keep a reference until after the lock is released, so that the callback cannot run under
+        // the lock.
         let waiter = Arc::new(Waiter {
             on_done: Mutex::new(Some(on_done)),
             error: Mutex::default(),
@@ -123,8 +126,8 @@ impl Fetcher {
         receiver.recv().unwrap_or(Ok(()))
     }
 
-    /// Returns the offloaded chunks among `ids`. Index errors are ignored here, because the read itself will
-    /// report them.
+    /// Returns the offloaded chunks among `ids`. Index errors are ignored here, because the read
+    /// itself will report them.
     pub(super) fn offloaded(&self, ids: &[ChunkId]) -> Run {
         let engine = &self.context.engine;
         let located = ids
@@ -160,8 +163,8 @@ impl Fetcher {
                 return;
             };
             drop(queue);
-            // Report only `Unavailable` to the waiters. Other errors may be caused by a different chunk in
-            // the run, so each reader retries its own chunk.
+            // Report only `Unavailable` to the waiters. Other errors may be caused by a different
+            // chunk in the run, so each reader retries its own chunk.
             let failure = self
                 .fetch_run(&run)
                 .err()
@@ -229,8 +232,8 @@ impl Queue {
         self.runs.extend(runs);
     }
 
-    /// Registers `waiter` for the pending chunk `id`, and moves the chunk's request ahead of requests that
-    /// nobody is waiting for.
+    /// Registers `waiter` for the pending chunk `id`, and moves the chunk's request ahead of
+    /// requests that nobody is waiting for.
     fn add_waiter(&mut self, id: &ChunkId, waiter: &Arc<Waiter>) {
         let first_unawaited = self
             .runs
@@ -246,9 +249,9 @@ impl Queue {
         self.waiters.entry(*id).or_default().push(waiter.clone());
     }
 
-    /// Removes a completed run and returns its readers. `was_reachable` is false if the object store was
-    /// unavailable. The chunks are then not added to `recently_fetched`, so that the readers' next attempt is
-    /// asynchronous too.
+    /// Removes a completed run and returns its readers. `was_reachable` is false if the object
+    /// store was unavailable. The chunks are then not added to `recently_fetched`, so that the
+    /// readers' next attempt is asynchronous too.
     fn finish(&mut self, run: &Run, was_reachable: bool) -> Vec<Arc<Waiter>> {
         let mut waiters = Vec::new();
         for (id, _) in run {

@@ -1,12 +1,13 @@
-//! Continuous backup of the log to an object store. The backup also provides capacity beyond the local disk,
-//! and lets another machine take over the drive.
+//! Continuous backup of the log to an object store. The backup also provides capacity beyond the
+//! local disk, and lets another machine take over the drive.
 //!
-//! Offloading punches a hole in a segment. A read that finds a hole or damaged data fetches the bytes from
-//! the backup and writes them back, so offloading, repair and lazy restore all share one mechanism.
+//! Offloading punches a hole in a segment. A read that finds a hole or damaged data fetches the
+//! bytes from the backup and writes them back, so offloading, repair and lazy restore all share one
+//! mechanism.
 //!
-//! Two invariants protect the data. Bytes are offloaded only after a durable backup manifest lists them and
-//! their objects have just been seen in the store, and an object is deleted only after a durable backup
-//! manifest has listed it as pending deletion.
+//! Two invariants protect the data. Bytes are offloaded only after a durable backup manifest lists
+//! them and their objects have just been seen in the store, and an object is deleted only after a
+//! durable backup manifest has listed it as pending deletion.
 //!
 //! See `docs/design/backup.md` and `docs/decisions/0600-backup-without-listing.md`.
 
@@ -53,8 +54,8 @@ use verify::Check;
 
 /// The number of chunk bytes written between two checks of free space.
 const SPACE_CHECK_INTERVAL_BYTES: u64 = 2 << 20;
-/// Once the WAL tail is this long, chunk writes wait for the backup. This bounds the size of the database and
-/// the duration of a failover.
+/// Once the WAL tail is this long, chunk writes wait for the backup. This bounds the size of the
+/// database and the duration of a failover.
 const MAX_TAIL_BYTES: u64 = 1 << 30;
 /// The time between two automatic checks of all objects.
 const CHECK_INTERVAL_NS: i64 = 7 * DAY_NS;
@@ -66,8 +67,9 @@ const DEFAULT_CAPACITY_DISKS: u64 = 4;
 /// The backup of an open store. All calls block.
 ///
 /// # Errors
-/// Calls that contact the object store can return any error from [`ObjectStore`], `Corrupt` if an object is
-/// missing or damaged, and `Conflict` if this data directory is not allowed to continue the backup.
+/// Calls that contact the object store can return any error from [`ObjectStore`], `Corrupt` if an
+/// object is missing or damaged, and `Conflict` if this data directory is not allowed to continue
+/// the backup.
 pub struct LogBackup {
     context: Arc<BackupContext>,
     uploader: Mutex<Uploader>,
@@ -79,7 +81,8 @@ pub struct LogBackup {
     /// Bytes of chunks that may be written before the next check.
     bytes_until_check: AtomicU64,
     automatic_check: Mutex<AutomaticCheck>,
-    /// Held while a failed read quarantines chunks, so that concurrent readers do not repeat the work.
+    /// Held while a failed read quarantines chunks, so that concurrent readers do not repeat the
+    /// work.
     quarantine_lock: Mutex<()>,
 }
 
@@ -91,8 +94,8 @@ enum AutomaticCheck {
     Running(Check),
 }
 
-/// Returns true if the data directory `folder` is attached to a backup. It can then only be opened with that
-/// backup.
+/// Returns true if the data directory `folder` is attached to a backup. It can then only be opened
+/// with that backup.
 pub fn has_backup(folder: &Path) -> bool {
     folder.join(local::FILE_NAME).exists()
 }
@@ -126,8 +129,8 @@ pub(super) fn open(
         deps,
         Some(remote.clone()),
     )?);
-    // If the store is opened without a WAL tail, new writes will exist only in this directory. Record that,
-    // so that a later failover does not overwrite them.
+    // If the store is opened without a WAL tail, new writes will exist only in this directory.
+    // Record that, so that a later failover does not overwrite them.
     if !has_backup(disk.root()) || tail.is_none() && remote.local().has_tail {
         remote.update(|local| local.has_tail = false)?;
     }
@@ -159,8 +162,9 @@ pub(super) fn open(
     ))
 }
 
-/// Returns the capacity of a drive whose operator has not chosen one. It bounds the bill for the bucket, but
-/// leaves room in a drive that is already larger, for example after a restore to a small disk.
+/// Returns the capacity of a drive whose operator has not chosen one. It bounds the bill for the
+/// bucket, but leaves room in a drive that is already larger, for example after a restore to a
+/// small disk.
 fn default_capacity_bytes(disk_bytes: u64, log_bytes: u64) -> u64 {
     disk_bytes
         .saturating_mul(DEFAULT_CAPACITY_DISKS)
@@ -168,15 +172,16 @@ fn default_capacity_bytes(disk_bytes: u64, log_bytes: u64) -> u64 {
 }
 
 impl LogBackup {
-    /// Makes restore points expire by `clock` instead of the wall clock. This is not part of [`BackupDeps`],
-    /// because the clock keeps its state in the store. Only the first call has an effect.
+    /// Makes restore points expire by `clock` instead of the wall clock. This is not part of
+    /// [`BackupDeps`], because the clock keeps its state in the store. Only the first call has an
+    /// effect.
     pub fn set_trusted_clock(&self, clock: impl Fn() -> TrustedTime + Send + Sync + 'static) {
         self.context.trusted_clock.get_or_init(|| Box::new(clock));
     }
 
-    /// Runs any work that is due: uploading, offloading, a weekly check of all objects, and a daily pruning
-    /// of expired objects. The caller drives the schedule and should call this every second. Returns early if
-    /// the thread's work is canceled.
+    /// Runs any work that is due: uploading, offloading, a weekly check of all objects, and a daily
+    /// pruning of expired objects. The caller drives the schedule and should call this every
+    /// second. Returns early if the thread's work is canceled.
     pub fn tick(&self) -> Result<()> {
         loop {
             let sent = self.uploader.lock().upload_next(Urgency::WhenDue);
@@ -190,7 +195,8 @@ impl LogBackup {
         self.uploader.lock().prune_if_due().and(checked)
     }
 
-    /// Waits between two calls to [`LogBackup::tick`]. Returns before `timeout` if writers need an upload.
+    /// Waits between two calls to [`LogBackup::tick`]. Returns before `timeout` if writers need an
+    /// upload.
     pub fn wait_for_work(&self, timeout: Duration) {
         self.context.remote.uploads.sleep(timeout);
     }
@@ -253,9 +259,10 @@ impl LogBackup {
         }
     }
 
-    /// Uploads everything currently in the log, and any changed files from [`BackupSettings::files`]. Does
-    /// nothing if the store only reads from the backup. While a WAL tail is unavailable, uploads only what
-    /// the tail has stored, which includes every acknowledged write.
+    /// Uploads everything currently in the log, and any changed files from
+    /// [`BackupSettings::files`]. Does nothing if the store only reads from the backup. While a WAL
+    /// tail is unavailable, uploads only what the tail has stored, which includes every
+    /// acknowledged write.
     pub fn flush(&self) -> Result<()> {
         let end = self.context.engine.appender.end();
         while self.uploader.lock().upload_next(Urgency::Now)?
@@ -264,8 +271,8 @@ impl LogBackup {
         self.repair_if_wanted().map(drop)
     }
 
-    /// Takes the backup back from a server that was restored from it, and uploads everything. That server's
-    /// changes are then no longer part of the backup.
+    /// Takes the backup back from a server that was restored from it, and uploads everything. That
+    /// server's changes are then no longer part of the backup.
     ///
     /// # Errors
     /// `Unsupported` for a point-in-time view or a store with a WAL tail.
@@ -307,14 +314,14 @@ impl LogBackup {
         }
     }
 
-    /// Reads and verifies every object that the backup needs. A damaged object is uploaded again if its
-    /// content is still on disk. Otherwise its chunks are quarantined, as in a scrub.
+    /// Reads and verifies every object that the backup needs. A damaged object is uploaded again if
+    /// its content is still on disk. Otherwise its chunks are quarantined, as in a scrub.
     pub fn verify(&self, throttle: Throttle<'_>) -> Result<VerifyReport> {
         self.check(CheckDepth::Full, throttle)
     }
 
-    /// Like [`LogBackup::verify`], but reads only the end of each object. This finds missing and truncated
-    /// objects, but not damage in the middle of one.
+    /// Like [`LogBackup::verify`], but reads only the end of each object. This finds missing and
+    /// truncated objects, but not damage in the middle of one.
     pub fn verify_quickly(&self, throttle: Throttle<'_>) -> Result<VerifyReport> {
         self.check(CheckDepth::Quick, throttle)
     }
@@ -338,9 +345,10 @@ impl LogBackup {
         })
     }
 
-    /// Deletes the objects that have been pending deletion for at least [`BackupSettings::retention_ns`], and
-    /// returns their number. Unless `force` is set, at most a tenth of the backup is deleted. With `force`,
-    /// this also works if the bucket is too full to accept uploads.
+    /// Deletes the objects that have been pending deletion for at least
+    /// [`BackupSettings::retention_ns`], and returns their number. Unless `force` is set, at most a
+    /// tenth of the backup is deleted. With `force`, this also works if the bucket is too full to
+    /// accept uploads.
     pub fn delete_expired(&self, force: bool) -> Result<u64> {
         let prune = || {
             self.flush()
@@ -356,8 +364,8 @@ impl LogBackup {
     /// Offloads everything that can be offloaded. Returns the number of bytes freed.
     ///
     /// # Errors
-    /// `Invalid` if offloading is off; `Unsupported` if the file system does not support holes; other disk
-    /// errors.
+    /// `Invalid` if offloading is off; `Unsupported` if the file system does not support holes;
+    /// other disk errors.
     pub fn offload_all(&self) -> Result<u64> {
         if !self.context.backup.settings.offloads {
             return Err(Error::invalid("offloading is off for this backup")
@@ -372,20 +380,20 @@ impl LogBackup {
             })
     }
 
-    /// Returns true if offloading is off, but some data is still only in the backup, as it is after a
-    /// restore.
+    /// Returns true if offloading is off, but some data is still only in the backup, as it is after
+    /// a restore.
     pub fn needs_fetch_back(&self) -> bool {
         !self.context.backup.settings.offloads
             && self.has_offloaded()
             && self.context.role() != BackupRole::Detached
     }
 
-    /// Fetches all data that is only in the backup, if [`LogBackup::needs_fetch_back`]. Uploads can continue
-    /// in the meantime.
+    /// Fetches all data that is only in the backup, if [`LogBackup::needs_fetch_back`]. Uploads can
+    /// continue in the meantime.
     ///
     /// # Errors
-    /// `NoSpace` if the drive does not fit on the disk; `Corrupt` if the backup has lost some of the data,
-    /// after fetching the rest.
+    /// `NoSpace` if the drive does not fit on the disk; `Corrupt` if the backup has lost some of
+    /// the data, after fetching the rest.
     pub fn fetch_back(&self) -> Result<()> {
         if !self.needs_fetch_back() {
             return Ok(());
@@ -405,18 +413,18 @@ impl LogBackup {
         Ok(())
     }
 
-    /// Fetches all offloaded data and detaches the store from its backup. The backup's objects are left
-    /// unchanged.
+    /// Fetches all offloaded data and detaches the store from its backup. The backup's objects are
+    /// left unchanged.
     ///
     /// # Errors
-    /// `NoSpace` if the drive does not fit on the disk; `Corrupt` if the backup has lost offloaded data;
-    /// `Unsupported` for a store with a WAL tail. After an error, the backup continues.
+    /// `NoSpace` if the drive does not fit on the disk; `Corrupt` if the backup has lost offloaded
+    /// data; `Unsupported` for a store with a WAL tail. After an error, the backup continues.
     pub fn detach(&self, throttle: Throttle<'_>) -> Result<()> {
         self.detach_with(AcceptedLoss::Nothing, throttle).map(drop)
     }
 
-    /// Like [`LogBackup::detach`], but may give up offloaded data. Returns the names of the objects that were
-    /// given up, whose chunks are quarantined.
+    /// Like [`LogBackup::detach`], but may give up offloaded data. Returns the names of the objects
+    /// that were given up, whose chunks are quarantined.
     pub fn detach_with(&self, loss: AcceptedLoss, throttle: Throttle<'_>) -> Result<Vec<String>> {
         if self.context.tail.is_some() {
             return Err(Error::unsupported(
@@ -425,7 +433,8 @@ impl LogBackup {
         }
         let _pause = self.offloader.pause();
         let is_abandoned = &self.context.remote.objects.is_abandoned;
-        // The uploader must not see an abandoned store, because it would take it for an emptied one.
+        // The uploader must not see an abandoned store, because it would take it for an emptied
+        // one.
         let uploader = (loss == AcceptedLoss::AllOffloaded).then(|| self.uploader.lock());
         is_abandoned.store(uploader.is_some(), Ordering::Relaxed);
         let lost = verify::fetch_all(&self.context, throttle);
@@ -437,8 +446,8 @@ impl LogBackup {
             let hint = "upload the damaged files again, or pass --force to stop without them";
             return Err(primaries::lost_error(&lost).with_hint(hint));
         }
-        // Holes may remain, and recovery would take one after the checkpoint for the end of the log. The
-        // first checkpoint may only complete an earlier one that had failed.
+        // Holes may remain, and recovery would take one after the checkpoint for the end of the
+        // log. The first checkpoint may only complete an earlier one that had failed.
         if self.has_offloaded() {
             self.context.engine.checkpoint()?;
             self.context.engine.checkpoint()?;
@@ -451,7 +460,8 @@ impl LogBackup {
         self.context.remote.disk.sync_folder("").map(|()| lost)
     }
 
-    /// Returns the drive's remaining capacity in bytes, or `None` if it is limited only by the disk.
+    /// Returns the drive's remaining capacity in bytes, or `None` if it is limited only by the
+    /// disk.
     pub(super) fn available_bytes(&self) -> Result<Option<u64>> {
         let is_limited_by_disk = matches!(
             self.context.role(),
@@ -481,11 +491,13 @@ impl LogBackup {
         Err(Error::new(ErrorKind::NoSpace, message))
     }
 
-    /// Makes room for `len` bytes of chunks. If the disk is full of data that has not been backed up yet, the
-    /// writer uploads it itself, and is thereby throttled to the speed of the connection.
+    /// Makes room for `len` bytes of chunks. If the disk is full of data that has not been backed
+    /// up yet, the writer uploads it itself, and is thereby throttled to the speed of the
+    /// connection.
     ///
     /// # Errors
-    /// `NoSpace` if the drive is full; `Unavailable` if the WAL tail is too long or cannot be stored.
+    /// `NoSpace` if the drive is full; `Unavailable` if the WAL tail is too long or cannot be
+    /// stored.
     pub(super) fn admit(&self, len: u64) -> Result<()> {
         if self
             .bytes_until_check
@@ -525,8 +537,8 @@ impl LogBackup {
         Ok(())
     }
 
-    /// Uploads until at least one more segment is in the backup. Returns false if there was no progress, and
-    /// does so immediately if the last upload failed.
+    /// Uploads until at least one more segment is in the backup. Returns false if there was no
+    /// progress, and does so immediately if the last upload failed.
     fn upload_for_writer(&self) -> bool {
         let is_healthy = || self.context.progress.lock().status.error.is_none();
         let first_unfinished_segment =
@@ -570,8 +582,9 @@ impl LogBackup {
         }
     }
 
-    /// Handles a read of chunk `id` that failed with `Corrupt`. If the backup has lost an object, its chunks
-    /// are quarantined before the reader sees the error, so that uploading the file again stores them.
+    /// Handles a read of chunk `id` that failed with `Corrupt`. If the backup has lost an object,
+    /// its chunks are quarantined before the reader sees the error, so that uploading the file
+    /// again stores them.
     pub(super) fn quarantine_lost_with(&self, id: &ChunkId) {
         let _guard = self.quarantine_lock.lock();
         if let Err(error) = verify::quarantine_lost_with(&self.context, id) {

@@ -1,8 +1,8 @@
 //! Offloads finished segments by punching holes in them, least recently used first.
 //!
-//! Large payloads are offloaded first, leaving the segment metadata on disk. If the remaining metadata takes
-//! more than half of the occupied space, whole segments are offloaded. No list of offloaded ranges is stored,
-//! so there is none that could become inconsistent.
+//! Large payloads are offloaded first, leaving the segment metadata on disk. If the remaining
+//! metadata takes more than half of the occupied space, whole segments are offloaded. No list of
+//! offloaded ranges is stored, so there is none that could become inconsistent.
 
 use super::draft::large_payloads;
 use super::uploader::BackupContext;
@@ -13,14 +13,14 @@ use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// Offloading frees this much space beyond the reserve, or an eighth of a small disk. It starts when free
-/// space falls below half of that.
+/// Offloading frees this much space beyond the reserve, or an eighth of a small disk. It starts
+/// when free space falls below half of that.
 const HEADROOM_BYTES: u64 = 2 << 30;
 const HEADROOM_DIVISOR: u64 = 8;
 /// Free space is measured this many times while writers fill the headroom.
 const CHECKS_PER_HEADROOM: u64 = 8;
-/// Once its large chunks are offloaded, a segment occupies at most its length divided by this, because one 4
-/// KiB block remains per chunk of at least 64 KiB.
+/// Once its large chunks are offloaded, a segment occupies at most its length divided by this,
+/// because one 4 KiB block remains per chunk of at least 64 KiB.
 const META_DIVISOR: u64 = 16;
 
 /// Offloads segments to keep disk space free.
@@ -84,8 +84,8 @@ impl Offloader {
         PauseGuard(&self.pauses)
     }
 
-    /// Accounts for a write of `len` bytes, and calls [`Offloader::make_room`] if the next measurement is
-    /// due.
+    /// Accounts for a write of `len` bytes, and calls [`Offloader::make_room`] if the next
+    /// measurement is due.
     pub(super) fn make_room_for(&self, len: u64) {
         if self
             .bytes_until_check
@@ -98,8 +98,8 @@ impl Offloader {
         }
     }
 
-    /// Offloads if the disk is nearly full or the log exceeds its local size limit. Errors are only logged,
-    /// and writers may then run out of space.
+    /// Offloads if the disk is nearly full or the log exceeds its local size limit. Errors are only
+    /// logged, and writers may then run out of space.
     pub(super) fn make_room(&self) {
         if !self.context.backup.settings.offloads {
             return;
@@ -149,11 +149,12 @@ impl Offloader {
             progress,
             ..
         } = &*self.context;
-        // Do not offload while the object store is unreachable, because the files would become unreadable.
+        // Do not offload while the object store is unreachable, because the files would become
+        // unreadable.
         let is_reachable = !progress.lock().is_unreachable;
-        // Read the pause count before checking whether the store is detached. A store that detaches from its
-        // backup lifts its pause only afterwards, so in this order at least one of the two checks stops the
-        // offload.
+        // Read the pause count before checking whether the store is detached. A store that detaches
+        // from its backup lifts its pause only afterwards, so in this order at least one of the two
+        // checks stops the offload.
         let is_paused = self.pauses.load(Ordering::Acquire) > 0;
         let is_detached = engine.segments.removable_before().is_none();
         if bytes == 0 || !is_reachable || is_paused || is_detached || !self.supports_holes() {
@@ -205,8 +206,9 @@ impl Offloader {
         Ok(freed)
     }
 
-    /// Returns true if the object store has all objects of segment `number` right now. After a loss, returns
-    /// false for every segment until the backup is being checked, because the manifests may be gone too.
+    /// Returns true if the object store has all objects of segment `number` right now. After a
+    /// loss, returns false for every segment until the backup is being checked, because the
+    /// manifests may be gone too.
     fn is_in_backup(&self, number: u32) -> Result<bool> {
         let BackupContext {
             remote, progress, ..
@@ -238,8 +240,8 @@ impl Offloader {
         Ok(lost.is_empty())
     }
 
-    /// Marks segment `number` as offloaded if its disk usage suggests so. Rescanning every segment after a
-    /// restart would stall writers for about a second per GiB.
+    /// Marks segment `number` as offloaded if its disk usage suggests so. Rescanning every segment
+    /// after a restart would stall writers for about a second per GiB.
     fn detect_offloaded(&self, number: u32) {
         let remote = &self.context.remote;
         let occupied = self.segment_disk_usage(number);
@@ -251,14 +253,14 @@ impl Offloader {
         }
     }
 
-    /// Offloads the large payloads of segment `number`, or the whole segment. Returns its remaining disk
-    /// usage.
+    /// Offloads the large payloads of segment `number`, or the whole segment. Returns its remaining
+    /// disk usage.
     fn offload_segment(&self, number: u32, offload_whole_segment: bool) -> Result<u64> {
         let BackupContext { engine, remote, .. } = &*self.context;
         let segments = &engine.segments;
         let file = segments.file(number)?;
-        // Mark the segment as offloaded before punching the holes, so that the mark is removed again if a
-        // concurrent read writes fetched bytes back.
+        // Mark the segment as offloaded before punching the holes, so that the mark is removed
+        // again if a concurrent read writes fetched bytes back.
         remote.usage.lock().offloaded.insert(number, 0);
         let offloaded = if offload_whole_segment || remote.is_meta_missing(number, &file) {
             // Punching past the end of the file tests whether the file system supports holes.

@@ -1,8 +1,8 @@
-//! Builds a data directory from a backup manifest. It downloads the index and the last segment, and creates
-//! the other segments as holes.
+//! Builds a data directory from a backup manifest. It downloads the index and the last segment, and
+//! creates the other segments as holes.
 //!
-//! Data that the directory already has is kept, so the same code resumes an interrupted restore and keeps a
-//! standby up to date. The directory cannot be opened until the restore is finished.
+//! Data that the directory already has is kept, so the same code resumes an interrupted restore and
+//! keeps a standby up to date. The directory cannot be opened until the restore is finished.
 
 use super::deps::BackupDeps;
 use super::end_marks;
@@ -50,7 +50,8 @@ pub struct RestoreReport {
     pub received_bytes: u64,
     /// The missing or damaged objects that [`salvage`] has done without.
     pub lost: Vec<String>,
-    /// True if the backup has lost a part of the index, which is therefore rebuilt when the drive is opened.
+    /// True if the backup has lost a part of the index, which is therefore rebuilt when the drive
+    /// is opened.
     pub is_index_lost: bool,
 }
 
@@ -76,13 +77,14 @@ impl Losses {
     }
 }
 
-/// Restores a drive into `folder`, or resumes an interrupted restore. File contents are fetched lazily when
-/// they are read.
+/// Restores a drive into `folder`, or resumes an interrupted restore. File contents are fetched
+/// lazily when they are read.
 ///
 /// # Errors
-/// `NotFound` if there is no complete backup, or no restore point for the requested time; `Denied` if a key
-/// is wrong; `Exists` if the folder already contains a drive; `Conflict` if another restore is running;
-/// `Corrupt` if lost objects would make the drive older or incomplete; object store and disk errors.
+/// `NotFound` if there is no complete backup, or no restore point for the requested time; `Denied`
+/// if a key is wrong; `Exists` if the folder already contains a drive; `Conflict` if another
+/// restore is running; `Corrupt` if lost objects would make the drive older or incomplete; object
+/// store and disk errors.
 pub fn restore(
     folder: &Path,
     deps: &LogDeps,
@@ -92,8 +94,9 @@ pub fn restore(
     restore_with(folder, deps, backup, mode, Losses::default())
 }
 
-/// Like [`restore`], but does without lost objects, and lists them in the report. A lost entry ends the
-/// restored log early, and a lost segment part leaves a damaged range in it, which a scrub then finds.
+/// Like [`restore`], but does without lost objects, and lists them in the report. A lost entry ends
+/// the restored log early, and a lost segment part leaves a damaged range in it, which a scrub then
+/// finds.
 pub fn salvage(
     folder: &Path,
     deps: &LogDeps,
@@ -154,7 +157,8 @@ fn restore_with(
     remote.update(|local| {
         (local.is_partial, local.is_detached) = (true, mode != RestoreMode::TakeOver)
     })?;
-    // Download before claiming the backup, so that a restore that fails leaves the primary able to repair it.
+    // Download before claiming the backup, so that a restore that fails leaves the primary able to
+    // repair it.
     let mut is_index_lost = download_with(&remote, &target, &losses)?;
     let as_of = if mode == RestoreMode::TakeOver {
         let marker = EpochMarker {
@@ -202,8 +206,8 @@ fn restore_with(
     })
 }
 
-/// Ends a salvaged log with a segment that holds an empty batch. Otherwise recovery would take a damaged
-/// range at the end of the log for a torn write, and would reuse its positions.
+/// Ends a salvaged log with a segment that holds an empty batch. Otherwise recovery would take a
+/// damaged range at the end of the log for a torn write, and would reuse its positions.
 fn append_empty_segment(disk: &Disk, target: &BackupManifest) -> Result<()> {
     let format = Format {
         store_id: target.store_id,
@@ -229,8 +233,8 @@ fn append_empty_segment(disk: &Disk, target: &BackupManifest) -> Result<()> {
     disk.sync_folder(segments::FOLDER)
 }
 
-/// Uploads what was salvaged of the `lost` objects under `epoch`, so that the backup matches the disk again.
-/// Returns the objects that `target` no longer references.
+/// Uploads what was salvaged of the `lost` objects under `epoch`, so that the backup matches the
+/// disk again. Returns the objects that `target` no longer references.
 fn replace_salvaged(
     remote: &RemoteLog,
     target: &mut BackupManifest,
@@ -304,8 +308,8 @@ pub(super) fn restored_superblock(target: &BackupManifest, deps: &LogDeps) -> Re
     })
 }
 
-/// Updates a partially restored directory to `target`, except for the log bytes that follow the segment
-/// parts. `append_tail` writes those.
+/// Updates a partially restored directory to `target`, except for the log bytes that follow the
+/// segment parts. `append_tail` writes those.
 pub(super) fn download(remote: &RemoteLog, target: &BackupManifest) -> Result<()> {
     download_with(remote, target, &Losses::default()).map(drop)
 }
@@ -319,8 +323,8 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
     let has_index = previous.manifest.index.as_ref() == Some(index)
         && !disk.path(superblock::FILE_NAME).exists();
     let reusable = reusable_segments(&previous.manifest, target);
-    // First remove the data that is about to be overwritten from the local state, so that it does not count
-    // as present after a crash.
+    // First remove the data that is about to be overwritten from the local state, so that it does
+    // not count as present after a crash.
     remote.update(|local| {
         local.manifest.segments = reusable.clone();
         local.manifest.index = local.manifest.index.take().filter(|_| has_index);
@@ -395,7 +399,8 @@ fn salvage_parts(
         if remote.salvage_part(number, file, part)?.is_some() {
             let (name, range) = part;
             losses.add(std::slice::from_ref(name))?;
-            // Replace the holes with zeros, because a scrub takes a hole for offloaded data and skips it.
+            // Replace the holes with zeros, because a scrub takes a hole for offloaded data and
+            // skips it.
             let bytes = file.read_at(range.start.into(), range.len())?;
             file.write_at(&mut [IoSlice::new(&bytes)], range.start.into())?;
         }
@@ -409,8 +414,9 @@ fn salvage_parts(
     )
 }
 
-/// Returns the segment parts of `previous` that can be reused for `target`. Parts are compared by name,
-/// including the epoch, because a former primary may have uploaded bytes that its successor never saw.
+/// Returns the segment parts of `previous` that can be reused for `target`. Parts are compared by
+/// name, including the epoch, because a former primary may have uploaded bytes that its successor
+/// never saw.
 fn reusable_segments(
     previous: &BackupManifest,
     target: &BackupManifest,
@@ -427,8 +433,8 @@ fn reusable_segments(
             .take_while(|(local, wanted)| local == wanted)
             .count();
         local.parts.truncate(shared_parts);
-        // A finished segment may have holes locally, so it cannot be reused as the unfinished last segment,
-        // which must have none.
+        // A finished segment may have holes locally, so it cannot be reused as the unfinished last
+        // segment, which must have none.
         if wanted.is_finished {
             shared_parts == wanted.parts.len()
         } else {
@@ -514,12 +520,12 @@ fn has_file(disk: &Disk, name: &str, file: &BackedUpFile) -> bool {
         .is_some_and(|content| content_checksum(&content) == file.checksum)
 }
 
-/// Appends the bytes that follow the segment parts of `target`, from its deltas and the WAL tail, to a
-/// directory that was filled from `target`.
+/// Appends the bytes that follow the segment parts of `target`, from its deltas and the WAL tail,
+/// to a directory that was filled from `target`.
 ///
 /// # Errors
-/// `Corrupt` if there is a gap between the backup and the WAL tail; `Conflict` if they disagree where they
-/// overlap.
+/// `Corrupt` if there is a gap between the backup and the WAL tail; `Conflict` if they disagree
+/// where they overlap.
 pub(super) fn append_tail(
     remote: &RemoteLog,
     target: &BackupManifest,

@@ -1,8 +1,8 @@
-//! Decides when to store the next backup manifest or delta, and deletes expired objects. Only the primary
-//! does either.
+//! Decides when to store the next backup manifest or delta, and deletes expired objects. Only the
+//! primary does either.
 //!
-//! Each process that uploads claims its own epoch, and an entry whose upload had an unknown outcome is
-//! retried unchanged. An object name therefore never refers to two different contents.
+//! Each process that uploads claims its own epoch, and an entry whose upload had an unknown outcome
+//! is retried unchanged. An object name therefore never refers to two different contents.
 
 use super::claims;
 use super::deps::{BackupDeps, BackupRole, BackupStatus, TrustedTime};
@@ -24,32 +24,33 @@ use std::sync::{Arc, OnceLock};
 
 /// The portion of the backup interval reserved for noticing a change and uploading it.
 const UPLOAD_MARGIN_NS: i64 = 3 * SECOND_NS;
-/// With a WAL tail, an upload starts as soon as this many bytes are pending, because a failover has to read
-/// them from the database.
+/// With a WAL tail, an upload starts as soon as this many bytes are pending, because a failover has
+/// to read them from the database.
 const TAIL_UPLOAD_THRESHOLD_BYTES: u64 = 64 << 20;
 /// The maximum size of a segment part.
 const MAX_PART_BYTES: u32 = 16 << 20;
 /// The same with a WAL tail, where half a bypass window has to keep all concurrent requests busy.
 const MAX_TAIL_PART_BYTES: u32 = 9 << 20;
-/// The primary looks for its own epoch marker once per this many backup intervals, to notice an emptied
-/// bucket.
+/// The primary looks for its own epoch marker once per this many backup intervals, to notice an
+/// emptied bucket.
 const INTERVALS_PER_MARKER_CHECK: i64 = 5;
 /// Restore points older than this are thinned out to one per hour.
 const THINNING_AGE_NS: i64 = DAY_NS;
-/// Thinning starts a pruning round only for this many restore points. Each round leaves one behind, which
-/// must not wake the disk of an idle server the next day.
+/// Thinning starts a pruning round only for this many restore points. Each round leaves one behind,
+/// which must not wake the disk of an idle server the next day.
 const MIN_THINNED: usize = 8;
-/// The maximum total size of the deltas after a manifest. Their bytes are uploaded again with the next one.
+/// The maximum total size of the deltas after a manifest. Their bytes are uploaded again with the
+/// next one.
 const MAX_DELTA_BYTES: usize = 1 << 20;
-/// Pairs of log growth in bytes and index age in nanoseconds. The index is uploaded once both thresholds of
-/// any pair are reached. This limits the work of a restore, which must replay the log written since the index
-/// was uploaded.
+/// Pairs of log growth in bytes and index age in nanoseconds. The index is uploaded once both
+/// thresholds of any pair are reached. This limits the work of a restore, which must replay the log
+/// written since the index was uploaded.
 const INDEX_UPLOAD_THRESHOLDS: [(u64, i64); 3] =
     [(2 << 30, 0), (32 << 20, HOUR_NS), (1, 7 * DAY_NS)];
 /// One pruning round deletes at most the size of the backup divided by this.
 const PRUNE_DIVISOR: u64 = 10;
-/// The maximum number of pending deletions processed between two ownership checks. Uploads wait in the
-/// meantime.
+/// The maximum number of pending deletions processed between two ownership checks. Uploads wait in
+/// the meantime.
 const PRUNE_BATCH_SIZE: usize = 32;
 
 /// State shared by the components of a backup.
@@ -99,8 +100,8 @@ pub(super) struct Uploader {
     last_marker_check: Timestamp,
     /// The entries that were last recorded with [`primaries::store_last`].
     recorded_entries: EntryRange,
-    /// The number of pending deletions, from the front of the list, that the current pruning round has yet to
-    /// delete.
+    /// The number of pending deletions, from the front of the list, that the current pruning round
+    /// has yet to delete.
     left_to_prune: usize,
     is_index_wanted: bool,
 }
@@ -132,7 +133,8 @@ impl BackupContext {
         self.progress.lock().status.role.clone()
     }
 
-    /// Records that the objects in `names` are missing or damaged, and requests a check of all objects.
+    /// Records that the objects in `names` are missing or damaged, and requests a check of all
+    /// objects.
     pub(super) fn report_loss(&self, names: &[String]) {
         let mut progress = self.progress.lock();
         for name in names {
@@ -143,7 +145,8 @@ impl BackupContext {
         }
     }
 
-    /// Records that the backup has changes that the local log lacks, and returns the error that says so.
+    /// Records that the backup has changes that the local log lacks, and returns the error that
+    /// says so.
     fn report_stale_directory(&self) -> Error {
         self.engine.is_behind_backup.store(true, Ordering::Relaxed);
         Error::conflict("the backup has changes that are missing from this data directory").with_hint(
@@ -169,8 +172,9 @@ impl BackupContext {
         self.bytes_since(uploaded_end)
     }
 
-    /// Returns true if the WAL tail is in use but unavailable. It may have been lost, so acknowledged writes
-    /// are then uploaded at once, and without any step that would wait for the tail.
+    /// Returns true if the WAL tail is in use but unavailable. It may have been lost, so
+    /// acknowledged writes are then uploaded at once, and without any step that would wait for the
+    /// tail.
     fn is_tail_down(&self) -> bool {
         self.engine.appender.committed_end().is_some()
             && self.tail.as_ref().is_some_and(|tail| !tail.is_available())
@@ -208,7 +212,8 @@ impl BackupContext {
         self.progress.lock().status.role = role;
     }
 
-    /// Returns the end mark of the local log at `position`, or `None` if the log is shorter than that.
+    /// Returns the end mark of the local log at `position`, or `None` if the log is shorter than
+    /// that.
     fn end_mark(&self, position: LogPosition) -> Result<Option<EndMark>> {
         let end_mark = end_marks::end_mark(&self.remote.disk, position)?;
         Ok(end_mark.filter(|_| position <= self.engine.appender.end()))
@@ -232,8 +237,8 @@ impl Uploader {
         }
     }
 
-    /// Continues from `newest` under the WAL tail's epoch, which must already be claimed. Uploads the whole
-    /// log, so that the WAL tail can start out empty regardless of what it contained.
+    /// Continues from `newest` under the WAL tail's epoch, which must already be claimed. Uploads
+    /// the whole log, so that the WAL tail can start out empty regardless of what it contained.
     pub(super) fn take_over(&mut self, newest: Option<BackupManifest>) -> Result<()> {
         let context = self.context.clone();
         let Some(tail) = &context.tail else {
@@ -266,8 +271,8 @@ impl Uploader {
         self.context.progress.lock().status.role = BackupRole::Detached;
     }
 
-    /// Checks the epoch markers and the current entries, which lead a restore to all other objects, and
-    /// replaces the lost ones. Returns the number of repairs.
+    /// Checks the epoch markers and the current entries, which lead a restore to all other objects,
+    /// and replaces the lost ones. Returns the number of repairs.
     pub(super) fn repair_entries(&mut self) -> Result<u64> {
         self.check_own_marker()?;
         self.check_not_fenced()?;
@@ -285,8 +290,8 @@ impl Uploader {
         Ok(lost_markers.len() as u64 + u64::from(is_lost))
     }
 
-    /// Stores a manifest that does without the `lost` objects where possible: files are uploaded again, and
-    /// compacted segments are dropped.
+    /// Stores a manifest that does without the `lost` objects where possible: files are uploaded
+    /// again, and compacted segments are dropped.
     pub(super) fn replace_objects(&mut self, lost: &[String]) -> Result<()> {
         // Claim an epoch first, because that resets the draft.
         self.needs_full_manifest |= self.draft.epoch == 0;
@@ -304,8 +309,8 @@ impl Uploader {
         self.upload_next(Urgency::Now).map(drop)
     }
 
-    /// Stores the next entry if one is due, and returns true if it did. The entry covers the log up to its
-    /// end, or only the next segment if many are outstanding.
+    /// Stores the next entry if one is due, and returns true if it did. The entry covers the log up
+    /// to its end, or only the next segment if many are outstanding.
     pub(super) fn upload_next(&mut self, urgency: Urgency) -> Result<bool> {
         match self.context.role() {
             BackupRole::Detached => return Ok(false),
@@ -355,7 +360,8 @@ impl Uploader {
         };
         let has_failed = progress.status.error.is_some();
         drop(progress);
-        // Upload right away at startup, because data left by an earlier process may be arbitrarily old.
+        // Upload right away at startup, because data left by an earlier process may be arbitrarily
+        // old.
         let is_first_attempt = context.role() == BackupRole::Unknown;
         if is_first_attempt {
             self.connect()?;
@@ -386,8 +392,8 @@ impl Uploader {
         let is_log_due = is_urgent && log_end > self.draft.manifest.end.position;
         let is_due =
             is_log_due || self.needs_full_manifest || !files.is_empty() || self.is_index_due(now);
-        // After a failure, probe with a cheap request first. A full attempt reads and encrypts data and may
-        // take a checkpoint.
+        // After a failure, probe with a cheap request first. A full attempt reads and encrypts data
+        // and may take a checkpoint.
         if has_failed || !is_due && has_elapsed(self.last_primary_check, interval_ns, now) {
             self.check_not_fenced()?;
         }
@@ -443,12 +449,14 @@ impl Uploader {
         self.adopt_newest(None, 0)
     }
 
-    /// Adopts the newest manifest in the object store. If the store has lost entries, continues from what
-    /// this directory knows, because the next full manifest makes those entries unnecessary.
+    /// Adopts the newest manifest in the object store. If the store has lost entries, continues
+    /// from what this directory knows, because the next full manifest makes those entries
+    /// unnecessary.
     fn adopt_newest(&mut self, cached: Option<BackupManifest>, epoch: u32) -> Result<()> {
         let context = self.context.clone();
         let newest = primaries::find_newest(&context.remote.objects, self.last_epoch, cached, 0)?;
-        // Until the store has been reached, an empty one is more likely the wrong store than an emptied one.
+        // Until the store has been reached, an empty one is more likely the wrong store than an
+        // emptied one.
         let was_confirmed = context.role() == BackupRole::Primary;
         let local = context.remote.local();
         let own = if was_confirmed {
@@ -483,16 +491,16 @@ impl Uploader {
 
     /// Claims the next epoch, which makes this process the only writer of the backup.
     fn claim(&mut self) -> Result<()> {
-        // Check that this directory may continue the backup before writing the epoch marker, and not only
-        // afterwards, so that a stale clone of a data directory cannot fence the original.
+        // Check that this directory may continue the backup before writing the epoch marker, and
+        // not only afterwards, so that a stale clone of a data directory cannot fence the original.
         self.connect()?;
         let next = self.claim_next_epoch()?;
         self.adopt_newest(Some(self.draft.manifest.clone()), next)
     }
 
-    /// Takes the backup back from the server that has replaced this one, if any. The next entry continues
-    /// from this directory's own manifest. The other server's objects are never deleted, because they may be
-    /// the only copy of its changes.
+    /// Takes the backup back from the server that has replaced this one, if any. The next entry
+    /// continues from this directory's own manifest. The other server's objects are never deleted,
+    /// because they may be the only copy of its changes.
     pub(super) fn reclaim(&mut self) -> Result<()> {
         let Some((last_epoch, own)) = claims::plan_reclaim(&self.context.remote)? else {
             return Ok(());
@@ -621,8 +629,9 @@ impl Uploader {
             return true;
         };
         let log_growth = self.context.bytes_since(index.complete_to);
-        // Also upload the index if a restore would have to replay a finished segment without a metadata
-        // object, such as a segment of small files, because it would have to download that whole segment.
+        // Also upload the index if a restore would have to replay a finished segment without a
+        // metadata object, such as a segment of small files, because it would have to download that
+        // whole segment.
         let mut replayed = self
             .draft
             .manifest
@@ -645,13 +654,13 @@ impl Uploader {
         let unsent = engine
             .segments
             .ranges(self.draft.uploaded_end()..self.uploadable_end())?;
-        // When far behind, store a manifest after each segment, so that the segment can be offloaded and is
-        // never uploaded twice.
+        // When far behind, store a manifest after each segment, so that the segment can be
+        // offloaded and is never uploaded twice.
         let limit = unsent.first().filter(|_| unsent.len() > 2);
         let limit = limit.map(|(number, range)| LogPosition::new(*number, range.end));
         let is_index_due = limit.is_none() && self.is_index_due(now);
-        // If the disk is full, skip the index but still upload the log, because that allows space to be
-        // freed.
+        // If the disk is full, skip the index but still upload the log, because that allows space
+        // to be freed.
         let snapshot = match is_index_due
             .then(|| IndexSnapshot::take(engine, self.compacted_segments()))
             .transpose()
@@ -663,8 +672,8 @@ impl Uploader {
         if position > engine.appender.durable_end() {
             engine.appender.wait_on_disk(position)?;
         }
-        // Rewrite a zeroed header before uploading it. Otherwise the backup would store the zeros, and scrubs
-        // would skip the segment as offloaded.
+        // Rewrite a zeroed header before uploading it. Otherwise the backup would store the zeros,
+        // and scrubs would skip the segment as offloaded.
         for (number, range) in engine
             .segments
             .ranges(self.draft.uploaded_end()..position)?
@@ -706,7 +715,8 @@ impl Uploader {
             .upload_log(&engine.segments, remote, position, max_part_bytes)?;
         self.draft.upload_files(remote, files)?;
         if let Some(snapshot) = snapshot {
-            // Trigger a rebuild if the index is damaged. Otherwise no manifest could ever be stored again.
+            // Trigger a rebuild if the index is damaged. Otherwise no manifest could ever be stored
+            // again.
             self.draft
                 .upload_index(remote, snapshot, now)
                 .inspect_err(|error| engine.report_index_error(error))?;
@@ -798,9 +808,9 @@ impl Uploader {
         self.upload_next(Urgency::WhenDue).map(|_| count)
     }
 
-    /// Deletes the expired pending deletions of the last stored manifest, without storing a new manifest
-    /// first. This makes room in a full bucket. The objects stay listed until the next round. Returns true if
-    /// anything had expired.
+    /// Deletes the expired pending deletions of the last stored manifest, without storing a new
+    /// manifest first. This makes room in a full bucket. The objects stay listed until the next
+    /// round. Returns true if anything had expired.
     pub(super) fn make_room(&mut self) -> Result<bool> {
         if self.context.role() != BackupRole::Primary {
             return Ok(false);
@@ -821,8 +831,8 @@ impl Uploader {
         Ok(!names.is_empty())
     }
 
-    /// Stores a manifest in this epoch that references none of the expired objects, and selects the pending
-    /// deletions for this round.
+    /// Stores a manifest in this epoch that references none of the expired objects, and selects the
+    /// pending deletions for this round.
     fn begin_pruning(&mut self, force: bool) -> Result<()> {
         let now = (self.context.backup.now)();
         let trusted_now = self.context.trusted_time().earliest;
@@ -897,8 +907,8 @@ impl Uploader {
         let objects = &self.context.remote.objects;
         let deleted =
             ownership_check.and_then(|()| in_parallel(&names, |name| objects.delete(name)));
-        // This error is not shown in the status, because a bucket that forbids deletion is still a valid
-        // backup. The next round retries.
+        // This error is not shown in the status, because a bucket that forbids deletion is still a
+        // valid backup. The next round retries.
         deleted.inspect_err(|_| self.left_to_prune = 0)?;
         self.draft.manifest.pending_deletions.drain(..count);
         self.left_to_prune -= count;
@@ -906,8 +916,8 @@ impl Uploader {
         Ok(names.len() as u64)
     }
 
-    /// Checks that this epoch's marker still exists. If it is lost, writes it again and requests a check of
-    /// all objects, because the whole bucket may have been emptied.
+    /// Checks that this epoch's marker still exists. If it is lost, writes it again and requests a
+    /// check of all objects, because the whole bucket may have been emptied.
     fn check_own_marker(&mut self) -> Result<()> {
         let BackupContext {
             engine,

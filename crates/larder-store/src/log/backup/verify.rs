@@ -1,5 +1,5 @@
-//! Finds the objects that a backup has lost, uploads them again from the disk, and quarantines the chunks
-//! that neither has. Also brings the whole log back to local disk.
+//! Finds the objects that a backup has lost, uploads them again from the disk, and quarantines the
+//! chunks that neither has. Also brings the whole log back to local disk.
 
 use super::deps::BackupRole;
 use super::draft::encode_segment_meta;
@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-/// The object that records the last check. It is not a local file, because an idle server must not touch its
-/// disk.
+/// The object that records the last check. It is not a local file, because an idle server must not
+/// touch its disk.
 const LAST_CHECK: &str = "checked";
 
 /// The result of [`super::LogBackup::verify`].
@@ -34,7 +34,8 @@ pub struct VerifyReport {
     pub repaired: u64,
 }
 
-/// A check of all objects. It advances one segment at a time, so that uploads can continue in between.
+/// A check of all objects. It advances one segment at a time, so that uploads can continue in
+/// between.
 pub(super) struct Check {
     depth: CheckDepth,
     /// The objects that were already known to be lost. They are read in full.
@@ -93,7 +94,8 @@ impl Check {
         })
     }
 
-    /// Checks and repairs the next segment. Returns its size in bytes, or `None` if no segments are left.
+    /// Checks and repairs the next segment. Returns its size in bytes, or `None` if no segments are
+    /// left.
     pub(super) fn step(
         &mut self,
         context: &BackupContext,
@@ -164,8 +166,8 @@ impl Check {
                 .count() as u64;
         }
         if is_primary {
-            // A damaged backup is checked again after a restart, which brings the damage back into the
-            // status.
+            // A damaged backup is checked again after a restart, which brings the damage back into
+            // the status.
             let time = report.damaged.is_empty().then(|| (context.backup.now)());
             remote
                 .objects
@@ -221,8 +223,8 @@ pub(super) fn last_check(context: &BackupContext) -> Result<Option<Timestamp>> {
         .and_then(|(_, time)| time))
 }
 
-/// If chunk `id` is unreadable because the backup has lost an object, quarantines all chunks that were lost
-/// with that object.
+/// If chunk `id` is unreadable because the backup has lost an object, quarantines all chunks that
+/// were lost with that object.
 pub(super) fn quarantine_lost_with(context: &BackupContext, id: &ChunkId) -> Result<()> {
     let BackupContext { engine, remote, .. } = context;
     let Some(location) = engine.location(id)? else {
@@ -257,8 +259,8 @@ pub(super) fn quarantine_lost_with(context: &BackupContext, id: &ChunkId) -> Res
     quarantine(context, &lost)
 }
 
-/// Quarantines the chunks that existed only in the `lost` parts. Otherwise they would still count as stored,
-/// and neither an upload nor a device could bring them back.
+/// Quarantines the chunks that existed only in the `lost` parts. Otherwise they would still count
+/// as stored, and neither an upload nor a device could bring them back.
 fn quarantine(context: &BackupContext, lost: &[LostPart]) -> Result<()> {
     let BackupContext { engine, remote, .. } = context;
     if lost.is_empty() {
@@ -311,8 +313,8 @@ fn quarantine(context: &BackupContext, lost: &[LostPart]) -> Result<()> {
     })
 }
 
-/// Uploads a segment's `lost` objects again, if the disk has everything in them that the drive still needs.
-/// Returns the names of the repaired objects.
+/// Uploads a segment's `lost` objects again, if the disk has everything in them that the drive
+/// still needs. Returns the names of the repaired objects.
 fn repair(
     context: &BackupContext,
     number: u32,
@@ -330,8 +332,8 @@ fn repair(
         let Some(loss) = lost.get(&part.0) else {
             continue;
         };
-        // The intact frames of a damaged object may be the only copy of offloaded chunks, including chunks
-        // that only older restore points need.
+        // The intact frames of a damaged object may be the only copy of offloaded chunks, including
+        // chunks that only older restore points need.
         if *loss == Loss::Damaged && segment.is_finished && remote.local().has_holes {
             if !remote.has_space(part.1.len() as u64) {
                 continue;
@@ -357,8 +359,8 @@ fn repair(
     Ok(repaired)
 }
 
-/// Fetches every segment part that is not intact on disk, and makes it durable. Returns the lost parts that
-/// the drive still needs, whose chunks are quarantined.
+/// Fetches every segment part that is not intact on disk, and makes it durable. Returns the lost
+/// parts that the drive still needs, whose chunks are quarantined.
 pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Result<Vec<String>> {
     let BackupContext { engine, remote, .. } = context;
     let local = remote.local();
@@ -390,8 +392,8 @@ pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Resu
     Ok(lost.into_iter().map(|part| part.name).collect())
 }
 
-/// Returns true if the records of segment `number` that overlap `range` are intact on disk, apart from the
-/// payloads of chunks that have been deleted or stored again.
+/// Returns true if the records of segment `number` that overlap `range` are intact on disk, apart
+/// from the payloads of chunks that have been deleted or stored again.
 fn is_intact(context: &BackupContext, number: u32, range: &Range<u32>) -> Result<bool> {
     let engine = &context.engine;
     let is_needed = |header: &Header| {

@@ -1,5 +1,5 @@
-//! The interfaces that a backup needs from its storage backends. They are implemented in `larder-backends`,
-//! because this crate does not use the network.
+//! The interfaces that a backup needs from its storage backends. They are implemented in
+//! `larder-backends`, because this crate does not use the network.
 
 use bytes::Bytes;
 use larder_core::Result;
@@ -7,18 +7,18 @@ use std::ops::Range;
 
 /// An object store, such as a prefix in an S3 bucket. Calls block and may run concurrently.
 ///
-/// A stored object must be durable and visible to all later reads. Nothing more is required: Larder uses
-/// neither listings nor conditional requests.
+/// A stored object must be durable and visible to all later reads. Nothing more is required: Larder
+/// uses neither listings nor conditional requests.
 ///
 /// # Errors
-/// Any call can fail with `Unavailable`, or with `Denied` if the store rejects the credentials. A failed
-/// write or deletion may still have taken effect.
+/// Any call can fail with `Unavailable`, or with `Denied` if the store rejects the credentials. A
+/// failed write or deletion may still have taken effect.
 pub trait ObjectStore: Send + Sync {
     /// Stores an object, replacing any object with the same name.
     fn put(&self, name: &str, body: Bytes) -> Result<()>;
 
-    /// Reads an object, or a non-empty `range` of it. Returns `None` only if the store confirms that the
-    /// object does not exist.
+    /// Reads an object, or a non-empty `range` of it. Returns `None` only if the store confirms
+    /// that the object does not exist.
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Bytes>>;
 
     /// Deletes an object if it exists.
@@ -32,27 +32,29 @@ pub struct TailRow {
     pub start: u64,
     /// The position after this row, greater than `start`.
     pub end: u64,
-    /// The log bytes that end at `end`, encrypted with the backup key. At most 4 MiB plus encryption
-    /// overhead. They begin after `start` if the bytes in between were already in the backup.
+    /// The log bytes that end at `end`, encrypted with the backup key. At most 4 MiB plus
+    /// encryption overhead. They begin after `start` if the bytes in between were already in the
+    /// backup.
     pub body: Vec<u8>,
 }
 
 /// A row that is being stored. Calling it waits until the row is durable.
 pub type PendingRow<'a> = Box<dyn FnOnce() -> Result<()> + 'a>;
 
-/// Stores the WAL tail, the end of the log that is not in the backup yet, on behalf of a drive's primary.
-/// Each `TailStore` instance belongs to one epoch. After the next failover, the instance is fenced and can no
-/// longer change anything.
+/// Stores the WAL tail, the end of the log that is not in the backup yet, on behalf of a drive's
+/// primary. Each `TailStore` instance belongs to one epoch. After the next failover, the instance
+/// is fenced and can no longer change anything.
 ///
 /// # Errors
-/// Any call can fail with `Unavailable` if another server has become primary or the backend was unreachable
-/// for too long. After a failed [`TailStore::append`], the log store rejects all writes until it is reopened.
+/// Any call can fail with `Unavailable` if another server has become primary or the backend was
+/// unreachable for too long. After a failed [`TailStore::append`], the log store rejects all writes
+/// until it is reopened.
 pub trait TailStore: Send + Sync {
     /// Returns the epoch. Epochs are unique and increase with each failover.
     fn epoch(&self) -> u32;
 
-    /// Returns the position at which the rows ended when this epoch began, or 0 if no primary has called
-    /// [`TailStore::reset`] yet.
+    /// Returns the position at which the rows ended when this epoch began, or 0 if no primary has
+    /// called [`TailStore::reset`] yet.
     fn initial_end(&self) -> u64;
 
     /// Returns false while other calls are expected to block or fail. Does not block.
@@ -68,7 +70,8 @@ pub trait TailStore: Send + Sync {
     /// Deletes all rows, once the backup contains everything. The next row starts at `position`.
     fn reset(&self, position: u64) -> Result<()>;
 
-    /// Starts storing the next row and returns immediately. Only one row may be in flight at a time.
+    /// Starts storing the next row and returns immediately. Only one row may be in flight at a
+    /// time.
     fn append(&self, row: TailRow) -> PendingRow<'_>;
 
     /// Deletes the rows that end at or before `position`. May run concurrently with an append.

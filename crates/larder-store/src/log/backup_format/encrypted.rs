@@ -1,8 +1,9 @@
 //! Encrypts objects in frames, so that a byte range can be read and authenticated on its own.
 //!
-//! An object is a sequence of frames, each encrypted with [`PartCipher`] and holding 64 KiB of plaintext
-//! (less for the last frame). Each frame is bound to the object's name, its plaintext length and the frame
-//! number, so the object store cannot modify, truncate or swap objects undetected.
+//! An object is a sequence of frames, each encrypted with [`PartCipher`] and holding 64 KiB of
+//! plaintext (less for the last frame). Each frame is bound to the object's name, its plaintext
+//! length and the frame number, so the object store cannot modify, truncate or swap objects
+//! undetected.
 
 use super::backends::ObjectStore;
 use larder_core::{Error, ErrorKind, PartCipher, Result};
@@ -105,7 +106,8 @@ impl EncryptedObjects {
     /// Reads and decrypts an object. Returns `None` if it does not exist.
     ///
     /// # Errors
-    /// `Corrupt` if the object is damaged or was encrypted with another key; any error from [`ObjectStore`].
+    /// `Corrupt` if the object is damaged or was encrypted with another key; any error from
+    /// [`ObjectStore`].
     pub(crate) fn find(&self, name: &str) -> Result<Option<Vec<u8>>> {
         self.get_with_retry(name, None, |ciphertext| self.decrypt(name, ciphertext))
     }
@@ -118,8 +120,8 @@ impl EncryptedObjects {
         self.find(name)?.ok_or_else(|| missing_error(name))
     }
 
-    /// Like [`EncryptedObjects::get`], but reads only the given non-empty range of an object with `len`
-    /// plaintext bytes.
+    /// Like [`EncryptedObjects::get`], but reads only the given non-empty range of an object with
+    /// `len` plaintext bytes.
     pub(crate) fn get_range(&self, name: &str, len: usize, part: Range<usize>) -> Result<Vec<u8>> {
         self.find_range(name, len, part)?
             .ok_or_else(|| missing_error(name))
@@ -144,8 +146,8 @@ impl EncryptedObjects {
         }
     }
 
-    /// Calls `visit` with the offset and content of whatever is left of an object with `len` plaintext bytes.
-    /// Returns `None` if that was the whole object.
+    /// Calls `visit` with the offset and content of whatever is left of an object with `len`
+    /// plaintext bytes. Returns `None` if that was the whole object.
     pub(crate) fn salvage(
         &self,
         name: &str,
@@ -189,7 +191,8 @@ impl EncryptedObjects {
         let frames = plaintext.len().div_ceil(FRAME_BYTES).max(1);
         let mut ciphertext =
             Vec::with_capacity(plaintext.len() + frames * PartCipher::OVERHEAD_BYTES);
-        // Each frame's salt is this random value with its first four bytes replaced by the frame number.
+        // Each frame's salt is this random value with its first four bytes replaced by the frame
+        // number.
         let mut salt = self.random_bytes();
         for frame in 0..frames {
             let start = ciphertext.len();
@@ -235,8 +238,8 @@ impl EncryptedObjects {
         Ok(plaintext)
     }
 
-    /// Reads and decrypts an object. Retries once if the response is corrupt, because it may have been
-    /// damaged in transit.
+    /// Reads and decrypts an object. Retries once if the response is corrupt, because it may have
+    /// been damaged in transit.
     fn get_with_retry(
         &self,
         name: &str,

@@ -1,5 +1,5 @@
-//! The file `copy-state`, in which a data directory records what it knows about its backup, so that startup
-//! needs no network.
+//! The file `copy-state`, in which a data directory records what it knows about its backup, so that
+//! startup needs no network.
 //!
 //! The file uses the encoding of [`super::manifest`], followed by a little-endian CRC32C.
 
@@ -16,18 +16,18 @@ pub(crate) const FILE_NAME: &str = "copy-state";
 pub(crate) struct LocalState {
     /// Identifies this data directory in epoch markers.
     pub token: [u8; 16],
-    /// A durable backup manifest. The local log has either the bytes of its segment parts or holes in their
-    /// place.
+    /// A durable backup manifest. The local log has either the bytes of its segment parts or holes
+    /// in their place.
     pub manifest: BackupManifest,
     /// True if some bytes may exist only in the backup.
     pub has_holes: bool,
-    /// True while a restore or a standby is filling the directory, which cannot be opened until that
-    /// finishes.
+    /// True while a restore or a standby is filling the directory, which cannot be opened until
+    /// that finishes.
     pub is_partial: bool,
     /// True if this directory only reads from the backup and never changes it.
     pub is_detached: bool,
-    /// True if every acknowledged write is in the backup or the WAL tail, so the directory can safely be
-    /// overwritten.
+    /// True if every acknowledged write is in the backup or the WAL tail, so the directory can
+    /// safely be overwritten.
     pub has_tail: bool,
 }
 
@@ -62,7 +62,8 @@ impl LocalState {
     }
 }
 
-/// Returns the error for an unusable state file. `problem` is a word such as "damaged" or "missing".
+/// Returns the error for an unusable state file. `problem` is a word such as "damaged" or
+/// "missing".
 pub(crate) fn unusable_error(problem: &str) -> Error {
     Error::corrupt(format!(
         "{FILE_NAME} is {problem}, so offloaded files cannot be found"

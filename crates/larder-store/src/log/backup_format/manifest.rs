@@ -62,8 +62,8 @@ pub(crate) struct EntryRange {
     pub first_time: Timestamp,
 }
 
-/// A position between two records, with a hash of the bytes just before it. It is used to verify that a local
-/// log is the one that was backed up.
+/// A position between two records, with a hash of the bytes just before it. It is used to verify
+/// that a local log is the one that was backed up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EndMark {
     pub position: LogPosition,
@@ -75,7 +75,8 @@ pub(crate) struct EndMark {
 pub(crate) struct BackedUpSegment {
     /// The segment's parts, contiguous and in order.
     pub parts: Vec<SegmentPart>,
-    /// The epoch and length of the segment metadata object. If `None`, the metadata is read from the parts.
+    /// The epoch and length of the segment metadata object. If `None`, the metadata is read from
+    /// the parts.
     pub meta: Option<(u32, u64)>,
     /// True once a later segment is in the backup too, after which this segment may be offloaded.
     pub is_finished: bool,
@@ -111,8 +112,8 @@ pub(crate) struct BackedUpFile {
     pub bytes: u64,
 }
 
-/// A pending deletion: objects that the current manifest no longer references, and that can be deleted after
-/// the retention period.
+/// A pending deletion: objects that the current manifest no longer references, and that can be
+/// deleted after the retention period.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct PendingDeletion {
     pub time: Timestamp,
@@ -143,7 +144,8 @@ impl BackupManifest {
         finished.map_or(0, |(number, _)| number + 1)
     }
 
-    /// Returns the name and length of each object that this manifest references, excluding its own entries.
+    /// Returns the name and length of each object that this manifest references, excluding its own
+    /// entries.
     pub(crate) fn objects(&self) -> impl Iterator<Item = (String, u64)> {
         let log = self
             .segments
@@ -189,10 +191,10 @@ impl BackupManifest {
             })
     }
 
-    /// Turns this manifest into the next [`BackupEntry::Manifest`] of the epoch `epoch`. Its previous entries
-    /// are queued for deletion, followed by the objects in `obsolete` (names and lengths). This order ensures
-    /// that a manifest is deleted before the objects it references. Their retention period starts at
-    /// `retained_from`.
+    /// Turns this manifest into the next [`BackupEntry::Manifest`] of the epoch `epoch`. Its
+    /// previous entries are queued for deletion, followed by the objects in `obsolete` (names and
+    /// lengths). This order ensures that a manifest is deleted before the objects it references.
+    /// Their retention period starts at `retained_from`.
     pub(crate) fn advance(
         &mut self,
         epoch: u32,
@@ -272,8 +274,8 @@ impl BackedUpSegment {
 }
 
 impl PendingDeletion {
-    /// Returns true for entries that were superseded within the clock hour in which they began. Without them,
-    /// the drive can still be restored to every full hour.
+    /// Returns true for entries that were superseded within the clock hour in which they began.
+    /// Without them, the drive can still be restored to every full hour.
     pub(crate) fn is_interim(&self) -> bool {
         matches!(self.objects, PendingObjects::EntryRange(entries)
             if entries.first_time.0 / HOUR_NS == self.time.0 / HOUR_NS)

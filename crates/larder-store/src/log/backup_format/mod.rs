@@ -1,8 +1,8 @@
-//! The objects that make up a backup of the log: their formats, their ownership, and how log bytes are read
-//! back from them. [`super::backup`] decides what is uploaded, offloaded and deleted.
+//! The objects that make up a backup of the log: their formats, their ownership, and how log bytes
+//! are read back from them. [`super::backup`] decides what is uploaded, offloaded and deleted.
 //!
-//! The byte at a given log position never changes, so writing bytes from the backup into a segment is always
-//! safe, regardless of timing or what is already there.
+//! The byte at a given log position never changes, so writing bytes from the backup into a segment
+//! is always safe, regardless of timing or what is already there.
 
 mod backends;
 mod encrypted;
@@ -30,21 +30,24 @@ use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 use upload_signal::UploadSignal;
 
-/// The maximum number of concurrent requests per task. Each may hold two copies of a segment part in memory.
+/// The maximum number of concurrent requests per task. Each may hold two copies of a segment part
+/// in memory.
 const MAX_CONCURRENT_REQUESTS: usize = 4;
 /// How often a task checks for cancellation and propagates it to its requests.
 const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Fetched bytes are written back to disk only if this much space (or an eighth of a small disk) remains
-/// free. This is at least as much as [`super::reserve`] keeps free.
+/// Fetched bytes are written back to disk only if this much space (or an eighth of a small disk)
+/// remains free. This is at least as much as [`super::reserve`] keeps free.
 const MIN_FREE_BYTES: u64 = 256 << 20;
-/// Reads of up to this many bytes cost a round trip rather than bandwidth, and may fetch their whole region.
+/// Reads of up to this many bytes cost a round trip rather than bandwidth, and may fetch their
+/// whole region.
 const SMALL_READ_BYTES: u32 = 128 << 10;
 /// The size and alignment of a region of a segment.
 const REGION_BYTES: u32 = 2 << 20;
 /// The number of regions that [`RemoteLog::missed_regions`] remembers.
 const MAX_MISSED_REGIONS: usize = 64;
 
-/// Returns how many bytes a read of an offloaded chunk of `len_bytes` can fetch from the backup, on average.
+/// Returns how many bytes a read of an offloaded chunk of `len_bytes` can fetch from the backup, on
+/// average.
 pub fn fetch_cost_bytes(len_bytes: u64) -> u64 {
     // Every second small read can fetch a whole region.
     if len_bytes <= SMALL_READ_BYTES.into() {
@@ -69,8 +72,8 @@ pub(crate) struct RemoteLog {
     meta_fetch_lock: Mutex<()>,
     /// The starts of the regions in which a small read has recently found a hole, oldest first.
     missed_regions: Mutex<VecDeque<(LogPosition, RegionFetch)>>,
-    /// Segments before this one may be deleted. Stays 0 until the backup manifest has been confirmed with the
-    /// object store.
+    /// Segments before this one may be deleted. Stays 0 until the backup manifest has been
+    /// confirmed with the object store.
     pub removable_before: AtomicU32,
     pub usage: Mutex<SegmentUsage>,
     /// The number of records fetched because they were offloaded.
@@ -79,8 +82,8 @@ pub(crate) struct RemoteLog {
     pub repaired_records: AtomicU64,
 }
 
-/// Per-segment bookkeeping for offloading. It is not persisted, because the holes on disk show what is
-/// offloaded.
+/// Per-segment bookkeeping for offloading. It is not persisted, because the holes on disk show what
+/// is offloaded.
 #[derive(Default)]
 pub(crate) struct SegmentUsage {
     clock: u64,
@@ -121,7 +124,8 @@ impl RemoteLog {
         Ok(())
     }
 
-    /// Records that some bytes may exist only in the backup. Must be called before the first hole is made.
+    /// Records that some bytes may exist only in the backup. Must be called before the first hole
+    /// is made.
     pub(crate) fn allow_holes(&self) -> Result<()> {
         if self.local().has_holes {
             Ok(())
@@ -148,8 +152,8 @@ impl RemoteLog {
         usage.last_used.insert(number, now);
     }
 
-    /// Reads `len` log bytes at `start` from the backup. Returns `None` if the segment parts do not cover the
-    /// whole range.
+    /// Reads `len` log bytes at `start` from the backup. Returns `None` if the segment parts do not
+    /// cover the whole range.
     ///
     /// # Errors
     /// `Corrupt` if an object is missing or damaged; any error from [`ObjectStore`].
@@ -180,12 +184,13 @@ impl RemoteLog {
         Ok(Some(bytes))
     }
 
-    /// Handles a read of `len` offloaded bytes at `start`. The second small read in a region fetches all of
-    /// it and passes it to `write_back`, because files that were written together tend to be read together.
-    /// Returns false if the caller has to fetch its bytes itself.
+    /// Handles a read of `len` offloaded bytes at `start`. The second small read in a region
+    /// fetches all of it and passes it to `write_back`, because files that were written together
+    /// tend to be read together. Returns false if the caller has to fetch its bytes itself.
     ///
     /// # Errors
-    /// `Unavailable` if the object store is. Other errors may not concern these bytes, and are ignored.
+    /// `Unavailable` if the object store is. Other errors may not concern these bytes, and are
+    /// ignored.
     pub(crate) fn fetch_region(
         &self,
         start: LogPosition,
@@ -242,8 +247,8 @@ impl RemoteLog {
         Ok(free.saturating_sub(MIN_FREE_BYTES.min(size / 8)))
     }
 
-    /// Writes bytes from the backup to their offset in `file`. No sync is needed, because they can be fetched
-    /// again after a power loss.
+    /// Writes bytes from the backup to their offset in `file`. No sync is needed, because they can
+    /// be fetched again after a power loss.
     pub(crate) fn write_back(&self, file: &DiskFile, at: LogPosition, bytes: &[u8]) -> Result<()> {
         self.touch(at.segment());
         let written = file.write_at(&mut [IoSlice::new(bytes)], at.offset().into());
@@ -251,8 +256,8 @@ impl RemoteLog {
         written
     }
 
-    /// Returns true if `file` is a finished segment whose metadata is not on disk, which shows as a zeroed
-    /// header.
+    /// Returns true if `file` is a finished segment whose metadata is not on disk, which shows as a
+    /// zeroed header.
     pub(crate) fn is_meta_missing(&self, number: u32, file: &DiskFile) -> bool {
         self.finished_len(number).is_some()
             && file
@@ -275,8 +280,8 @@ impl RemoteLog {
         }
     }
 
-    /// Like [`RemoteLog::fetch_meta`], for a segment that has lost a part, so that only its metadata object
-    /// can help. Returns true if the metadata is on disk.
+    /// Like [`RemoteLog::fetch_meta`], for a segment that has lost a part, so that only its
+    /// metadata object can help. Returns true if the metadata is on disk.
     pub(crate) fn salvage_meta(&self, number: u32, file: &DiskFile) -> Result<bool> {
         if self
             .local()
@@ -292,8 +297,9 @@ impl RemoteLog {
         Ok(!self.is_meta_missing(number, file))
     }
 
-    /// Writes whatever is left of a part of segment `number` into `file`, and returns `None` if the part is
-    /// intact. Skips the segment header, because its presence signals that all metadata is on disk.
+    /// Writes whatever is left of a part of segment `number` into `file`, and returns `None` if the
+    /// part is intact. Skips the segment header, because its presence signals that all metadata is
+    /// on disk.
     pub(crate) fn salvage_part(
         &self,
         number: u32,
@@ -311,15 +317,15 @@ impl RemoteLog {
         })
     }
 
-    /// Writes the metadata of segment `number` into `file`. Returns false if the segment is not in the
-    /// backup.
+    /// Writes the metadata of segment `number` into `file`. Returns false if the segment is not in
+    /// the backup.
     pub(crate) fn write_meta(&self, number: u32, file: &DiskFile) -> Result<bool> {
         let local = self.local();
         let Some(segment) = local.manifest.segments.get(&number) else {
             return Ok(false);
         };
-        // Write the segment header last, because its presence signals that the rest of the metadata is on
-        // disk.
+        // Write the segment header last, because its presence signals that the rest of the metadata
+        // is on disk.
         let header = Mutex::new(Vec::new());
         let write = |offset: u32, bytes: &[u8]| {
             let skip = if offset == 0 {
@@ -370,7 +376,8 @@ impl RemoteLog {
     }
 }
 
-/// Completes a segment whose parts have all been salvaged: syncs it, and gives it a header if it has none.
+/// Completes a segment whose parts have all been salvaged: syncs it, and gives it a header if it
+/// has none.
 pub(crate) fn finish_salvage(format: Format, number: u32, file: &DiskFile) -> Result<()> {
     file.sync()?;
     ensure_segment_header(format, number, file)
@@ -385,9 +392,9 @@ pub(crate) fn ensure_segment_header(format: Format, number: u32, file: &DiskFile
     Ok(())
 }
 
-/// Converts an error for a client that is reading offloaded bytes. Clients must not learn where the backup
-/// is, or mistake a rejection of the server's credentials for a rejection of their own. The cause appears in
-/// the server log.
+/// Converts an error for a client that is reading offloaded bytes. Clients must not learn where the
+/// backup is, or mistake a rejection of the server's credentials for a rejection of their own. The
+/// cause appears in the server log.
 fn to_client_error(error: Error) -> Error {
     match error.kind() {
         ErrorKind::Unavailable | ErrorKind::Denied => {
@@ -398,8 +405,8 @@ fn to_client_error(error: Error) -> Error {
     }
 }
 
-/// Calls `request` for each item concurrently and returns the results in order. Starts no new requests after
-/// an error or after this thread's work is canceled.
+/// Calls `request` for each item concurrently and returns the results in order. Starts no new
+/// requests after an error or after this thread's work is canceled.
 pub(crate) fn in_parallel<T: Sync, R: Send>(
     items: &[T],
     request: impl Fn(&T) -> Result<R> + Sync,

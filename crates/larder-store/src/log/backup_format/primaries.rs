@@ -1,9 +1,10 @@
-//! Finds a backup's current primary and its backup manifests by probing sequentially numbered object names.
+//! Finds a backup's current primary and its backup manifests by probing sequentially numbered
+//! object names.
 //!
-//! A new primary writes its epoch marker before it reads the newest manifest. An existing primary stores a
-//! manifest, then checks that it has no successor, and only then deletes the objects which that manifest no
-//! longer needs. The new primary therefore never needs a deleted object, however long either of them pauses.
-//! Source: Neon, RFC 025.
+//! A new primary writes its epoch marker before it reads the newest manifest. An existing primary
+//! stores a manifest, then checks that it has no successor, and only then deletes the objects which
+//! that manifest no longer needs. The new primary therefore never needs a deleted object, however
+//! long either of them pauses. Source: Neon, RFC 025.
 //!
 //! The absence of one object never ends a search, because the store may have lost that object.
 
@@ -19,7 +20,8 @@ pub(crate) const MAX_DELTAS: u32 = 64;
 /// The maximum number of epochs that one claim tries. Each interrupted claim uses up one epoch.
 const MAX_CLAIM_ATTEMPTS: u32 = 1000;
 
-/// A search gives up after this many damaged objects, because a broken store may return garbage for any name.
+/// A search gives up after this many damaged objects, because a broken store may return garbage for
+/// any name.
 const MAX_DAMAGED: usize = 16;
 
 /// The content of an epoch marker. Markers are never deleted, and epochs count up from 1.
@@ -70,8 +72,8 @@ pub(crate) fn primary(objects: &EncryptedObjects, epoch: u32) -> Result<Option<E
         .transpose()
 }
 
-/// Returns the latest epoch, if any, and its primary, unless the marker is lost. The search starts at
-/// `known_epoch`.
+/// Returns the latest epoch, if any, and its primary, unless the marker is lost. The search starts
+/// at `known_epoch`.
 ///
 /// # Errors
 /// `Denied` if the key is wrong.
@@ -138,8 +140,9 @@ pub(crate) fn lost_markers(objects: &EncryptedObjects, last: u32) -> Result<Vec<
     Ok(lost.into_iter().flatten().collect())
 }
 
-/// Returns an epoch after `last` that no other caller can get, however long any of them pauses. This works
-/// without conditional requests. Source: the splitter in Lamport, A Fast Mutual Exclusion Algorithm (1987).
+/// Returns an epoch after `last` that no other caller can get, however long any of them pauses.
+/// This works without conditional requests. Source: the splitter in Lamport, A Fast Mutual
+/// Exclusion Algorithm (1987).
 ///
 /// # Errors
 /// `Conflict` if every attempt is contended.
@@ -161,8 +164,8 @@ pub(crate) fn unique_epoch(objects: &EncryptedObjects, last: u32) -> Result<u32>
     ))
 }
 
-/// Writes a marker for every epoch after `last` up to `epoch`, because each former primary checks only
-/// the marker directly after its own.
+/// Writes a marker for every epoch after `last` up to `epoch`, because each former primary checks
+/// only the marker directly after its own.
 pub(crate) fn claim(
     objects: &EncryptedObjects,
     last: u32,
@@ -190,9 +193,9 @@ pub(crate) fn newest_manifest(
     }
 }
 
-/// Finds the newest backup manifest, searching backwards from `last_epoch` for an epoch that has one. If
-/// `cached` is still current, only the entries after it are read. A missing entry counts as the end only if
-/// the next `lookahead` entries are missing too.
+/// Finds the newest backup manifest, searching backwards from `last_epoch` for an epoch that has
+/// one. If `cached` is still current, only the entries after it are read. A missing entry counts as
+/// the end only if the next `lookahead` entries are missing too.
 pub(crate) fn find_newest(
     objects: &EncryptedObjects,
     last_epoch: u32,
@@ -244,7 +247,8 @@ pub(crate) fn find_newest(
                     if stored.is_none() {
                         break;
                     }
-                    // Read the entry again, because a running primary may have stored it in the meantime.
+                    // Read the entry again, because a running primary may have stored it in the
+                    // meantime.
                     continue;
                 }
                 (Err(_), _) if stored < Some(number) && gap.len() >= MAX_DAMAGED => break,
@@ -261,7 +265,8 @@ pub(crate) fn find_newest(
     Ok(newest)
 }
 
-/// Returns `first` if that entry is a readable manifest, and otherwise the previous manifest if possible.
+/// Returns `first` if that entry is a readable manifest, and otherwise the previous manifest if
+/// possible.
 fn readable_manifest_before(objects: &EncryptedObjects, epoch: u32, first: u32) -> Result<u32> {
     for number in (first.saturating_sub(MAX_DELTAS + 1)..=first)
         .rev()
@@ -332,7 +337,8 @@ pub(crate) fn store_entry(
     Ok(())
 }
 
-/// Records how far the entries of `current` go. Otherwise nothing would reveal the loss of the last entry.
+/// Records how far the entries of `current` go. Otherwise nothing would reveal the loss of the last
+/// entry.
 pub(crate) fn store_last(objects: &EncryptedObjects, current: &BackupManifest) -> Result<()> {
     objects.put(
         &last_name(current.entries.epoch),
@@ -351,7 +357,8 @@ pub(crate) fn lost_error(names: &[String]) -> Error {
     })
 }
 
-/// Returns the number of a recent manifest of `epoch`, and a copy of it. Older backups have no copy.
+/// Returns the number of a recent manifest of `epoch`, and a copy of it. Older backups have no
+/// copy.
 fn hint(objects: &EncryptedObjects, epoch: u32) -> Result<Lookup<(u32, Option<BackupManifest>)>> {
     let name = hint_name(epoch);
     let bytes = match look_up_bytes(objects, &name)? {

@@ -21,8 +21,8 @@ pub(crate) struct DiskFile {
 }
 
 impl DiskFile {
-    /// Writes `parts` consecutively, starting at `offset`. After an error, any portion of the data may have
-    /// been written.
+    /// Writes `parts` consecutively, starting at `offset`. After an error, any portion of the data
+    /// may have been written.
     ///
     /// # Errors
     /// `NoSpace` and other errors from pwritev(2).
@@ -34,7 +34,8 @@ impl DiskFile {
             let bytes = parts.iter().flat_map(|part| part.iter().copied()).collect();
             trace.record(|| IoEvent::Write(self.name.clone(), offset, bytes));
         }
-        // Skip leading empty parts. Otherwise pwritev(2) could return 0, which counts as an error below.
+        // Skip leading empty parts. Otherwise pwritev(2) could return 0, which counts as an error
+        // below.
         IoSlice::advance_slices(&mut parts, 0);
         while !parts.is_empty() {
             match rustix::io::pwritev(&self.file, parts, offset) {
@@ -77,7 +78,8 @@ impl DiskFile {
         Ok(bytes)
     }
 
-    /// Returns `len` bytes at `offset` if they are all in the page cache. Source: preadv2(2), RWF_NOWAIT.
+    /// Returns `len` bytes at `offset` if they are all in the page cache. Source: preadv2(2),
+    /// RWF_NOWAIT.
     pub(crate) fn read_cached(&self, offset: u64, len: usize) -> Option<Vec<u8>> {
         let mut bytes: Vec<u8> = Vec::with_capacity(len);
         let part = libc::iovec {
@@ -86,8 +88,8 @@ impl DiskFile {
         };
         let fd = self.file.as_raw_fd();
         let offset = i64::try_from(offset).ok()?;
-        // SAFETY: the descriptor is open, and the single iovec points to `len` bytes of capacity owned by
-        // `bytes`.
+        // SAFETY: the descriptor is open, and the single iovec points to `len` bytes of capacity
+        // owned by `bytes`.
         let read = unsafe { libc::preadv2(fd, &raw const part, 1, offset, libc::RWF_NOWAIT) };
         if usize::try_from(read) != Ok(len) {
             return None;
@@ -109,8 +111,8 @@ impl DiskFile {
     /// Makes all writes so far durable.
     ///
     /// # Errors
-    /// Any error from fdatasync(2). After such an error, earlier writes may be lost even if a later call
-    /// succeeds.
+    /// Any error from fdatasync(2). After such an error, earlier writes may be lost even if a later
+    /// call succeeds.
     pub(crate) fn sync(&self) -> Result<()> {
         if let Some(trace) = &self.trace {
             trace
@@ -126,8 +128,8 @@ impl DiskFile {
         Ok(())
     }
 
-    /// Checks that the file has not been unlinked, in which case its content would be lost when this process
-    /// closes it.
+    /// Checks that the file has not been unlinked, in which case its content would be lost when
+    /// this process closes it.
     ///
     /// # Errors
     /// `Unavailable` if the file was deleted; any error from fstat(2).
@@ -142,11 +144,12 @@ impl DiskFile {
         )))
     }
 
-    /// Checks that the file is still at the path it was opened from. If not, another store might be there
-    /// now.
+    /// Checks that the file is still at the path it was opened from. If not, another store might be
+    /// there now.
     ///
     /// # Errors
-    /// `Unavailable` if the file or a parent directory was deleted or moved; any error from fstat(2).
+    /// `Unavailable` if the file or a parent directory was deleted or moved; any error from
+    /// fstat(2).
     pub(crate) fn check_in_place(&self) -> Result<()> {
         let opened = fs::fstat(&self.file).map_err(|e| self.io_error("stat", e.into()))?;
         if fs::stat(&self.path)
@@ -160,19 +163,19 @@ impl DiskFile {
         )))
     }
 
-    /// Asks the kernel to start writing back a range, so that a later sync has less to wait for. This is only
-    /// a hint, so errors are ignored.
+    /// Asks the kernel to start writing back a range, so that a later sync has less to wait for.
+    /// This is only a hint, so errors are ignored.
     pub(crate) fn start_writeback(&self, offset: u64, len: u64) {
         let flags = libc::SYNC_FILE_RANGE_WRITE;
         // SAFETY: the descriptor is open, and the other arguments are plain integers.
         unsafe { libc::sync_file_range(self.file.as_raw_fd(), offset as i64, len as i64, flags) };
     }
 
-    /// Preallocates blocks past the end of the file without changing its length. Errors are ignored. Returns
-    /// true if the file may now have preallocated blocks.
+    /// Preallocates blocks past the end of the file without changing its length. Errors are
+    /// ignored. Returns true if the file may now have preallocated blocks.
     ///
-    /// This is done only on ext4, which otherwise reserves each 4 KiB block as it is written. Preallocation
-    /// reduces the CPU time for writing a GiB from 0.33 s to 0.24 s.
+    /// This is done only on ext4, which otherwise reserves each 4 KiB block as it is written.
+    /// Preallocation reduces the CPU time for writing a GiB from 0.33 s to 0.24 s.
     pub(crate) fn preallocate(&self, offset: u64, len: u64) -> bool {
         // Source: EXT4_SUPER_MAGIC in statfs(2).
         let is_ext4 = fs::fstatfs(&self.file).is_ok_and(|stat| stat.f_type == 0xEF53);
@@ -207,8 +210,8 @@ impl DiskFile {
             .map_or_else(|e| e == Errno::NXIO, |data| data > offset)
     }
 
-    /// Asks the kernel to drop the file's clean pages from the page cache. This is only a hint, so errors are
-    /// ignored.
+    /// Asks the kernel to drop the file's clean pages from the page cache. This is only a hint, so
+    /// errors are ignored.
     pub(crate) fn drop_cached(&self) {
         if let Err(error) = fs::fadvise(&self.file, 0, None, fs::Advice::DontNeed) {
             tracing::debug!(%error, "cannot drop the file from the page cache");

@@ -1,5 +1,6 @@
-//! File access within a data directory. Everything that must survive a power loss is written through this
-//! module, so that tests can record it in an [`IoTrace`] and simulate a power loss at any point.
+//! File access within a data directory. Everything that must survive a power loss is written
+//! through this module, so that tests can record it in an [`IoTrace`] and simulate a power loss at
+//! any point.
 
 mod file;
 
@@ -25,14 +26,15 @@ pub struct Disk {
     trace: Option<Arc<IoTrace>>,
 }
 
-/// Returns the free bytes that this process may use, and the size of the file system of `path` in bytes.
+/// Returns the free bytes that this process may use, and the size of the file system of `path` in
+/// bytes.
 pub(crate) fn free_bytes(path: &Path) -> io::Result<(u64, u64)> {
     let stat = fs::statvfs(path)?;
     Ok((stat.f_bavail * stat.f_frsize, stat.f_blocks * stat.f_frsize))
 }
 
-/// Converts the error for a missing data directory to `Unavailable`. Callers would take `NotFound` to mean
-/// that a user's file does not exist.
+/// Converts the error for a missing data directory to `Unavailable`. Callers would take `NotFound`
+/// to mean that a user's file does not exist.
 fn unavailable_if_missing(error: Error) -> Error {
     match error.kind() {
         ErrorKind::NotFound => {
@@ -52,8 +54,8 @@ impl Disk {
         }
     }
 
-    /// Creates a handle that reads the data directory `base`, and directs all writes to `scratch`. Files in
-    /// `base` can be shadowed, but not modified or removed.
+    /// Creates a handle that reads the data directory `base`, and directs all writes to `scratch`.
+    /// Files in `base` can be shadowed, but not modified or removed.
     pub(crate) fn overlay(base: PathBuf, scratch: PathBuf) -> Self {
         Self {
             root: scratch,
@@ -84,8 +86,8 @@ impl Disk {
         &self.root
     }
 
-    /// Durably creates the data directory and any missing parents. New directories are accessible only to the
-    /// current user.
+    /// Durably creates the data directory and any missing parents. New directories are accessible
+    /// only to the current user.
     pub fn create_root(&self) -> Result<()> {
         let is_missing = |folder: &&Path| !folder.as_os_str().is_empty() && !folder.exists();
         let missing = self.root.ancestors().take_while(is_missing).count();
@@ -166,15 +168,15 @@ impl Disk {
         )
     }
 
-    /// Replaces the content of the file `name` atomically: after a power cut the file has the old or the new
-    /// content.
+    /// Replaces the content of the file `name` atomically: after a power cut the file has the old
+    /// or the new content.
     ///
     /// # Errors
     /// `NoSpace` and other errors of the disk. After an error the old file remains.
     pub fn replace(&self, name: &str, bytes: &[u8]) -> Result<()> {
         let temp_name = format!("{name}.new");
-        // Remove any leftover temporary file instead of overwriting it, because it could be a hard link or a
-        // symlink to another file.
+        // Remove any leftover temporary file instead of overwriting it, because it could be a hard
+        // link or a symlink to another file.
         self.remove(&temp_name)?;
         let file = self.create_with(&temp_name, OFlags::EXCL)?;
         file.write_at(&mut [IoSlice::new(bytes)], 0)?;
@@ -215,8 +217,8 @@ impl Disk {
         Ok(())
     }
 
-    /// Creates the data directory if there is none, and locks it for this process. An overlay locks its base
-    /// instead, but only against writers.
+    /// Creates the data directory if there is none, and locks it for this process. An overlay locks
+    /// its base instead, but only against writers.
     ///
     /// # Errors
     /// Same as [`Disk::lock`].
@@ -235,8 +237,8 @@ impl Disk {
     /// Locks the file `name` for this process and writes `holder` into it.
     ///
     /// # Errors
-    /// `Conflict` if another process has the lock (the message has that process's `holder`), and errors of
-    /// the disk.
+    /// `Conflict` if another process has the lock (the message has that process's `holder`), and
+    /// errors of the disk.
     pub(crate) fn lock(&self, name: &str, holder: &str) -> Result<DataDirLock> {
         let file = self
             .open_with(name, OFlags::RDWR | OFlags::CREATE)
@@ -285,7 +287,8 @@ impl Disk {
         })
     }
 
-    /// Creates an error without the path of the data directory, because errors are also sent to clients.
+    /// Creates an error without the path of the data directory, because errors are also sent to
+    /// clients.
     fn io_error(&self, action: &str, name: &str, e: io::Error) -> Error {
         let name = if name.is_empty() {
             "the data directory"
@@ -314,7 +317,8 @@ pub(crate) struct DataDirLock(File);
 
 impl Drop for DataDirLock {
     fn drop(&mut self) {
-        // Closing the file is not enough, because a forked child holds the descriptor until it calls exec(2).
+        // Closing the file is not enough, because a forked child holds the descriptor until it
+        // calls exec(2).
         if let Err(error) = fs::flock(&self.0, FlockOperation::Unlock) {
             tracing::warn!(%error, "cannot unlock the data directory");
         }

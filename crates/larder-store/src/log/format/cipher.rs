@@ -2,13 +2,15 @@
 //!
 //! `docs/format/drive.md` specifies the layout.
 //!
-//! The payloads of CHUNK and META records and the values in the index are encrypted. The data directory still
-//! reveals the sizes of records, the ids of chunks (and so whether a known file is stored) and the index
-//! keys, which the index must be able to sort: node ids, file names, the names of extended attributes, users
-//! and locks, e-mail addresses, and which projects have a chunk. `docs/guide/encryption.md` lists all of it.
+//! The payloads of CHUNK and META records and the values in the index are encrypted. The data
+//! directory still reveals the sizes of records, the ids of chunks (and so whether a known file is
+//! stored) and the index keys, which the index must be able to sort: node ids, file names, the
+//! names of extended attributes, users and locks, e-mail addresses, and which projects have a
+//! chunk. `docs/guide/encryption.md` lists all of it.
 //!
-//! The nonce is derived from the plain bytes. It needs no randomness and repeats only for equal plain bytes.
-//! A repeated nonce reveals that two payloads are equal, which chunk ids reveal anyway.
+//! The nonce is derived from the plain bytes. It needs no randomness and repeats only for equal
+//! plain bytes. A repeated nonce reveals that two payloads are equal, which chunk ids reveal
+//! anyway.
 
 use chacha20poly1305::{AeadInOut, KeyInit, XChaCha20Poly1305};
 use larder_core::{Error, Result};
@@ -61,8 +63,8 @@ impl LogCipher {
     /// Decrypts `ciphertext` in place.
     ///
     /// # Errors
-    /// `Corrupt` if `ciphertext` was not produced by [`LogCipher::encrypt`] with the same key, or was changed
-    /// since.
+    /// `Corrupt` if `ciphertext` was not produced by [`LogCipher::encrypt`] with the same key, or
+    /// was changed since.
     pub(crate) fn decrypt(&self, mut ciphertext: Vec<u8>) -> Result<Vec<u8>> {
         let corrupt = || decrypt_error("cannot decrypt record");
         let (nonce, rest) = ciphertext
@@ -81,8 +83,8 @@ impl LogCipher {
     }
 }
 
-/// Returns the error for a record that cannot be decrypted. The key check is stored in the superblock, so if
-/// the superblock is lost, a wrong key is indistinguishable from damage.
+/// Returns the error for a record that cannot be decrypted. The key check is stored in the
+/// superblock, so if the superblock is lost, a wrong key is indistinguishable from damage.
 pub(crate) fn decrypt_error(message: &str) -> Error {
     let hint = "use the encryption key that the drive was created with; if the key is correct, run `larder admin \
          scrub`";

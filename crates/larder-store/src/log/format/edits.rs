@@ -2,8 +2,8 @@
 //!
 //! `docs/format/drive.md` specifies the layout.
 //!
-//! A batch is split into parts to keep records small. A value that is too large for the index gets a part to
-//! itself. The index then points to that record, so reading the value reads little else.
+//! A batch is split into parts to keep records small. A value that is too large for the index gets
+//! a part to itself. The index then points to that record, so reading the value reads little else.
 
 use crate::catalog::CatalogChange;
 use crate::kv::WriteBatch;
@@ -11,8 +11,8 @@ use larder_core::{Error, ProjectNumber, Result};
 
 /// The length after which a part is closed, in bytes.
 const PART_BYTES: usize = 1 << 20;
-/// The maximum length of a value in the index, in bytes. Longer values stay in the log, so that merges of the
-/// index do not copy them.
+/// The maximum length of a value in the index, in bytes. Longer values stay in the log, so that
+/// merges of the index do not copy them.
 pub(crate) const MAX_INLINE_BYTES: usize = 3 << 10;
 /// The initial buffer capacity. Most commits fit without reallocating.
 const INITIAL_CAPACITY: usize = 1 << 10;
@@ -35,14 +35,14 @@ pub(crate) struct EncodedPayload {
     pub is_format_2: bool,
 }
 
-/// Returns true if `value` is too long for the index, so that it stays in the log and the index only points
-/// to it.
+/// Returns true if `value` is too long for the index, so that it stays in the log and the index
+/// only points to it.
 pub(crate) fn is_large(value: &[u8]) -> bool {
     value.len() > MAX_INLINE_BYTES
 }
 
-/// Returns the number of payloads of a batch that contain feed entries. These payloads come last in the
-/// batch.
+/// Returns the number of payloads of a batch that contain feed entries. These payloads come last in
+/// the batch.
 pub(crate) fn parts_with_changes(batch: &WriteBatch) -> usize {
     batch.changes.len().div_ceil(CHANGES_PER_PART)
 }

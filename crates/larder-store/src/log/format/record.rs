@@ -1,4 +1,5 @@
-//! Encodes and decodes segment headers and record headers. `docs/format/drive.md` specifies the layout.
+//! Encodes and decodes segment headers and record headers. `docs/format/drive.md` specifies the
+//! layout.
 
 use super::position::LogPosition;
 use super::superblock::Version;
@@ -10,10 +11,11 @@ pub(crate) const HEADER_BYTES: usize = 64;
 pub(crate) const ZSTD: u8 = 1;
 /// Flag in [`Header::flags`]: the payload is encrypted.
 pub(crate) const ENCRYPTED: u8 = 2;
-/// Flag in [`Header::flags`]: the META record contains data that format 1 readers do not understand.
+/// Flag in [`Header::flags`]: the META record contains data that format 1 readers do not
+/// understand.
 pub(crate) const FORMAT_2: u8 = 4;
-/// The maximum length of a payload in bytes. A chunk has at most 1 MiB, a META record less than 2 MiB, and
-/// encryption adds little.
+/// The maximum length of a payload in bytes. A chunk has at most 1 MiB, a META record less than
+/// 2 MiB, and encryption adds little.
 pub(crate) const MAX_PAYLOAD_BYTES: u32 = 8 << 20;
 
 const MAGIC: [u8; 4] = *b"LRD1";
@@ -111,8 +113,8 @@ impl Format {
         bytes
     }
 
-    /// Decodes the header at `position`. Returns `None` if the bytes are not a header of this store and
-    /// position.
+    /// Decodes the header at `position`. Returns `None` if the bytes are not a header of this store
+    /// and position.
     pub(crate) fn decode(
         &self,
         bytes: &[u8; HEADER_BYTES],
@@ -140,8 +142,8 @@ impl Format {
         (header.position == position && header.stored_len <= MAX_PAYLOAD_BYTES).then_some(header)
     }
 
-    /// Encodes the header of segment `number`. `predecessor_bytes` is the length of the previous segment, or
-    /// 0.
+    /// Encodes the header of segment `number`. `predecessor_bytes` is the length of the previous
+    /// segment, or 0.
     pub(crate) fn encode_segment(&self, number: u32, predecessor_bytes: u32) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&SEGMENT_MAGIC);
@@ -153,8 +155,8 @@ impl Format {
         bytes
     }
 
-    /// Decodes the header of segment `number`: the format of its store and the length of the previous
-    /// segment. Returns `None` if the header is damaged.
+    /// Decodes the header of segment `number`: the format of its store and the length of the
+    /// previous segment. Returns `None` if the header is damaged.
     pub(crate) fn decode_segment(bytes: &[u8; HEADER_BYTES], number: u32) -> Option<(Format, u32)> {
         let is_valid = bytes[..8] == SEGMENT_MAGIC
             && read_u32(bytes, 8) == number

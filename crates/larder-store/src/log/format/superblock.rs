@@ -45,9 +45,9 @@ pub(crate) struct Superblock {
     pub store_id: [u8; 16],
     /// Whether the index can be used at startup.
     pub index: IndexState,
-    /// The number of the newest checkpoint. It is 0 only until the first segment's directory entry is
-    /// durable. If it is above 0 and there are no segments, startup therefore knows that they have gone
-    /// missing, and refuses to open the store.
+    /// The number of the newest checkpoint. It is 0 only until the first segment's directory entry
+    /// is durable. If it is above 0 and there are no segments, startup therefore knows that they
+    /// have gone missing, and refuses to open the store.
     pub generation: u64,
     /// Position in the log up to which the index is complete.
     pub checkpoint: LogPosition,

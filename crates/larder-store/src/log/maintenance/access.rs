@@ -1,8 +1,8 @@
-//! The interface between maintenance tasks and the store: reading the index, and moving, deleting and
-//! quarantining records.
+//! The interface between maintenance tasks and the store: reading the index, and moving, deleting
+//! and quarantining records.
 //!
-//! Garbage collection, eviction, compaction and scrubbing decide what to do, but never handle the engine's
-//! locks. Each change made here rechecks, under the log lock, that it still applies.
+//! Garbage collection, eviction, compaction and scrubbing decide what to do, but never handle the
+//! engine's locks. Each change made here rechecks, under the log lock, that it still applies.
 
 use crate::chunks::Leases;
 use crate::kv::{KeyValue, WriteBatch};
@@ -27,9 +27,9 @@ use std::sync::atomic::Ordering;
 
 /// The number of chunks that are deleted under one lock, which takes about 50 µs.
 const DELETES_PER_BATCH: usize = 64;
-/// On a full disk, maintenance starts a new segment early, because only earlier segments can be compacted. To
-/// avoid many tiny segments, this happens only if the current segment has reached the maximum segment size
-/// divided by this.
+/// On a full disk, maintenance starts a new segment early, because only earlier segments can be
+/// compacted. To avoid many tiny segments, this happens only if the current segment has reached the
+/// maximum segment size divided by this.
 const EARLY_ROLL_DIVISOR: u32 = 16;
 /// The approximate size of a batch of moved edits. Each batch is moved under one lock.
 pub(crate) const MOVE_BATCH_BYTES: usize = 64 << 10;
@@ -47,16 +47,16 @@ pub(crate) type OwnedEdit = (Vec<u8>, Option<Vec<u8>>);
 /// A chunk's id, with its index key and slot.
 pub(crate) type ChunkEntry = (ChunkId, Vec<u8>, Vec<u8>);
 
-/// A last-moment check that returns true if a chunk must be kept after all. Called under the lock that
-/// deletes the chunk.
+/// A last-moment check that returns true if a chunk must be kept after all. Called under the lock
+/// that deletes the chunk.
 pub(crate) type KeepCheck<'a> = &'a dyn Fn(&ChunkId) -> bool;
 
-/// A rate limiter for maintenance. It is called with the number of bytes just read, and blocks until more may
-/// be read.
+/// A rate limiter for maintenance. It is called with the number of bytes just read, and blocks
+/// until more may be read.
 pub type Throttle<'a> = &'a mut dyn FnMut(u64);
 
-/// An exclusive guard for running maintenance. Dropping it requests a rebuild if the index has failed in the
-/// meantime.
+/// An exclusive guard for running maintenance. Dropping it requests a rebuild if the index has
+/// failed in the meantime.
 pub(crate) struct Maintenance<'a> {
     engine: &'a Engine,
     guard: Option<MutexGuard<'a, ()>>,
@@ -70,8 +70,8 @@ pub(crate) struct Maintenance<'a> {
 
 impl Drop for Maintenance<'_> {
     fn drop(&mut self) {
-        // Release the maintenance lock before notifying the checkpointer, which would skip the rebuild rather
-        // than wait for this lock.
+        // Release the maintenance lock before notifying the checkpointer, which would skip the
+        // rebuild rather than wait for this lock.
         drop(self.guard.take());
         let mut checkpointer = self.engine.checkpointer.lock();
         if checkpointer.index_lost && !checkpointer.rebuild_requested {
@@ -83,7 +83,8 @@ impl Drop for Maintenance<'_> {
 }
 
 impl<'a> Maintenance<'a> {
-    /// Waits until no other maintenance runs, and blocks further maintenance until the result is dropped.
+    /// Waits until no other maintenance runs, and blocks further maintenance until the result is
+    /// dropped.
     pub(crate) fn begin(engine: &'a Engine) -> Self {
         let mut maintenance = Self::for_quarantine(engine);
         maintenance.guard = Some(engine.maintenance.lock());
@@ -187,8 +188,8 @@ impl<'a> Maintenance<'a> {
         })
     }
 
-    /// Rolls to a new segment if the disk is full, so that the current one can be compacted too. Does nothing
-    /// if the current segment is very short.
+    /// Rolls to a new segment if the disk is full, so that the current one can be compacted too.
+    /// Does nothing if the current segment is very short.
     ///
     /// # Errors
     /// `Unavailable` if the store is rejecting writes; disk errors other than `NoSpace`.
@@ -207,10 +208,11 @@ impl<'a> Maintenance<'a> {
         }
     }
 
-    /// Checkpoints past segment `number`, so that startup never has to replay it. It must not be the current
-    /// segment.
+    /// Checkpoints past segment `number`, so that startup never has to replay it. It must not be
+    /// the current segment.
     pub(crate) fn checkpoint_after(&self, number: u32) -> Result<()> {
-        // The first checkpoint may only complete an earlier failed one, which covers less of the log.
+        // The first checkpoint may only complete an earlier failed one, which covers less of the
+        // log.
         while self.engine.superblock.lock().checkpoint <= LogPosition::new(number, u32::MAX) {
             self.engine.checkpoint()?;
         }
@@ -222,12 +224,12 @@ impl<'a> Maintenance<'a> {
         self.engine
             .appender
             .wait_durable(self.engine.appender.end())?;
-        // Check that the data directory has not been replaced, because another store at this path may have a
-        // segment with the same number.
+        // Check that the data directory has not been replaced, because another store at this path
+        // may have a segment with the same number.
         self.engine.appender.check_in_place()?;
         self.segments.remove(number)?;
-        // Make the deletion durable before deleting another segment, whose tombstones may have been dropped
-        // on the assumption that this one is gone.
+        // Make the deletion durable before deleting another segment, whose tombstones may have been
+        // dropped on the assumption that this one is gone.
         self.segments.sync_dir()?;
         self.reserve.replenish();
         Ok(())
@@ -252,8 +254,8 @@ impl<'a> Maintenance<'a> {
     ) -> Result<()> {
         self.engine.wait_for_memtable()?;
         let mut log = self.engine.appender.lock()?;
-        // A writer first protects a chunk and then looks it up. Under this lock, either its lease is visible
-        // here, or the writer will find that the chunk is missing.
+        // A writer first protects a chunk and then looks it up. Under this lock, either its lease
+        // is visible here, or the writer will find that the chunk is missing.
         let mut tables = self.engine.tables.write();
         let deletable = dead
             .iter()
@@ -286,8 +288,8 @@ impl<'a> Maintenance<'a> {
         Ok(())
     }
 
-    /// Appends the chunk record of `header` again if the index still points to it. Returns the number of
-    /// bytes.
+    /// Appends the chunk record of `header` again if the index still points to it. Returns the
+    /// number of bytes.
     ///
     /// # Errors
     /// `NoSpace`, and other errors of the disk and the index.
@@ -295,12 +297,13 @@ impl<'a> Maintenance<'a> {
         self.engine.wait_for_memtable()?;
         let key = slot::chunk_key(&header.id);
         let mut log = self.engine.appender.lock()?;
-        // The chunk may have been deleted, or quarantined and put again, since the caller looked it up.
+        // The chunk may have been deleted, or quarantined and put again, since the caller looked it
+        // up.
         if !self.is_current(header)? {
             return Ok(0);
         }
-        // Unlike a new chunk, a moved chunk may use the reserve. Moving it frees more space than it takes,
-        // because the old segment will be deleted.
+        // Unlike a new chunk, a moved chunk may use the reserve. Moving it frees more space than it
+        // takes, because the old segment will be deleted.
         let moved = self
             .reserve
             .with_reserve(|| log.append_chunk(*header, payload))?;
@@ -311,8 +314,8 @@ impl<'a> Maintenance<'a> {
         Ok(moved.record_bytes().into())
     }
 
-    /// Appends those edits that are still live, and returns the number of bytes written. Each edit comes with
-    /// the location of its original record.
+    /// Appends those edits that are still live, and returns the number of bytes written. Each edit
+    /// comes with the location of its original record.
     ///
     /// # Errors
     /// `NoSpace` and other disk or index errors.
@@ -342,8 +345,8 @@ impl<'a> Maintenance<'a> {
         let mut edits = batch.edits.into_iter();
         for (header, payload) in headers.iter().zip(&payloads) {
             for (key, value) in edits.by_ref().take(payload.edits) {
-                // Short values are stored in the index itself, so their slots stay the same. The slot of a
-                // long value must point to its new record.
+                // Short values are stored in the index itself, so their slots stay the same. The
+                // slot of a long value must point to its new record.
                 match value {
                     Some(value) if edits::is_large(&value) => {
                         tables
@@ -367,8 +370,8 @@ impl<'a> Maintenance<'a> {
         Ok(bytes)
     }
 
-    /// Writes a new record for the chunk at `location`, whose body is intact but whose header is damaged. A
-    /// rebuild finds chunks only by their headers.
+    /// Writes a new record for the chunk at `location`, whose body is intact but whose header is
+    /// damaged. A rebuild finds chunks only by their headers.
     pub(crate) fn rewrite_chunk(&self, id: &ChunkId, location: RecordLocation) -> Result<()> {
         if self.engine.location(id)? != Some(location) {
             return Ok(());
@@ -398,8 +401,8 @@ impl<'a> Maintenance<'a> {
         self.move_chunk(&header, &stored).map(drop)
     }
 
-    /// Quarantines chunk `id` if it is still at `location`. Returns true if it did. The record is kept as
-    /// long as it may still be intact.
+    /// Quarantines chunk `id` if it is still at `location`. Returns true if it did. The record is
+    /// kept as long as it may still be intact.
     pub(crate) fn quarantine(
         &self,
         id: &ChunkId,
@@ -409,8 +412,8 @@ impl<'a> Maintenance<'a> {
         let key = slot::chunk_key(id);
         let quarantine_key = slot::quarantine_key(id);
         let slot_bytes = location.chunk_slot();
-        // If the data directory was moved, reads fail because its path is gone or belongs to another store,
-        // not because of damage.
+        // If the data directory was moved, reads fail because its path is gone or belongs to
+        // another store, not because of damage.
         self.engine.appender.check_in_place()?;
         self.engine.wait_for_memtable()?;
         let mut log = self.engine.appender.lock()?;
@@ -441,9 +444,9 @@ impl<'a> Maintenance<'a> {
         Ok(true)
     }
 
-    /// Reads the quarantined chunk `id` at `location` again, and stores it again if it is intact. Returns
-    /// true if the record at `location` is no longer needed. Returns false if the record may still be intact,
-    /// because it cannot be read now or the disk is full.
+    /// Reads the quarantined chunk `id` at `location` again, and stores it again if it is intact.
+    /// Returns true if the record at `location` is no longer needed. Returns false if the record
+    /// may still be intact, because it cannot be read now or the disk is full.
     pub(crate) fn recheck_quarantined(
         &self,
         id: &ChunkId,
@@ -461,13 +464,13 @@ impl<'a> Maintenance<'a> {
         }
     }
 
-    /// Rebuilds the index from the log. Meanwhile, reads use the old index if it still works, and writes
-    /// block once the memtable is full. With `accept_loss`, data that is in neither the log nor the old
-    /// index, because of damaged records or missing segments, is abandoned.
+    /// Rebuilds the index from the log. Meanwhile, reads use the old index if it still works, and
+    /// writes block once the memtable is full. With `accept_loss`, data that is in neither the log
+    /// nor the old index, because of damaged records or missing segments, is abandoned.
     ///
     /// # Errors
-    /// `Corrupt` if segments are missing, or if the log has gaps whose content the old index may still have;
-    /// disk errors. The old index stays in use on error.
+    /// `Corrupt` if segments are missing, or if the log has gaps whose content the old index may
+    /// still have; disk errors. The old index stays in use on error.
     pub(crate) fn rebuild(&self, accept_loss: bool) -> Result<()> {
         if !accept_loss {
             return self.engine.rebuild_now(false).map(drop);
@@ -485,12 +488,12 @@ impl<'a> Maintenance<'a> {
         self.engine.record_harmless_holes(&holes)
     }
 
-    /// Recovers the metadata of damaged records and missing segments from the current index, and appends it
-    /// to the log again.
+    /// Recovers the metadata of damaged records and missing segments from the current index, and
+    /// appends it to the log again.
     ///
     /// # Errors
-    /// `Corrupt` if the index was built without those records; `Unavailable` while it is being rebuilt; disk
-    /// and index errors.
+    /// `Corrupt` if the index was built without those records; `Unavailable` while it is being
+    /// rebuilt; disk and index errors.
     pub(crate) fn reappend_lost(&self, stats: &mut ScrubStats) -> Result<()> {
         self.engine.check_complete()?;
         self.engine.check_index()?;
@@ -510,8 +513,8 @@ impl<'a> Maintenance<'a> {
         outcome
     }
 
-    /// Appends every entry in which the current index differs from `rebuilt`, an index built from a log with
-    /// `holes` or missing segments.
+    /// Appends every entry in which the current index differs from `rebuilt`, an index built from a
+    /// log with `holes` or missing segments.
     fn reappend_difference(
         &self,
         rebuilt: &Index,
@@ -552,8 +555,8 @@ impl<'a> Maintenance<'a> {
         }
     }
 
-    /// Returns the edit that restores the current entry of `key`, with the location of its record. For a
-    /// chunk, stores the chunk again immediately and returns `None`.
+    /// Returns the edit that restores the current entry of `key`, with the location of its record.
+    /// For a chunk, stores the chunk again immediately and returns `None`.
     fn current_edit(&self, key: &[u8]) -> Result<Option<(RecordLocation, OwnedEdit)>> {
         let Some(slot) = self.slot(key)? else {
             return Ok(Some((NO_LOCATION, (key.to_vec(), None))));

@@ -1,7 +1,9 @@
-//! Compaction: appends the live records of sparse segments to the log again, and deletes the segments.
+//! Compaction: appends the live records of sparse segments to the log again, and deletes the
+//! segments.
 //!
-//! A chunk record is live if the index points to it. An edit is live if its key still has the value that it
-//! set. A deletion (tombstone) is live as long as an older segment may contain a value for the key.
+//! A chunk record is live if the index points to it. An edit is live if its key still has the value
+//! that it set. A deletion (tombstone) is live as long as an older segment may contain a value for
+//! the key.
 
 use super::access::{MOVE_BATCH_BYTES, Maintenance, OwnedEdit, Throttle};
 use crate::log::format::edits;
@@ -15,18 +17,18 @@ use std::collections::BTreeMap;
 
 /// A segment is compacted if less than this share of it is live.
 pub(crate) const COMPACT_BELOW_PERCENT: u64 = 60;
-/// The threshold for a log with a backup. It is lower because every moved byte is uploaded again, and may
-/// have to be downloaded first.
+/// The threshold for a log with a backup. It is lower because every moved byte is uploaded again,
+/// and may have to be downloaded first.
 const COMPACT_BACKED_UP_PERCENT: u64 = 30;
-/// The threshold on a full disk, which applies until there is room for a chunk again. Free space then matters
-/// more than write amplification.
+/// The threshold on a full disk, which applies until there is room for a chunk again. Free space
+/// then matters more than write amplification.
 const COMPACT_IF_FULL_PERCENT: u64 = 90;
 /// The number of bytes that an edit takes in a record besides its key and value.
 const EDIT_OVERHEAD_BYTES: usize = 6;
 
-/// Compacts sparse segments until `should_continue` returns false. `live_chunk_bytes` maps each segment to
-/// the size of its live chunks. On a full disk, continues with less sparse segments until a maximum-size
-/// chunk fits.
+/// Compacts sparse segments until `should_continue` returns false. `live_chunk_bytes` maps each
+/// segment to the size of its live chunks. On a full disk, continues with less sparse segments
+/// until a maximum-size chunk fits.
 ///
 /// # Errors
 /// Disk errors. The work done so far is kept.
@@ -37,10 +39,11 @@ pub(crate) fn compact_sparse(
     throttle: Throttle<'_>,
     should_continue: &dyn Fn() -> bool,
 ) -> Result<()> {
-    // Determine the bounds once, up front, because the segments from `end` on will receive the moved records.
+    // Determine the bounds once, up front, because the segments from `end` on will receive the
+    // moved records.
     let (end, normal_percent) = compaction_bounds(log);
-    // Count freed bytes instead of measuring free space again, because some file systems release a deleted
-    // file's space asynchronously.
+    // Count freed bytes instead of measuring free space again, because some file systems release a
+    // deleted file's space asynchronously.
     let target_bytes = stats.freed_bytes() + log.reserve.shortfall(chunker::MAX_BYTES as u64)?;
     for below_percent in [normal_percent, COMPACT_IF_FULL_PERCENT] {
         for number in sparse_segments(log, end, live_chunk_bytes, below_percent)? {
@@ -53,8 +56,8 @@ pub(crate) fn compact_sparse(
                 .get(&number)
                 .is_some_and(|bytes| *bytes > free_bytes)
             {
-                // The segment's live chunks alone do not fit on the disk, so reading the segment would be
-                // useless.
+                // The segment's live chunks alone do not fit on the disk, so reading the segment
+                // would be useless.
                 continue;
             }
             match compact(log, number, below_percent, stats, throttle) {
@@ -69,8 +72,8 @@ pub(crate) fn compact_sparse(
     Ok(())
 }
 
-/// Returns how much more free space is needed to compact the emptiest remaining segment, or 0 if none was
-/// skipped for lack of space. `live_chunk_bytes` is as for [`compact_sparse`].
+/// Returns how much more free space is needed to compact the emptiest remaining segment, or 0 if
+/// none was skipped for lack of space. `live_chunk_bytes` is as for [`compact_sparse`].
 pub(crate) fn compaction_shortfall(
     log: &Maintenance<'_>,
     live_chunk_bytes: &BTreeMap<u32, u64>,
@@ -89,8 +92,8 @@ pub(crate) fn compaction_shortfall(
     Ok(0)
 }
 
-/// Returns the first segment that must be kept, and the live percentage below which earlier segments are
-/// compacted.
+/// Returns the first segment that must be kept, and the live percentage below which earlier
+/// segments are compacted.
 fn compaction_bounds(log: &Maintenance<'_>) -> (u32, u64) {
     match log.segments.removable_before() {
         Some(before) => (before, COMPACT_BACKED_UP_PERCENT),
@@ -98,8 +101,9 @@ fn compaction_bounds(log: &Maintenance<'_>) -> (u32, u64) {
     }
 }
 
-/// Returns the segments before `end` in which live chunks make up less than `below_percent` of the size. The
-/// emptiest come first: they free the most space for the least writing, which matters on a full disk.
+/// Returns the segments before `end` in which live chunks make up less than `below_percent` of the
+/// size. The emptiest come first: they free the most space for the least writing, which matters on
+/// a full disk.
 fn sparse_segments(
     log: &Maintenance<'_>,
     end: u32,
@@ -123,8 +127,8 @@ fn sparse_segments(
     Ok(found.into_iter().map(|(_, number)| number).collect())
 }
 
-/// Moves the live records out of segment `number` and deletes it, if less than `below_percent` of it is
-/// live and the disk has space for the move.
+/// Moves the live records out of segment `number` and deletes it, if less than `below_percent` of
+/// it is live and the disk has space for the move.
 fn compact(
     log: &Maintenance<'_>,
     number: u32,
@@ -136,8 +140,8 @@ fn compact(
         return Ok(());
     }
     let size = log.segments.file(number)?.len()?;
-    // Tombstones can be dropped only from the oldest segment. If any segment is missing, this one may not be
-    // the oldest, because the missing one may be older and may reappear.
+    // Tombstones can be dropped only from the oldest segment. If any segment is missing, this one
+    // may not be the oldest, because the missing one may be older and may reappear.
     let is_oldest =
         log.segments.numbers().first() == Some(&number) && log.segments.missing().is_empty();
     let moved = match live_bytes(log, number, is_oldest, throttle)? {
@@ -146,14 +150,14 @@ fn compact(
                 return Ok(());
             }
             log.checkpoint_after(number)?;
-            // Skip a move that does not fit, because it would use up the remaining disk space without freeing
-            // any.
+            // Skip a move that does not fit, because it would use up the remaining disk space
+            // without freeing any.
             if live_size > space_for_move(log, number, size)? {
                 return Ok(());
             }
             move_live(log, number, is_oldest, throttle)?.or_else(|| {
-                // The segment is damaged and cannot be deleted. Skip it from now on, or each collection would
-                // try to move its records again.
+                // The segment is damaged and cannot be deleted. Skip it from now on, or each
+                // collection would try to move its records again.
                 log.skipped_segments.lock().insert(number);
                 None
             })
@@ -171,8 +175,8 @@ fn compact(
     Ok(())
 }
 
-/// Returns the space available for moving records out of segment `number`. Deleting an offloaded segment
-/// frees little disk space, so its move must not use the reserve.
+/// Returns the space available for moving records out of segment `number`. Deleting an offloaded
+/// segment frees little disk space, so its move must not use the reserve.
 fn space_for_move(log: &Maintenance<'_>, number: u32, size: u64) -> Result<u64> {
     let is_offloaded =
         log.segments.removable_before().is_some() && log.segments.occupied_bytes(number) < size / 2;
@@ -183,8 +187,8 @@ fn space_for_move(log: &Maintenance<'_>, number: u32, size: u64) -> Result<u64> 
     }
 }
 
-/// Returns the approximate number of live bytes in segment `number`, or `None` if it is damaged or cannot
-/// be read. `is_oldest` is true for the first segment of the log.
+/// Returns the approximate number of live bytes in segment `number`, or `None` if it is damaged or
+/// cannot be read. `is_oldest` is true for the first segment of the log.
 fn live_bytes(
     log: &Maintenance<'_>,
     number: u32,
@@ -196,8 +200,8 @@ fn live_bytes(
         total += match header.kind {
             RecordKind::Chunk if log.is_current(header)? => u64::from(header.record_bytes()),
             RecordKind::Chunk | RecordKind::Commit => 0,
-            // Assume that the live edits compress as well as the rest of their record, including after the
-            // move.
+            // Assume that the live edits compress as well as the rest of their record, including
+            // after the move.
             RecordKind::Meta => {
                 let (_, plain_bytes) = live_edits(log, header, payload, is_oldest)?;
                 plain_bytes as u64 * u64::from(header.stored_len) / u64::from(header.raw_len.max(1))
@@ -208,8 +212,8 @@ fn live_bytes(
     Ok(is_intact.then_some(total))
 }
 
-/// Appends the live records of segment `number` to the log again. Returns their size in bytes, or `None`
-/// if the segment is damaged or cannot be read and must not be deleted.
+/// Appends the live records of segment `number` to the log again. Returns their size in bytes, or
+/// `None` if the segment is damaged or cannot be read and must not be deleted.
 fn move_live(
     log: &Maintenance<'_>,
     number: u32,
@@ -227,7 +231,8 @@ fn move_live(
                     .checked_payload(header.position, header.stored_len)
                 {
                     Ok(payload) => moved += log.move_chunk(header, &payload)?,
-                    // The backup is unreachable for now, which does not mean that the segment is damaged.
+                    // The backup is unreachable for now, which does not mean that the segment is
+                    // damaged.
                     Err(error)
                         if error.kind() == ErrorKind::Unavailable && error.errno().is_none() =>
                     {
@@ -260,9 +265,9 @@ fn move_live(
     Ok(is_intact.then_some(moved))
 }
 
-/// Calls `visit` for each record until it returns false, with the plain payload of META records. Returns
-/// true if the segment is intact and was read to its end. A segment that cannot be read now may still be
-/// intact.
+/// Calls `visit` for each record until it returns false, with the plain payload of META records.
+/// Returns true if the segment is intact and was read to its end. A segment that cannot be read now
+/// may still be intact.
 fn for_each_record(
     log: &Maintenance<'_>,
     number: u32,

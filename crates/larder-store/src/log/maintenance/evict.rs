@@ -1,9 +1,9 @@
-//! Cache eviction: deletes the least recently used chunks that the server also has, until the log is small
-//! enough.
+//! Cache eviction: deletes the least recently used chunks that the server also has, until the log
+//! is small enough.
 //!
-//! As in garbage collection, the chunks to keep are marked from the catalog on every run. While selecting
-//! chunks, eviction predicts which segments will be compacted, so that it counts only space that will really
-//! be freed.
+//! As in garbage collection, the chunks to keep are marked from the catalog on every run. While
+//! selecting chunks, eviction predicts which segments will be compacted, so that it counts only
+//! space that will really be freed.
 
 use super::access::Maintenance;
 use super::compaction::{COMPACT_BELOW_PERCENT, compact_sparse};
@@ -15,8 +15,8 @@ use crate::lru_clock::LruClock;
 use larder_core::{ChunkId, Result};
 use std::collections::{BTreeMap, HashSet};
 
-/// The maximum number of additional passes while a full disk is still short of space. Each such pass deletes
-/// at least `1 / MAX_EXTRA_PASSES` of the target log size.
+/// The maximum number of additional passes while a full disk is still short of space. Each such
+/// pass deletes at least `1 / MAX_EXTRA_PASSES` of the target log size.
 const MAX_EXTRA_PASSES: u64 = 8;
 
 /// The LRU order of chunks: by last use, and by position in the log if the last use is not known.
@@ -31,8 +31,8 @@ struct Age {
 pub struct EvictionTarget {
     /// Maximum length of the log in bytes.
     pub log_bytes: u64,
-    /// The number of bytes of new chunks that must fit on the disk. Chunks are evicted to make room for them
-    /// even if the log is within its limit.
+    /// The number of bytes of new chunks that must fit on the disk. Chunks are evicted to make room
+    /// for them even if the log is within its limit.
     pub available_bytes: u64,
 }
 
@@ -53,9 +53,9 @@ struct Plan<'a> {
     only: Option<&'a HashSet<ChunkId>>,
     /// Chunks are deleted until the log is predicted to have at most this many bytes.
     target_log_bytes: u64,
-    /// The space that a full disk still lacks after the previous pass. The next pass deletes at least this
-    /// much, regardless of the prediction. If all candidates together are smaller than this, it deletes
-    /// nothing.
+    /// The space that a full disk still lacks after the previous pass. The next pass deletes at
+    /// least this much, regardless of the prediction. If all candidates together are smaller than
+    /// this, it deletes nothing.
     missing_bytes: u64,
 }
 
@@ -75,8 +75,8 @@ impl Plan<'_> {
 pub struct EvictionStats {
     /// The deleted chunks and the compacted segments.
     pub gc: GcStats,
-    /// The approximate log size in bytes after the eviction, excluding concurrent writes. It exceeds the
-    /// target if too many chunks must be kept.
+    /// The approximate log size in bytes after the eviction, excluding concurrent writes. It
+    /// exceeds the target if too many chunks must be kept.
     pub remaining_bytes: u64,
 }
 
@@ -102,9 +102,9 @@ impl Forecast {
     }
 }
 
-/// Deletes the chunks in `scope` that are neither reported by `mark` nor leased, then compacts. Stops between
-/// segments if `should_continue` returns false. If `mark` reports unreadable manifest pages, nothing is
-/// deleted.
+/// Deletes the chunks in `scope` that are neither reported by `mark` nor leased, then compacts.
+/// Stops between segments if `should_continue` returns false. If `mark` reports unreadable manifest
+/// pages, nothing is deleted.
 ///
 /// # Errors
 /// Same as [`super::gc::collect`].
@@ -174,7 +174,8 @@ pub(crate) fn evict(
     Ok(stats)
 }
 
-/// Returns the age of the youngest chunk to delete, if any, and the predicted length of the log in bytes.
+/// Returns the age of the youngest chunk to delete, if any, and the predicted length of the log in
+/// bytes.
 fn select_cutoff(log: &Maintenance<'_>, plan: &Plan<'_>) -> Result<(Option<Age>, u64)> {
     let end = log.end();
     let mut segments: BTreeMap<u32, Forecast> = BTreeMap::new();

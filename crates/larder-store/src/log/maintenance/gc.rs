@@ -1,7 +1,8 @@
 //! Garbage collection: deletes unreferenced chunks and compacts sparse segments.
 //!
-//! Each collection marks the live chunks from the catalog. It does not use reference counts, which could
-//! become wrong. A chunk stays if a lease protects it or protected it at any time since the sweep began.
+//! Each collection marks the live chunks from the catalog. It does not use reference counts, which
+//! could become wrong. A chunk stays if a lease protects it or protected it at any time since the
+//! sweep began.
 
 use super::access::{KeepCheck, Maintenance, Throttle};
 use super::compaction::{compact_sparse, compaction_shortfall};
@@ -18,8 +19,8 @@ const MIN_MARKS_BEFORE_DEDUP: usize = 1 << 20;
 /// Marks a chunk as live.
 pub type MarkFn<'a> = &'a mut dyn FnMut(&ChunkId);
 
-/// The result of the mark phase. Until this is dropped, chunks stay protected even if their lease is
-/// released.
+/// The result of the mark phase. Until this is dropped, chunks stay protected even if their lease
+/// is released.
 pub(crate) struct Sweep<'a> {
     leases: &'a Leases,
     /// The first eight bytes of the ids of the marked chunks, in ascending order.
@@ -48,7 +49,8 @@ impl<'a> Sweep<'a> {
         };
         let mut distinct = 0;
         sweep.unreadable_pages = mark(&mut |id| {
-            // Deduplicate periodically, so that the list stays within twice the number of distinct marks.
+            // Deduplicate periodically, so that the list stays within twice the number of distinct
+            // marks.
             if sweep.marked.len() >= MIN_MARKS_BEFORE_DEDUP.max(2 * distinct) {
                 distinct = sweep.dedup();
             }
@@ -65,8 +67,8 @@ impl<'a> Sweep<'a> {
         self.marked.len()
     }
 
-    /// Returns true if a chunk must be kept: it is marked or leased, or there are unreadable manifest pages,
-    /// which might list it.
+    /// Returns true if a chunk must be kept: it is marked or leased, or there are unreadable
+    /// manifest pages, which might list it.
     pub(crate) fn is_live(&self, id: &ChunkId) -> bool {
         self.unreadable_pages > 0
             || self.marked.binary_search(&id.prefix()).is_ok()
@@ -74,12 +76,12 @@ impl<'a> Sweep<'a> {
     }
 }
 
-/// Deletes every chunk that is neither reported by `mark` nor leased, then compacts. If `mark` reports
-/// unreadable manifest pages, no chunks are deleted.
+/// Deletes every chunk that is neither reported by `mark` nor leased, then compacts. If `mark`
+/// reports unreadable manifest pages, no chunks are deleted.
 ///
 /// # Errors
-/// Any error from `mark`, in which case nothing was deleted. After a disk error, the work done so far is
-/// kept.
+/// Any error from `mark`, in which case nothing was deleted. After a disk error, the work done so
+/// far is kept.
 pub(crate) fn collect(
     log: &Maintenance<'_>,
     mark: impl FnOnce(MarkFn<'_>) -> Result<u64>,
@@ -107,8 +109,8 @@ pub(crate) fn collect(
     Ok(stats)
 }
 
-/// Deletes the index entries of `kind` for which `is_dead` returns true. For a quarantined chunk, `is_dead`
-/// receives no location. Returns the size of the remaining chunks in each segment.
+/// Deletes the index entries of `kind` for which `is_dead` returns true. For a quarantined chunk,
+/// `is_dead` receives no location. Returns the size of the remaining chunks in each segment.
 pub(crate) fn delete_where(
     log: &Maintenance<'_>,
     kind: u8,

@@ -1,5 +1,5 @@
-//! Scrub: reads and verifies every record, quarantines damaged chunks, and recovers damaged metadata from the
-//! index.
+//! Scrub: reads and verifies every record, quarantines damaged chunks, and recovers damaged
+//! metadata from the index.
 
 use super::access::{Maintenance, Throttle};
 use crate::log::format::position::LogPosition;
@@ -18,13 +18,13 @@ struct ScrubProgress {
     damaged_ranges: Vec<Range<LogPosition>>,
 }
 
-/// Reads and verifies every record in the log. This can take hours, so between records it yields to other
-/// maintenance, such as a garbage collection that writers on a full disk are waiting for. Records that are
-/// compacted in the meantime are verified as they are moved.
+/// Reads and verifies every record in the log. This can take hours, so between records it yields to
+/// other maintenance, such as a garbage collection that writers on a full disk are waiting for.
+/// Records that are compacted in the meantime are verified as they are moved.
 ///
 /// # Errors
-/// Index errors; `Unavailable` if this thread's work is canceled. Disk read errors are counted as damage
-/// instead.
+/// Index errors; `Unavailable` if this thread's work is canceled. Disk read errors are counted as
+/// damage instead.
 pub(crate) fn scrub(log: &mut Maintenance<'_>, throttle: Throttle<'_>) -> Result<ScrubStats> {
     log.skipped_segments.lock().clear();
     let mut progress = ScrubProgress::default();
@@ -36,8 +36,8 @@ pub(crate) fn scrub(log: &mut Maintenance<'_>, throttle: Throttle<'_>) -> Result
         .into_iter()
         .filter(|number| *number <= end.segment())
     {
-        // Skip fully offloaded segments. `larder backup verify` checks the data that exists only in the
-        // backup.
+        // Skip fully offloaded segments. `larder backup verify` checks the data that exists only in
+        // the backup.
         if log.segments.contains_range(number, number) && !log.segments.is_meta_missing(number) {
             if log.segments.removable_before().is_some() && !is_meta_intact(log, number, end)? {
                 tracing::warn!(segment = number, "damaged segment read from the backup");
@@ -68,16 +68,16 @@ pub(crate) fn scrub(log: &mut Maintenance<'_>, throttle: Throttle<'_>) -> Result
     }
     let is_intact = stats.damaged.is_empty() && stats.unreadable == 0 && stats.lost == 0;
     if is_intact && !missing.is_empty() {
-        // Nothing needs the missing segments, so forget them. This can happen in a copied data directory,
-        // where the segment list may be older than the segments.
+        // Nothing needs the missing segments, so forget them. This can happen in a copied data
+        // directory, where the segment list may be older than the segments.
         log.segments.forget_missing()?;
     }
     stats.missing_segments = log.segments.describe_missing();
     Ok(stats)
 }
 
-/// Restores quarantined chunks that have become readable, for example after a bad cable or memory module was
-/// replaced. The rest are reported as damaged.
+/// Restores quarantined chunks that have become readable, for example after a bad cable or memory
+/// module was replaced. The rest are reported as damaged.
 fn recheck_all_quarantined(log: &Maintenance<'_>, stats: &mut ScrubStats) -> Result<()> {
     log.for_each_chunk(QUARANTINED, |(id, ..)| {
         if let Some(location) = log.quarantined_at(&id)? {
@@ -141,7 +141,8 @@ fn scrub_segment(
         throttle(header.record_bytes().into());
         log.yield_lock();
         if !log.segments.contains_range(number, number) {
-            // The segment was compacted meanwhile. Returning closes its file, which frees the space.
+            // The segment was compacted meanwhile. Returning closes its file, which frees the
+            // space.
             return Ok(());
         }
         records.skip(&header);
@@ -149,8 +150,8 @@ fn scrub_segment(
     Ok(())
 }
 
-/// Checks the chunks that the index places in damaged ranges. Unreadable chunks are quarantined, and the rest
-/// are stored again.
+/// Checks the chunks that the index places in damaged ranges. Unreadable chunks are quarantined,
+/// and the rest are stored again.
 fn scrub_damaged_ranges(
     log: &Maintenance<'_>,
     damaged_ranges: &[Range<LogPosition>],
@@ -199,8 +200,8 @@ fn check_chunk(
     Ok(false)
 }
 
-/// Returns true if a read failed because of the data on disk. Running out of file descriptors or memory says
-/// nothing about the chunk.
+/// Returns true if a read failed because of the data on disk. Running out of file descriptors or
+/// memory says nothing about the chunk.
 fn is_data_error(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound)
         || error.errno() == Some(libc::EIO)

@@ -1,10 +1,10 @@
-//! Tracks holes, meaning damaged or unreadable ranges of the log. They are unrelated to the sparse file holes
-//! that offloading makes.
+//! Tracks holes, meaning damaged or unreadable ranges of the log. They are unrelated to the sparse
+//! file holes that offloading makes.
 //!
-//! An index built from a log with holes may lack names and chunks, so garbage collection never relies on it,
-//! and it never replaces a usable index. If the current index predates the damage, a scrub compares it with
-//! the log and appends the missing edits again. Each hole is then recorded as harmless under the following
-//! key, which is stored in the log itself:
+//! An index built from a log with holes may lack names and chunks, so garbage collection never
+//! relies on it, and it never replaces a usable index. If the current index predates the damage, a
+//! scrub compares it with the log and appends the missing edits again. Each hole is then recorded
+//! as harmless under the following key, which is stored in the log itself:
 //!
 //! | offset | bytes | field |
 //! |---|---|---|
@@ -20,7 +20,8 @@ use larder_core::{Error, Result};
 /// The first byte of the keys of holes.
 const HOLE_PREFIX: u8 = b'h';
 
-/// Returns the holes that have not been recorded as harmless. `has_key` checks whether the index has a key.
+/// Returns the holes that have not been recorded as harmless. `has_key` checks whether the index
+/// has a key.
 pub(crate) fn unresolved(
     mut holes: Vec<Hole>,
     has_key: impl Fn(&[u8]) -> Result<bool>,

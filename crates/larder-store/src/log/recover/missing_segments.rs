@@ -1,5 +1,6 @@
-//! Detects missing log segments before anything is written. A store that needs them refuses to open. If they
-//! cannot be recovered, the user deletes the superblock, and the next startup opens what is left.
+//! Detects missing log segments before anything is written. A store that needs them refuses to
+//! open. If they cannot be recovered, the user deletes the superblock, and the next startup opens
+//! what is left.
 
 use crate::log::disk::Disk;
 use crate::log::format::position::LogPosition;
@@ -9,11 +10,13 @@ use crate::log::record_reader::RecordReader;
 use crate::log::segments::{self, Segments};
 use larder_core::{Error, Result};
 
-/// Checks that the log has the segments needed for startup. New records must not reuse the positions of
-/// missing records, and a new index must not be built without them. If the index is usable, a missing segment
-/// in the middle of the log is tolerated, because everything else is still available.
+/// Checks that the log has the segments needed for startup. New records must not reuse the
+/// positions of missing records, and a new index must not be built without them. If the index is
+/// usable, a missing segment in the middle of the log is tolerated, because everything else is
+/// still available.
 ///
-/// An overlay cannot harm the store, so it opens whatever is left. In that case, the problem is returned.
+/// An overlay cannot harm the store, so it opens whatever is left. In that case, the problem is
+/// returned.
 ///
 /// # Errors
 /// `Corrupt` if segments are missing; disk errors.
@@ -51,20 +54,21 @@ pub(super) fn check(
     Ok(None)
 }
 
-/// If the log ends before the checkpoint, describes where it ends. This means that segments are missing,
-/// perhaps because a file system is not mounted.
+/// If the log ends before the checkpoint, describes where it ends. This means that segments are
+/// missing, perhaps because a file system is not mounted.
 fn describe_early_end(segments: &Segments, superblock: &Superblock) -> Result<Option<String>> {
     let checkpoint = superblock.checkpoint;
     Ok(match segments.numbers().last() {
         Some(last) => {
             let log_end = end_of_records(segments, *last, checkpoint)?;
-            // The checkpoint may be at the start of a segment that has not been created yet. Accept that
-            // case, because the superblock does not record where the previous segment should end.
+            // The checkpoint may be at the start of a segment that has not been created yet. Accept
+            // that case, because the superblock does not record where the previous segment should
+            // end.
             let is_complete = log_end >= checkpoint || checkpoint.offset() == HEADER_BYTES as u32;
             (!is_complete).then(|| format!("ends at {log_end}"))
         }
-        // An empty log is valid only if the first startup was interrupted. After that, the last segment
-        // always exists.
+        // An empty log is valid only if the first startup was interrupted. After that, the last
+        // segment always exists.
         None => (superblock.generation > 0).then(|| "is empty".to_owned()),
     })
 }
@@ -74,8 +78,8 @@ pub(super) fn missing_segments_error(disk: &Disk, problem: String, is_cache: boo
     let root = disk.root().display();
     let superblock = superblock::FILE_NAME;
     let fallback = if is_cache {
-        // A mirror that opened only what is left would never find out what it is missing, so a cache has to
-        // start over.
+        // A mirror that opened only what is left would never find out what it is missing, so a
+        // cache has to start over.
         let log = segments::FOLDER;
         format!(
             "delete {superblock} and {log} in {root} to start over from the server's data, losing any \
@@ -90,16 +94,16 @@ pub(super) fn missing_segments_error(disk: &Disk, problem: String, is_cache: boo
     ))
 }
 
-/// Returns the end of segment `last`, or the end of its records if they stop before `checkpoint`. The latter
-/// happens if the file is an older copy that ends in zero padding.
+/// Returns the end of segment `last`, or the end of its records if they stop before `checkpoint`.
+/// The latter happens if the file is an older copy that ends in zero padding.
 fn end_of_records(segments: &Segments, last: u32, checkpoint: LogPosition) -> Result<LogPosition> {
     let file = segments.file(last)?;
     let end = LogPosition(LogPosition::new(last, 0).0 + file.len()?);
     if last != checkpoint.segment() || end <= checkpoint {
         return Ok(end);
     }
-    // As a quick test for padding, check the bytes just before the checkpoint. Only padding or a chunk record
-    // can end in that many zeros, so scan the records only if they are all zero.
+    // As a quick test for padding, check the bytes just before the checkpoint. Only padding or a
+    // chunk record can end in that many zeros, so scan the records only if they are all zero.
     let before = u64::from(checkpoint.offset()).saturating_sub(HEADER_BYTES as u64);
     if !file
         .read_at(before, HEADER_BYTES)

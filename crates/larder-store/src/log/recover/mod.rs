@@ -1,7 +1,7 @@
 //! Recovery: opens a store after a crash, a power cut or disk damage.
 //!
-//! The index is used if it can be trusted, and rebuilt from the log otherwise. A damaged index never prevents
-//! a store from opening.
+//! The index is used if it can be trusted, and rebuilt from the log otherwise. A damaged index
+//! never prevents a store from opening.
 
 pub(crate) mod holes;
 mod missing_segments;
@@ -38,15 +38,15 @@ use std::sync::atomic::{AtomicBool, AtomicU32};
 /// The position of the first record of a new store.
 const LOG_START: LogPosition = LogPosition(1 << 32 | HEADER_BYTES as u64);
 
-/// An upper bound on the number of segments that a power loss can remove without a trace, directory entries
-/// included. The kernel starts writeback after 30 s.
+/// An upper bound on the number of segments that a power loss can remove without a trace, directory
+/// entries included. The kernel starts writeback after 30 s.
 const MAX_LOST_SEGMENTS: u32 = 64;
 
 /// Opens the store in `disk`. The caller must have locked it.
 ///
 /// # Errors
-/// `Unsupported` if another version of the program wrote it, `Denied` if the encryption key is wrong,
-/// `Corrupt` if segments are missing, and errors of the disk.
+/// `Unsupported` if another version of the program wrote it, `Denied` if the encryption key is
+/// wrong, `Corrupt` if segments are missing, and errors of the disk.
 pub(crate) fn recover(
     disk: Disk,
     settings: LogSettings,
@@ -116,8 +116,8 @@ pub(crate) fn recover(
     };
     log_outcome(&replayed, rebuilt, from);
     let log_gaps = lost_segments.or(describe_missing_content(&replayed, &tables, &index)?);
-    // A clean close covers only the writes before it. The flag may be stale, because startup cannot clear it
-    // on a full disk.
+    // A clean close covers only the writes before it. The flag may be stale, because startup cannot
+    // clear it on a full disk.
     let closed_cleanly =
         superblock.closed_cleanly && !replayed.damaged && replayed.end <= checkpoint;
     let unsynced = if disk.base().is_some() {
@@ -168,8 +168,8 @@ pub(crate) fn recover(
     })
 }
 
-/// Returns the end of the segments that are finished in the backup. They were already durable, so any damage
-/// in them cannot be due to a power loss.
+/// Returns the end of the segments that are finished in the backup. They were already durable, so
+/// any damage in them cannot be due to a power loss.
 fn backed_up_end(disk: &Disk, backup: Option<&RemoteLog>) -> LogPosition {
     let local = match backup {
         Some(backup) => Some(backup.local()),
@@ -186,8 +186,9 @@ fn empty_index(disk: &Disk, settings: &LogSettings) -> Result<Index> {
     Index::create_empty(&disk.path(index::FOLDER), settings.index_cache_bytes)
 }
 
-/// Returns true if a sync has failed, which can lose data just like a power loss. In that case, drops the log
-/// after `checkpoint` from the page cache, so that replay sees what is really on disk.
+/// Returns true if a sync has failed, which can lose data just like a power loss. In that case,
+/// drops the log after `checkpoint` from the page cache, so that replay sees what is really on
+/// disk.
 fn after_failed_sync(segments: &Segments, checkpoint: LogPosition) -> Result<bool> {
     let has_failed = segments.sync_failed();
     if has_failed {
@@ -196,24 +197,25 @@ fn after_failed_sync(segments: &Segments, checkpoint: LogPosition) -> Result<boo
     Ok(has_failed)
 }
 
-/// Writes the superblock, and returns the format version now on disk. A full disk is tolerated because it
-/// must not prevent opening, and a stale superblock only makes the next startup more cautious.
+/// Writes the superblock, and returns the format version now on disk. A full disk is tolerated
+/// because it must not prevent opening, and a stale superblock only makes the next startup more
+/// cautious.
 fn write_superblock(
     disk: &Disk,
     segments: &Segments,
     superblock: &mut Superblock,
     replayed: &ReplayOutcome,
 ) -> Result<Version> {
-    // The segment list is now either current or absent, because opening the segments deletes an outdated
-    // list.
+    // The segment list is now either current or absent, because opening the segments deletes an
+    // outdated list.
     superblock.has_segment_list = true;
     let old_version = superblock.version;
     // If the superblock was lost, the log shows which format it had.
     superblock.version = old_version.max(replayed.version);
     let mut write = || {
         if superblock.generation == 0 && !segments.numbers().is_empty() {
-            // Once the generation is above 0, startup refuses to open a store without segments, so make the
-            // segments' directory entries durable first.
+            // Once the generation is above 0, startup refuses to open a store without segments, so
+            // make the segments' directory entries durable first.
             segments.sync_dir()?;
             superblock.generation = 1;
         }
@@ -229,16 +231,16 @@ fn write_superblock(
     Ok(superblock.version)
 }
 
-/// Returns the earliest position at which the log may legitimately end: at or after the checkpoint, and in
-/// the last segment. Earlier segments have no zero padding, because it is truncated before the next segment
-/// is created.
+/// Returns the earliest position at which the log may legitimately end: at or after the checkpoint,
+/// and in the last segment. Earlier segments have no zero padding, because it is truncated before
+/// the next segment is created.
 fn earliest_end(segments: &Segments, checkpoint: LogPosition) -> LogPosition {
     let last = segments.numbers().last().copied().unwrap_or_default();
     checkpoint.max(LogPosition::new(last, 0))
 }
 
-/// Loads the superblock, or creates it for a new store. The flag is true if the machine has not lost power
-/// since the superblock was written.
+/// Loads the superblock, or creates it for a new store. The flag is true if the machine has not
+/// lost power since the superblock was written.
 ///
 /// # Errors
 /// Same as [`recover`].
@@ -268,7 +270,8 @@ fn load_superblock(
     };
     let is_damaged = matches!(found, Some(superblock::DecodedSuperblock::Damaged));
     let (superblock, same_boot) = match found {
-        // Without a boot id, there is no way to tell that this is the same boot, so assume that it is not.
+        // Without a boot id, there is no way to tell that this is the same boot, so assume that it
+        // is not.
         Some(superblock::DecodedSuperblock::Valid(found)) => {
             (found, found.boot_id == boot_id && !deps.boot_id.is_empty())
         }
@@ -296,8 +299,8 @@ fn load_superblock(
                     "there is neither an intact superblock nor an intact segment",
                 ));
             }
-            // A new store's superblock is written atomically, so a damaged one must belong to an existing
-            // store.
+            // A new store's superblock is written atomically, so a damaged one must belong to an
+            // existing store.
             None if is_damaged => {
                 let log = segments::FOLDER;
                 let problem = format!(
@@ -346,9 +349,9 @@ struct UsableIndex {
     has_quarantined_chunks: bool,
 }
 
-/// Returns the newest usable index and deletes the others. Updates `superblock` to the index's position, in
-/// case a checkpoint was interrupted before writing the superblock. If no index is usable, marks the index as
-/// lost in `superblock`.
+/// Returns the newest usable index and deletes the others. Updates `superblock` to the index's
+/// position, in case a checkpoint was interrupted before writing the superblock. If no index is
+/// usable, marks the index as lost in `superblock`.
 ///
 /// # Errors
 /// `NoSpace` if the disk is full, and other system errors. The indexes are unchanged on error.
@@ -419,11 +422,12 @@ fn describe_missing_content(
     Ok(missing_content)
 }
 
-/// Discards a hole at the very end of the log, which is a torn write from a killed process. Nothing in it was
-/// acknowledged.
+/// Discards a hole at the very end of the log, which is a torn write from a killed process. Nothing
+/// in it was acknowledged.
 ///
 /// # Errors
-/// `Unavailable` if the end of the log is currently unreadable, in which case it must not be truncated.
+/// `Unavailable` if the end of the log is currently unreadable, in which case it must not be
+/// truncated.
 fn discard_torn_write(
     segments: &Segments,
     replayed: &mut ReplayOutcome,
@@ -453,8 +457,8 @@ fn discard_torn_write(
     Ok(())
 }
 
-/// Returns the position at which appending resumes, and deletes any later segments. After a power loss, also
-/// truncates everything after the last valid record.
+/// Returns the position at which appending resumes, and deletes any later segments. After a power
+/// loss, also truncates everything after the last valid record.
 fn truncate_lost_end(
     segments: &Segments,
     replayed: &ReplayOutcome,
@@ -463,8 +467,8 @@ fn truncate_lost_end(
 ) -> Result<LogPosition> {
     let end = replayed.end.max(checkpoint);
     let last = segments.numbers().last().copied().unwrap_or(end.segment());
-    // Keep the later segments if they contain damaged records, which may become readable again. After a power
-    // loss, delete them regardless.
+    // Keep the later segments if they contain damaged records, which may become readable again.
+    // After a power loss, delete them regardless.
     if !nothing_lost || replayed.holes.last().is_none_or(|hole| hole.end <= end) {
         for number in segments
             .numbers()
@@ -484,8 +488,8 @@ fn truncate_lost_end(
     }
     // Sync before any new write, so that a second power loss cannot bring the removed data back.
     segments.sync_dir()?;
-    // Continue with an unused segment number, so that change feed cursors past the truncation point are
-    // recognized as invalid.
+    // Continue with an unused segment number, so that change feed cursors past the truncation point
+    // are recognized as invalid.
     Ok(LogPosition::first_in(last + MAX_LOST_SEGMENTS))
 }
 

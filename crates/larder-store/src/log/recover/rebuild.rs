@@ -1,5 +1,5 @@
-//! Rebuilds the index from the log while the store is in use. Reads use the old index until the new one is
-//! complete. When a store is opened, `recover/mod.rs` replaces an unusable index instead.
+//! Rebuilds the index from the log while the store is in use. Reads use the old index until the new
+//! one is complete. When a store is opened, `recover/mod.rs` replaces an unusable index instead.
 
 use super::holes;
 use super::replay::{DamagePolicy, Hole, IndexBuilder, LogRange};
@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 impl Engine {
-    /// Rebuilds the index on the checkpointer thread. Does not wait for other maintenance, which may itself
-    /// be waiting for the checkpointer.
+    /// Rebuilds the index on the checkpointer thread. Does not wait for other maintenance, which
+    /// may itself be waiting for the checkpointer.
     ///
     /// # Errors
     /// `Unavailable` while other maintenance is running; any error from [`Engine::rebuild_now`].
@@ -30,8 +30,8 @@ impl Engine {
         if let Err(error) = &outcome {
             let mut checkpointer = self.checkpointer.lock();
             checkpointer.attempts += 1;
-            // The next failed read or the end of the other maintenance will request a rebuild again. If that
-            // maintenance has already finished, request it here.
+            // The next failed read or the end of the other maintenance will request a rebuild
+            // again. If that maintenance has already finished, request it here.
             let other_maintenance_finished =
                 maintenance_guard.is_none() && !self.maintenance.is_locked();
             checkpointer.rebuild_requested = checkpointer.index_lost && other_maintenance_finished;
@@ -42,7 +42,8 @@ impl Engine {
         outcome
     }
 
-    /// Rebuilds the index and returns the holes in the log. The caller must hold the maintenance lock.
+    /// Rebuilds the index and returns the holes in the log. The caller must hold the maintenance
+    /// lock.
     pub(crate) fn rebuild_now(&self, accept_loss: bool) -> Result<Vec<Hole>> {
         // Hold the superblock lock for the whole rebuild, so that no checkpoint starts.
         let mut superblock = self.superblock.lock();
@@ -71,8 +72,8 @@ impl Engine {
                 let incomplete = holes::describe(&holes).filter(|_| !accept_loss);
                 match &incomplete {
                     Some(holes) if is_old_index_usable => {
-                        // If the current index is incomplete too, report that instead, because a scrub could not
-                        // help.
+                        // If the current index is incomplete too, report that instead, because a
+                        // scrub could not help.
                         self.check_complete()?;
                         return Err(damaged_log_error(holes));
                     }
@@ -128,8 +129,8 @@ impl Engine {
     /// Creates an empty index beside the current one.
     ///
     /// # Errors
-    /// `Unavailable` if the log was deleted or moved: another store may use the data directory by now. Errors
-    /// of the disk.
+    /// `Unavailable` if the log was deleted or moved: another store may use the data directory by
+    /// now. Errors of the disk.
     pub(crate) fn create_index(&self) -> Result<Index> {
         self.appender.check_in_place()?;
         Index::create_successor(
@@ -181,8 +182,8 @@ impl Engine {
 
     fn swap_index(&self, new_index: Index) {
         let mut tables = self.tables.write();
-        // The new index already contains the frozen memtable, because it was built up to a later log
-        // position.
+        // The new index already contains the frozen memtable, because it was built up to a later
+        // log position.
         tables.frozen = None;
         let old = self.index.write().replace(Arc::new(new_index));
         drop(tables);

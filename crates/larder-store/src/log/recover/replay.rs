@@ -17,17 +17,18 @@ use std::ops::Range;
 /// How replay handles a damaged record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DamagePolicy {
-    /// Treat it as the end of the log. Power was lost, and nothing after this point was acknowledged. Chunk
-    /// bodies are verified too.
+    /// Treat it as the end of the log. Power was lost, and nothing after this point was
+    /// acknowledged. Chunk bodies are verified too.
     Truncate,
-    /// Skip to the next valid header. No writes were lost, so the damage must be corruption of stored data.
+    /// Skip to the next valid header. No writes were lost, so the damage must be corruption of
+    /// stored data.
     Skip,
     /// Like `Skip`, but a read error of the disk is returned, because a later attempt may succeed.
     SkipIfReadable,
 }
 
-/// A damaged range of the log, up to the next valid record. Holes are identified by their exact range, so a
-/// hole that has grown counts as a new hole.
+/// A damaged range of the log, up to the next valid record. Holes are identified by their exact
+/// range, so a hole that has grown counts as a new hole.
 pub(crate) type Hole = Range<LogPosition>;
 
 /// An edit that replay found.
@@ -67,8 +68,8 @@ struct Replay<'a, F> {
     outcome: ReplayOutcome,
     span_end: LogPosition,
     earliest_end: LogPosition,
-    /// True in an overlay, which cannot harm the log. Disk errors then never end the replay, and everything
-    /// that is left out becomes a hole.
+    /// True in an overlay, which cannot harm the log. Disk errors then never end the replay, and
+    /// everything that is left out becomes a hole.
     is_salvage: bool,
 }
 
@@ -80,8 +81,8 @@ pub(crate) struct LogRange<'a> {
     pub codec: &'a Codec,
     /// The start and the end of the part.
     pub span: Range<LogPosition>,
-    /// The earliest position at which the log may end. From there on, the last record may be incomplete, and
-    /// zeros up to the end of the segment are not damage.
+    /// The earliest position at which the log may end. From there on, the last record may be
+    /// incomplete, and zeros up to the end of the segment are not damage.
     pub earliest_end: LogPosition,
     /// True if the part is the whole log, from which a new index is built.
     pub is_rebuild: bool,
@@ -92,8 +93,8 @@ impl LogRange<'_> {
     /// `policy_at` decides how to treat a damaged record at a position.
     ///
     /// # Errors
-    /// Returns errors of `sink` and of the disk, and `Corrupt` if an intact record cannot be decoded.
-    /// Returns `Unavailable` if this thread's work is canceled.
+    /// Returns errors of `sink` and of the disk, and `Corrupt` if an intact record cannot be
+    /// decoded. Returns `Unavailable` if this thread's work is canceled.
     pub(crate) fn replay(
         self,
         policy_at: impl Fn(LogPosition) -> DamagePolicy,
@@ -157,7 +158,8 @@ impl LogRange<'_> {
                 opened => opened?,
             };
             let is_last = replay.replay_segment(&mut records, &policy_at)?;
-            // A segment without records is part of the log too: a backup may already end after its header.
+            // A segment without records is part of the log too: a backup may already end after its
+            // header.
             if replay.outcome.end < begin
                 && matches!(segments.predecessor_bytes(number), Ok(Some(_)))
             {
@@ -181,8 +183,9 @@ fn is_cut_short(segments: &Segments, number: u32, reached: LogPosition) -> bool 
             .is_ok_and(|bytes| bytes > Some(reached.offset()))
 }
 
-/// Returns true if the log, read up to `reached`, ends before segment `number`. A power loss can truncate the
-/// previous segment exactly at a record boundary, which leaves no other sign of damage.
+/// Returns true if the log, read up to `reached`, ends before segment `number`. A power loss can
+/// truncate the previous segment exactly at a record boundary, which leaves no other sign of
+/// damage.
 fn ends_before(
     segments: &Segments,
     number: u32,
@@ -225,8 +228,8 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
                 match self.skip_read_error(records.payload(found), policy, at)? {
                     Some(bytes) => payload = bytes,
                     None if policy == DamagePolicy::Truncate => header = None,
-                    // Only the payload is damaged. The header is valid, so it shows where the next record
-                    // starts. The batch that this record belongs to is incomplete.
+                    // Only the payload is damaged. The header is valid, so it shows where the next
+                    // record starts. The batch that this record belongs to is incomplete.
                     None => {
                         self.record_hole(at..found.end());
                         records.skip(found);
@@ -284,8 +287,8 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
         result.or_else(|error| self.handle_read_error(error, policy, at).map(|()| None))
     }
 
-    /// Records an unreadable block so that it is skipped like other damage. Returns the error instead unless
-    /// the policy is `Skip` or this is a salvage.
+    /// Records an unreadable block so that it is skipped like other damage. Returns the error
+    /// instead unless the policy is `Skip` or this is a salvage.
     fn handle_read_error(
         &mut self,
         error: Error,
@@ -355,11 +358,13 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
     }
 }
 
-/// Collects the edits of a replay in a table. During a rebuild, spills the table into the new index.
+/// Collects the edits of a replay in a table. During a rebuild, spills the table into the new
+/// index.
 pub(crate) struct IndexBuilder<'a> {
     /// Edits that are not in the index yet.
     pub table: Memtable,
-    /// Table size in bytes at which the table is moved into the index, or `None` if the index is in use.
+    /// Table size in bytes at which the table is moved into the index, or `None` if the index is in
+    /// use.
     pub spill_threshold_bytes: Option<usize>,
     /// True if a chunk is or was quarantined.
     pub has_quarantined: bool,

@@ -1,7 +1,8 @@
-//! Follows a replay through the log, to report its progress and to keep the disk reading ahead of it.
+//! Follows a replay through the log, to report its progress and to keep the disk reading ahead of
+//! it.
 //!
-//! A replay needs only the header of each chunk, but a spinning disk may take a whole rotation for each small
-//! read. See `docs/decisions/0750-long-starts.md`.
+//! A replay needs only the header of each chunk, but a spinning disk may take a whole rotation for
+//! each small read. See `docs/decisions/0750-long-starts.md`.
 
 use crate::log::backup_format::split;
 use crate::log::format::position::LogPosition;
@@ -12,10 +13,11 @@ use std::ops::Range;
 
 /// The unit of progress and of read-ahead.
 const STEP_BYTES: u32 = 1 << 20;
-/// How many steps the disk reads ahead of a rebuild. They stay in the page cache until they are replayed.
+/// How many steps the disk reads ahead of a rebuild. They stay in the page cache until they are
+/// replayed.
 const READ_AHEAD_STEPS: usize = 32;
-/// Linux shortens a read-ahead hint to the disk's largest request or its read-ahead size, which is 128 KiB on
-/// many USB disks. Source: `force_page_cache_ra` in mm/readahead.c.
+/// Linux shortens a read-ahead hint to the disk's largest request or its read-ahead size, which is
+/// 128 KiB on many USB disks. Source: `force_page_cache_ra` in mm/readahead.c.
 const MIN_HINT_BYTES: usize = 128 << 10;
 
 /// One pass over a part of the log.
@@ -29,8 +31,8 @@ pub(super) struct Scan<'a> {
 }
 
 impl<'a> Scan<'a> {
-    /// Starts a pass over `span` as a new phase of this thread's work. Only a rebuild reads ahead, because
-    /// other replays are short on any disk, and faster on an SSD without it.
+    /// Starts a pass over `span` as a new phase of this thread's work. Only a rebuild reads ahead,
+    /// because other replays are short on any disk, and faster on an SSD without it.
     pub(super) fn start(
         segments: &'a Segments,
         span: Range<LogPosition>,

@@ -1,10 +1,10 @@
-//! The segment list, a file used to detect missing segments. The log alone cannot distinguish a lost segment
-//! from one that was compacted away.
+//! The segment list, a file used to detect missing segments. The log alone cannot distinguish a
+//! lost segment from one that was compacted away.
 //!
 //! `docs/format/drive.md` specifies the layout.
 //!
-//! A segment is added after it is durable and removed before it is deleted, so every listed segment exists
-//! after a crash. The newest segments may not be listed yet.
+//! A segment is added after it is durable and removed before it is deleted, so every listed segment
+//! exists after a crash. The newest segments may not be listed yet.
 
 use crate::log::disk::Disk;
 use crate::log::format::record::Format;
@@ -26,8 +26,9 @@ pub(super) struct SegmentList {
 }
 
 impl SegmentList {
-    /// Reads the list. If `is_current` is false, deletes it instead, because listed segments may have been
-    /// deleted since. A damaged or unreadable list counts as empty: it must not prevent a start.
+    /// Reads the list. If `is_current` is false, deletes it instead, because listed segments may
+    /// have been deleted since. A damaged or unreadable list counts as empty: it must not prevent a
+    /// start.
     pub(super) fn open(disk: Arc<Disk>, format: Format, is_current: bool) -> Result<Self> {
         if !is_current {
             disk.remove(FILE_NAME)?;
@@ -63,8 +64,8 @@ impl SegmentList {
         self.replace(all)
     }
 
-    /// Removes segments from the list, after which they may be deleted. If the disk is full, deletes the file
-    /// instead, because having no list is better than listing deleted segments.
+    /// Removes segments from the list, after which they may be deleted. If the disk is full,
+    /// deletes the file instead, because having no list is better than listing deleted segments.
     ///
     /// # Errors
     /// Disk errors other than `NoSpace`. The file may then still list these segments.

@@ -40,8 +40,8 @@ pub(crate) struct Segments {
 }
 
 impl Segments {
-    /// Discovers the segments on disk. `has_list` is true if the segment list is up to date. A missing
-    /// segment that is in the backup is recreated as a hole.
+    /// Discovers the segments on disk. `has_list` is true if the segment list is up to date. A
+    /// missing segment that is in the backup is recreated as a hole.
     pub(crate) fn open(
         disk: Arc<Disk>,
         format: Format,
@@ -61,8 +61,8 @@ impl Segments {
         };
         let mut missing = segments.missing();
         if let Some(backup) = segments.backup.as_ref().filter(|_| !has_list) {
-            // Without a segment list, lost segments cannot be told apart from compacted ones. Recreate every
-            // absent segment that is in the backup, as a restore would.
+            // Without a segment list, lost segments cannot be told apart from compacted ones.
+            // Recreate every absent segment that is in the backup, as a restore would.
             let local = backup.local();
             missing.extend(
                 local
@@ -130,25 +130,25 @@ impl Segments {
         list.remove(&missing)
     }
 
-    /// Adds the segments up to number `last`, which must be durable, to the list. If that fails, the next
-    /// call tries again.
+    /// Adds the segments up to number `last`, which must be durable, to the list. If that fails,
+    /// the next call tries again.
     pub(crate) fn add_to_list(&self, last: u32) {
         let mut list = self.list.lock();
-        // Read the numbers while holding the list lock, so that no segment can be deleted before it is added
-        // to the list.
+        // Read the numbers while holding the list lock, so that no segment can be deleted before it
+        // is added to the list.
         let numbers = self.numbers();
         if let Err(error) = list.add(numbers.into_iter().filter(|number| *number <= last)) {
             tracing::warn!(%error, "updating the segment list failed");
         }
     }
 
-    /// Returns the total length in bytes of a log that ends at `end`. After the first call this takes
-    /// about 10 ns per segment.
+    /// Returns the total length in bytes of a log that ends at `end`. After the first call this
+    /// takes about 10 ns per segment.
     pub(crate) fn bytes(&self, end: LogPosition) -> Result<u64> {
         let numbers = self.numbers();
         let mut lengths = self.lengths.lock();
-        // Drop the cached lengths of deleted segments, and of a segment that has become the current one again
-        // because an append was undone.
+        // Drop the cached lengths of deleted segments, and of a segment that has become the current
+        // one again because an append was undone.
         lengths
             .retain(|number, _| *number < end.segment() && numbers.binary_search(number).is_ok());
         let mut bytes = u64::from(end.offset());
@@ -179,8 +179,8 @@ impl Segments {
         }
     }
 
-    /// Returns the number and offset range of each segment that overlaps `span`, which must not extend past
-    /// the end of the log.
+    /// Returns the number and offset range of each segment that overlaps `span`, which must not
+    /// extend past the end of the log.
     pub(crate) fn ranges(&self, span: Range<LogPosition>) -> Result<Vec<(u32, Range<u32>)>> {
         let Range { start, end } = span;
         let numbers: Vec<u32> = self
@@ -205,8 +205,8 @@ impl Segments {
         Ok(ranges)
     }
 
-    /// Returns the number of log bytes in `span`, or 0 if a segment cannot be read. Whoever reads the bytes
-    /// reports that error.
+    /// Returns the number of log bytes in `span`, or 0 if a segment cannot be read. Whoever reads
+    /// the bytes reports that error.
     pub(crate) fn bytes_in(&self, span: Range<LogPosition>) -> u64 {
         self.ranges(span)
             .unwrap_or_default()
@@ -221,8 +221,8 @@ impl Segments {
             && self.numbers.lock().range(from..=to).count() as u64 == u64::from(to - from) + 1
     }
 
-    /// Creates segment `number`. `predecessor_bytes` is the length of the previous segment, or 0 if it does
-    /// not matter.
+    /// Creates segment `number`. `predecessor_bytes` is the length of the previous segment, or 0 if
+    /// it does not matter.
     ///
     /// # Errors
     /// `NoSpace` and other errors of the disk. After an error the segment does not exist.
@@ -261,8 +261,8 @@ impl Segments {
         Ok(file)
     }
 
-    /// Returns the length of the previous segment when segment `number` was created, or 0 if that is unknown.
-    /// Returns `None` if the header of `number` is damaged.
+    /// Returns the length of the previous segment when segment `number` was created, or 0 if that
+    /// is unknown. Returns `None` if the header of `number` is damaged.
     pub(crate) fn predecessor_bytes(&self, number: u32) -> Result<Option<u32>> {
         let bytes = self.file(number)?.read_at(0, HEADER_BYTES)?;
         let found = bytes
@@ -278,19 +278,21 @@ impl Segments {
     /// # Errors
     /// Disk errors, after which the segment may still exist.
     pub(crate) fn remove(&self, number: u32) -> Result<()> {
-        // Hold the list lock until the segment is gone, so that no checkpoint adds it to the list again.
+        // Hold the list lock until the segment is gone, so that no checkpoint adds it to the list
+        // again.
         let mut list = self.list.lock();
         list.remove(&BTreeSet::from([number]))?;
         self.disk.remove(&name(number))?;
-        // The number is removed first, so that a concurrent reader does not find it and keep the file open.
+        // The number is removed first, so that a concurrent reader does not find it and keep the
+        // file open.
         self.numbers.lock().remove(&number);
         self.open.lock().remove(&number);
         Ok(())
     }
 
-    /// Records that a sync failed: the page cache may hold data that is not on the disk, although the kernel
-    /// reports it as clean. The record need not be synced, because it matters only as long as the page cache
-    /// survives.
+    /// Records that a sync failed: the page cache may hold data that is not on the disk, although
+    /// the kernel reports it as clean. The record need not be synced, because it matters only as
+    /// long as the page cache survives.
     pub(crate) fn record_failed_sync(&self) {
         if let Err(error) = self.disk.create(SYNC_FAILED) {
             tracing::error!(%error, "cannot record the failed sync for the next start");
@@ -307,7 +309,8 @@ impl Segments {
         self.disk.remove(SYNC_FAILED)
     }
 
-    /// Drops segment `from` and all later segments from the page cache, so that they are read from the disk.
+    /// Drops segment `from` and all later segments from the page cache, so that they are read from
+    /// the disk.
     pub(crate) fn evict_cached(&self, from: u32) -> Result<()> {
         for number in self.numbers().into_iter().filter(|number| *number >= from) {
             let file = self.file(number)?;
@@ -326,7 +329,8 @@ impl Segments {
     /// Reads `len` bytes at `start` from the disk.
     ///
     /// # Errors
-    /// `NotFound` if the segment does not exist, `Corrupt` if it is too short, and other errors of the disk.
+    /// `NotFound` if the segment does not exist, `Corrupt` if it is too short, and other errors of
+    /// the disk.
     pub(crate) fn read_exact(&self, start: LogPosition, len: usize) -> Result<Vec<u8>> {
         let bytes = self
             .file(start.segment())?
@@ -342,7 +346,8 @@ impl Segments {
     /// Reads the `len` payload bytes of the record at `position` and passes them to `verify`.
     ///
     /// # Errors
-    /// Any error from [`Segments::read_exact`] or `verify`; object store errors if there is a backup.
+    /// Any error from [`Segments::read_exact`] or `verify`; object store errors if there is a
+    /// backup.
     pub(crate) fn payload<T>(
         &self,
         position: LogPosition,
@@ -352,8 +357,8 @@ impl Segments {
         self.read_verified(LogPosition(position.0 + HEADER_BYTES as u64), len, verify)
     }
 
-    /// Returns the payload of a record, and compares it with the checksum in its header. If another part of
-    /// the header is damaged, the payload may still be intact.
+    /// Returns the payload of a record, and compares it with the checksum in its header. If another
+    /// part of the header is damaged, the payload may still be intact.
     ///
     /// # Errors
     /// Same as [`Segments::payload`]; `Corrupt` if the payload or its checksum is damaged.
@@ -367,8 +372,8 @@ impl Segments {
         })
     }
 
-    /// Reads and verifies `len` bytes at `start`. If that fails, fetches them from the backup and writes them
-    /// back.
+    /// Reads and verifies `len` bytes at `start`. If that fails, fetches them from the backup and
+    /// writes them back.
     fn read_verified<T>(
         &self,
         start: LogPosition,
@@ -380,8 +385,8 @@ impl Segments {
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
-        // If the segment was compacted away, skip the backup. The caller will find the record at its new
-        // location.
+        // If the segment was compacted away, skip the backup. The caller will find the record at
+        // its new location.
         let backup = self
             .backup
             .as_ref()
@@ -443,8 +448,8 @@ impl Segments {
         let Ok(file) = self.file(start.segment()) else {
             return false;
         };
-        // A fetched region can cover either end of a record, and the blocks that a record shares with its
-        // neighbors may be present in any case.
+        // A fetched region can cover either end of a record, and the blocks that a record shares
+        // with its neighbors may be present in any case.
         let last = len.saturating_sub(1);
         let probes = [
             len / 2,
@@ -466,8 +471,8 @@ impl Segments {
         })
     }
 
-    /// Rewrites the headers and small records of segment `number` from the backup. Returns false if the
-    /// segment is not in a backup, or the backup has lost it.
+    /// Rewrites the headers and small records of segment `number` from the backup. Returns false if
+    /// the segment is not in a backup, or the backup has lost it.
     pub(crate) fn repair(&self, number: u32) -> Result<bool> {
         let Some(backup) = &self.backup else {
             return Ok(false);
@@ -484,8 +489,8 @@ impl Segments {
         }
     }
 
-    /// Returns the first segment that must not be deleted because it may not be backed up yet, or `None` if
-    /// there is no backup.
+    /// Returns the first segment that must not be deleted because it may not be backed up yet, or
+    /// `None` if there is no backup.
     pub(crate) fn removable_before(&self) -> Option<u32> {
         let before = self
             .backup
@@ -494,9 +499,11 @@ impl Segments {
         before.filter(|before| *before < u32::MAX)
     }
 
-    /// Replaces finished segment `number` with a hole of its length. Readers that have it open can continue.
+    /// Replaces finished segment `number` with a hole of its length. Readers that have it open can
+    /// continue.
     pub(crate) fn replace_with_hole(&self, number: u32) -> Result<()> {
-        // Hold the list lock throughout, so that this cannot recreate a segment that is deleted concurrently.
+        // Hold the list lock throughout, so that this cannot recreate a segment that is deleted
+        // concurrently.
         let _list = self.list.lock();
         let len = self
             .backup
@@ -526,8 +533,8 @@ impl Segments {
         self.backup.iter().for_each(|backup| backup.touch(number));
     }
 
-    /// Returns the record at `position`, a header and `len` bytes of payload, if all of it is in the page
-    /// cache.
+    /// Returns the record at `position`, a header and `len` bytes of payload, if all of it is in
+    /// the page cache.
     pub(crate) fn cached_record(&self, position: LogPosition, len: u32) -> Option<Vec<u8>> {
         self.touch(position.segment());
         let file = self.file(position.segment()).ok()?;
@@ -543,8 +550,8 @@ impl Segments {
 
     fn keep_open(&self, number: u32, file: &Arc<DiskFile>) {
         let mut open = self.open.lock();
-        // If the segment was deleted meanwhile, an open file would occupy its space until the store is
-        // closed.
+        // If the segment was deleted meanwhile, an open file would occupy its space until the store
+        // is closed.
         if !self.numbers.lock().contains(&number) {
             return;
         }
@@ -553,8 +560,8 @@ impl Segments {
             let victim = open.keys().copied().find(|n| *n != number);
             victim.and_then(|victim| open.remove(&victim));
         }
-        // Keep an existing entry, so that a reader that opened the file before it was replaced cannot
-        // reinstate the old file.
+        // Keep an existing entry, so that a reader that opened the file before it was replaced
+        // cannot reinstate the old file.
         open.entry(number).or_insert_with(|| file.clone());
     }
 }

@@ -1,4 +1,5 @@
-//! Losing any one disk block of the log costs only the data in that block, and a scrub reports the loss.
+//! Losing any one disk block of the log costs only the data in that block, and a scrub reports the
+//! loss.
 
 use super::fixture::{Files, Machine, backup, body, files, fill, flush, id, list_files, try_write};
 use crate::log::fixture::flip_bit;
@@ -73,7 +74,8 @@ fn drive_recovers_from_each_zeroed_block() {
                 .write_all_at(&zeros, offset)
                 .expect("the block is written");
 
-            // A server uploads as soon as it starts, so the damage reaches the backup before any scrub.
+            // A server uploads as soon as it starts, so the damage reaches the backup before any
+            // scrub.
             let store = machine.open();
             if let Err(error) = backup(&store).flush() {
                 assert_eq!(error.kind(), ErrorKind::Conflict, "{error}");

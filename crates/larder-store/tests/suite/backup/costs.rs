@@ -1,5 +1,5 @@
-//! Counts requests and bytes on a virtual clock. The limits are the costs quoted in the guide, at Amazon S3
-//! list prices.
+//! Counts requests and bytes on a virtual clock. The limits are the costs quoted in the guide, at
+//! Amazon S3 list prices.
 
 use super::fixture::*;
 use crate::log::fixture::{noise, put, set};
@@ -38,9 +38,9 @@ fn tick(machine: &Machine, store: &LogStore, ns: i64) {
     machine.advance(ns);
 }
 
-/// Each day has four sessions, each with one photo and a document that is saved five times. The files are
-/// small to keep the test fast. `bulk_uploads_take_few_requests_and_chunk_reads_take_one` covers the cost of
-/// bulk data.
+/// Each day has four sessions, each with one photo and a document that is saved five times. The
+/// files are small to keep the test fast. `bulk_uploads_take_few_requests_and_chunk_reads_take_one`
+/// covers the cost of bulk data.
 #[test]
 fn typical_household_costs_cents_per_month() {
     let mut random = Random::seeded();
@@ -70,8 +70,8 @@ fn typical_household_costs_cents_per_month() {
 
 #[test]
 fn constant_small_changes_cost_one_upload_per_interval() {
-    // The dollar limits include the primary's ownership checks, and account for a change being uploaded three
-    // seconds before the backup interval ends.
+    // The dollar limits include the primary's ownership checks, and account for a change being
+    // uploaded three seconds before the backup interval ends.
     for (interval_ns, hours, max_dollars) in [(MINUTE, 3, 0.28), (10 * SECOND, 1, 1.9)] {
         let (machine, store) = server(interval_ns, 256);
         for second in 0..hours * 3600 {
@@ -131,7 +131,8 @@ fn bulk_uploads_take_few_requests_and_chunk_reads_take_one() {
     assert!((20..=22).contains(&gets) && got_bytes <= 20 * (330 << 10));
 }
 
-/// Stores chunks with these sizes, which must fit in 4 MiB, and restores the drive without their segment.
+/// Stores chunks with these sizes, which must fit in 4 MiB, and restores the drive without their
+/// segment.
 fn restored_with(sizes: &[usize]) -> (Machine, Arc<LogStore>, Vec<ChunkId>) {
     let (machine, store) = server(MINUTE, 4);
     let ids = (0..)

@@ -1,5 +1,5 @@
-//! Local corruption is repaired from the backup, and corruption in the backup is repaired from the local
-//! disk.
+//! Local corruption is repaired from the backup, and corruption in the backup is repaired from the
+//! local disk.
 
 use super::fixture::*;
 use crate::log::fixture::{corrupt_index, flip_bit, noise};
@@ -255,8 +255,8 @@ fn read_errors_do_not_reveal_the_bucket() {
         Err(larder_core::Error::denied("bucket family").with_hint("check its key"))
     });
     let (sender, receiver) = std::sync::mpsc::channel();
-    // Fetch twice, because after a failure the second fetch must also run in the background instead of
-    // blocking a thread.
+    // Fetch twice, because after a failure the second fetch must also run in the background instead
+    // of blocking a thread.
     for sender in [sender.clone(), sender] {
         let on_done = Box::new(move |outcome| drop(sender.send(outcome)));
         assert!(store.fetch(&[id(3)], on_done).is_none());

@@ -1,4 +1,5 @@
-//! Fixtures for the backup tests: machines that share an object store, and a drive of generated files.
+//! Fixtures for the backup tests: machines that share an object store, and a drive of generated
+//! files.
 
 use crate::log::fixture::{MANUAL_CHECKPOINTS, noise, scratch};
 use larder_core::{ChunkId, NodeId, Result, Timestamp};
@@ -28,8 +29,8 @@ const NAMES: u64 = 8;
 /// Maps each file name to the seed of its content.
 pub type Files = BTreeMap<u64, u64>;
 
-/// Returns the number of rounds for a randomized test: `usual`, or a multiple of it when the tests are scaled
-/// up for a long run.
+/// Returns the number of rounds for a randomized test: `usual`, or a multiple of it when the tests
+/// are scaled up for a long run.
 pub fn rounds(usual: u64) -> u64 {
     scaled(usual)
 }
@@ -75,7 +76,8 @@ impl Machine {
         machine
     }
 
-    /// Returns an empty machine with the same settings and objects. Its clock starts at the same time.
+    /// Returns an empty machine with the same settings and objects. Its clock starts at the same
+    /// time.
     pub fn other_machine(&self) -> Self {
         self.other_machine_with(self.objects.other_client())
     }
@@ -154,8 +156,8 @@ impl Machine {
         files(&self.other_machine_with(self.objects.snapshot()).restore())
     }
 
-    /// Flushes the backup, advances the clock by two days and deletes expired objects. Returns the number
-    /// deleted.
+    /// Flushes the backup, advances the clock by two days and deletes expired objects. Returns the
+    /// number deleted.
     pub fn expire(&self, store: &LogStore) -> Result<u64> {
         backup(store).flush()?;
         self.advance(2 * DAY);
@@ -193,7 +195,8 @@ pub fn flush(store: &LogStore) {
     backup(store).flush().expect("everything is uploaded");
 }
 
-/// Flushes the backup and offloads everything that is eligible. Returns the number of bytes offloaded.
+/// Flushes the backup and offloads everything that is eligible. Returns the number of bytes
+/// offloaded.
 #[track_caller]
 pub fn offload(store: &LogStore) -> u64 {
     flush(store);
@@ -202,8 +205,8 @@ pub fn offload(store: &LogStore) -> u64 {
         .expect("the payloads are offloaded")
 }
 
-/// Returns the content of the file with this seed. Most contents are long enough to be offloaded, but some of
-/// those become too short once they are compressed.
+/// Returns the content of the file with this seed. Most contents are long enough to be offloaded,
+/// but some of those become too short once they are compressed.
 pub fn body(seed: u64) -> Vec<u8> {
     match seed % 8 {
         0 => noise(seed, 3000),
@@ -313,7 +316,8 @@ pub fn collect(store: &Arc<LogStore>) -> GcStats {
     try_collect(store).expect("the garbage is collected")
 }
 
-/// Checks that a scrub finds no corruption and that the store contains exactly the `expected` files.
+/// Checks that a scrub finds no corruption and that the store contains exactly the `expected`
+/// files.
 #[track_caller]
 pub fn assert_intact(store: &Arc<LogStore>, expected: &Files) {
     let stats = store.scrub(&mut |_| ()).expect("the store is scrubbed");

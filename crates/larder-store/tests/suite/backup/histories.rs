@@ -1,4 +1,5 @@
-//! A store with offloaded payloads behaves like a store without a backup, even when the object store fails.
+//! A store with offloaded payloads behaves like a store without a backup, even when the object
+//! store fails.
 
 use super::fixture::*;
 use crate::conformance;
@@ -22,8 +23,8 @@ const FAULTS: Faults = Faults {
 /// The step of [`maintain`] that scrubs.
 const SCRUB: u64 = 5;
 
-/// A store that uploads and offloads everything after each change. On drop, checks that a restore produces
-/// the same index.
+/// A store that uploads and offloads everything after each change. On drop, checks that a restore
+/// produces the same index.
 struct OffloadingStore {
     store: Arc<LogStore>,
     kv: LogKv,
@@ -151,8 +152,8 @@ fn maintain(machine: &Machine, store: &Arc<LogStore>, step: u64) -> Result<()> {
     }
 }
 
-/// Stops the store in the manner selected by `method` and reopens the drive. The object store must be
-/// working.
+/// Stops the store in the manner selected by `method` and reopens the drive. The object store must
+/// be working.
 fn restart(machine: &mut Machine, store: Arc<LogStore>, method: u64) -> Arc<LogStore> {
     let mut next = machine.other_machine();
     match method {
@@ -188,8 +189,8 @@ fn run_random_history(random: &mut Random, faults: Option<Faults>) {
         let step = random.below(10);
         let mut step_faults = faults.unwrap_or_default();
         if step == SCRUB {
-            // Do not corrupt responses during a scrub. A chunk that is bad on disk and also in two reads from
-            // the backup would rightly be quarantined, which would fail the test.
+            // Do not corrupt responses during a scrub. A chunk that is bad on disk and also in two
+            // reads from the backup would rightly be quarantined, which would fail the test.
             step_faults = Faults {
                 short_body: 0,
                 wrong_body: 0,
@@ -257,7 +258,8 @@ fn failing_bucket_never_loses_or_corrupts_data() {
     (0..rounds(1)).for_each(|_| run_random_history(&mut random, Some(FAULTS)));
 }
 
-/// After a power loss, the log continues in a new segment, which is backed up even while it has no records.
+/// After a power loss, the log continues in a new segment, which is backed up even while it has no
+/// records.
 #[test]
 fn backup_continues_after_two_restarts_without_a_write() {
     let mut failures = Vec::new();

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A snapshot of the object store before each mutating request, with the number of local I/O events up to
-/// that point.
+/// A snapshot of the object store before each mutating request, with the number of local I/O events
+/// up to that point.
 type Snapshots = Arc<Mutex<Vec<(usize, MemoryObjects)>>>;
 
 /// Starts recording the file operations and object store snapshots of `machine`.
@@ -85,9 +85,9 @@ fn restore_after_any_request_yields_a_past_state() {
     assert_eq!(machine.backed_up_files(), drive);
 }
 
-/// Records a machine while it writes, uploads, offloads, reads back, collects garbage and deletes. Then
-/// simulates power failures at random points, and opens each resulting disk image with the object store as it
-/// was at that point.
+/// Records a machine while it writes, uploads, offloads, reads back, collects garbage and deletes.
+/// Then simulates power failures at random points, and opens each resulting disk image with the
+/// object store as it was at that point.
 fn check_power_cuts(mut machine: Machine, is_restored: bool, random: &mut Random) {
     let (trace, snapshots) = start_recording(&mut machine);
     let store = if is_restored {

@@ -1,4 +1,5 @@
-//! Checks that real stores sharing one object store uphold the invariant of the model in `protocol.rs`.
+//! Checks that real stores sharing one object store uphold the invariant of the model in
+//! `protocol.rs`.
 
 use super::fixture::*;
 use crate::log::fixture as log;
@@ -35,8 +36,8 @@ impl RequestGate {
         state.remaining_requests -= 1;
     }
 
-    /// Waits until the primary has made `requests` more requests or has finished. Returns true if it has
-    /// finished.
+    /// Waits until the primary has made `requests` more requests or has finished. Returns true if
+    /// it has finished.
     fn allow(&self, requests: u64) -> bool {
         let mut state = self.state.lock();
         state.remaining_requests = requests;
@@ -62,7 +63,8 @@ impl Drop for ReleaseOnDrop<'_> {
     }
 }
 
-/// Stores a file. Returns false if the store rejects it because its backup has changes that it lacks.
+/// Stores a file. Returns false if the store rejects it because its backup has changes that it
+/// lacks.
 fn write_unless_stale(store: &Arc<LogStore>, name: u64, seed: u64) -> bool {
     let Err(error) = try_write(store, name, seed) else {
         return true;
@@ -71,8 +73,8 @@ fn write_unless_stale(store: &Arc<LogStore>, name: u64, seed: u64) -> bool {
     false
 }
 
-/// Opens the drive, restoring it first if the machine does not have it, and replaces most files twice. Adds
-/// each version of the drive to `history`. Continues after errors, as a server does.
+/// Opens the drive, restoring it first if the machine does not have it, and replaces most files
+/// twice. Adds each version of the drive to `history`. Continues after errors, as a server does.
 fn run_primary(
     machine: &Machine,
     history: &Mutex<Vec<Files>>,
@@ -103,9 +105,9 @@ fn run_primary(
     Ok(store)
 }
 
-/// Runs three of four possible primaries against each other, interleaving their requests at random. The
-/// candidates are the original primary after a restart, an older snapshot of its data directory, and two
-/// other machines that restore.
+/// Runs three of four possible primaries against each other, interleaving their requests at random.
+/// The candidates are the original primary after a restart, an older snapshot of its data
+/// directory, and two other machines that restore.
 fn run_competing_primaries(random: &mut Random) {
     let first = Machine::without_retention();
     let store = first.open();
@@ -191,8 +193,9 @@ fn primaries_paused_at_any_request_lose_nothing() {
     (0..rounds(6)).for_each(|_| run_competing_primaries(&mut random));
 }
 
-/// A second machine restores just before the first one's first write. This interleaving would defeat a claim
-/// that relies only on writing a marker and reading it back, however long the writer waited in between.
+/// A second machine restores just before the first one's first write. This interleaving would
+/// defeat a claim that relies only on writing a marker and reading it back, however long the writer
+/// waited in between.
 #[test]
 fn concurrent_restores_never_share_an_epoch() {
     let first = Machine::without_retention();

@@ -1,10 +1,10 @@
-//! A model of failover and deletion. Each step of a primary is one request to the object store. Steps
-//! interleave in any order, so a primary may pause at any point, even forever. A write or deletion may report
-//! failure whether or not it took effect.
+//! A model of failover and deletion. Each step of a primary is one request to the object store.
+//! Steps interleave in any order, so a primary may pause at any point, even forever. A write or
+//! deletion may report failure whether or not it took effect.
 //!
-//! The invariant: the latest primary can read every object that it references, and so can a restore that
-//! starts at any time. To show that the model can find violations, it must also detect a set of injected
-//! bugs, including some that other software has had.
+//! The invariant: the latest primary can read every object that it references, and so can a restore
+//! that starts at any time. To show that the model can find violations, it must also detect a set
+//! of injected bugs, including some that other software has had.
 
 use larder_testkit::{Random, scaled};
 use std::collections::{BTreeMap, BTreeSet, HashSet};
@@ -18,14 +18,17 @@ enum Fault {
     NoFencingCheck,
     CheckBeforeManifest,
     ManifestReadBeforeMarker,
-    /// Deletes objects that no listed manifest references, although the listing lacks the newest manifest.
+    /// Deletes objects that no listed manifest references, although the listing lacks the newest
+    /// manifest.
     IncompleteList,
-    /// Deletes objects that no manifest references, although a manifest could not be read: JuiceFS #6479.
+    /// Deletes objects that no manifest references, although a manifest could not be read:
+    /// JuiceFS #6479.
     ManifestErrorIgnored,
     /// A failed upload of an object is ignored, as Litestream once did.
     UploadErrorIgnored,
     DeletionErrorIgnored,
-    /// The marker is written with put-if-absent, but the store ignores the condition, as Garage does.
+    /// The marker is written with put-if-absent, but the store ignores the condition, as Garage
+    /// does.
     ConditionalPut,
     /// The claim is verified only by reading it back after a delay, which a pause can exceed.
     ReadBackOnly,
@@ -93,8 +96,8 @@ struct World {
 }
 
 impl World {
-    /// Creates a backup with one manifest whose primary is gone, and `primaries` machines that want to take
-    /// over.
+    /// Creates a backup with one manifest whose primary is gone, and `primaries` machines that want
+    /// to take over.
     fn new(primaries: usize) -> Self {
         Self {
             markers: [0].into(),
@@ -127,8 +130,8 @@ impl World {
         self.primaries[primary_index] = primary;
     }
 
-    /// At most one primary succeeds in claiming each epoch. Source: Lamport, "A fast mutual exclusion
-    /// algorithm", 1987.
+    /// At most one primary succeeds in claiming each epoch. Source: Lamport, "A fast mutual
+    /// exclusion algorithm", 1987.
     fn claim(&mut self, primary: &mut Primary, primary_index: usize, fault: Option<Fault>) -> Step {
         let epoch = primary.epoch;
         match primary.step {
@@ -265,8 +268,8 @@ impl World {
         }
     }
 
-    /// Implements the injected bugs that delete every listed object that no known manifest references, while
-    /// overlooking the manifest `newest`.
+    /// Implements the injected bugs that delete every listed object that no known manifest
+    /// references, while overlooking the manifest `newest`.
     fn delete_unknown(&mut self, newest: Name, fault: Option<Fault>) {
         let referenced: Vec<Name> = match fault {
             Some(Fault::IncompleteList) => self
@@ -301,8 +304,8 @@ impl World {
     }
 }
 
-/// Explores all interleavings. Returns the number of distinct worlds, or the first one that violates an
-/// invariant.
+/// Explores all interleavings. Returns the number of distinct worlds, or the first one that
+/// violates an invariant.
 fn explore(primaries: usize, fault: Option<Fault>) -> Result<usize, String> {
     let mut seen = HashSet::new();
     let mut stack = vec![World::new(primaries)];

@@ -1,4 +1,5 @@
-//! Tests for restores, point-in-time views, keys, disk space, and detaching a drive from its backup.
+//! Tests for restores, point-in-time views, keys, disk space, and detaching a drive from its
+//! backup.
 
 use super::fixture::*;
 use crate::log::full_disk::SmallDisk;
@@ -257,8 +258,8 @@ fn extra_files_are_restored_and_everything_is_encrypted() {
     let store = machine.open();
     fill(&store, 0..6);
     store.checkpoint().expect("the index is written");
-    // Return to the first content at the end, to check that the name of an object that is pending deletion is
-    // not reused.
+    // Return to the first content at the end, to check that the name of an object that is pending
+    // deletion is not reused.
     for text in [
         "the first certificate",
         "the second certificate",
@@ -390,7 +391,8 @@ fn a_drive_grows_beyond_its_disk() {
             .expect("a full disk does not stop the backup");
         fill(&store, seed..seed + 1);
     }
-    // Nothing is offloaded during these reads, so fetched chunks that do not fit are not written back.
+    // Nothing is offloaded during these reads, so fetched chunks that do not fit are not written
+    // back.
     assert_eq!(files(&store).len() as u64, files_that_fit * 3 / 2);
     drop(store);
     let store = machine.open();

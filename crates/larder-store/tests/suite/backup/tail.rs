@@ -1,5 +1,5 @@
-//! Tests failover with the WAL tail in a database. Every write that was acknowledged or visible to clients
-//! must be present on the next primary.
+//! Tests failover with the WAL tail in a database. Every write that was acknowledged or visible to
+//! clients must be present on the next primary.
 
 mod bypass;
 
@@ -18,7 +18,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
-/// A window of about eight chunks. Writers do not wait, because the tests run the uploader themselves.
+/// A window of about eight chunks. Writers do not wait, because the tests run the uploader
+/// themselves.
 const TINY_BYPASS: BypassSettings = BypassSettings {
     window_bytes: 512 << 10,
     timeout: Duration::ZERO,
@@ -36,7 +37,8 @@ struct Database {
     before_append: Option<Arc<dyn Fn() + Send + Sync>>,
 }
 
-/// The number of requests, to the database and object store combined, after which a primary is cut off.
+/// The number of requests, to the database and object store combined, after which a primary is cut
+/// off.
 struct RequestBudget(AtomicI64);
 
 impl RequestBudget {
@@ -57,8 +59,8 @@ struct MemoryTail {
 }
 
 impl MemoryTail {
-    /// Runs a fenced statement. The primary may be cut off before the statement runs, or before the response
-    /// arrives.
+    /// Runs a fenced statement. The primary may be cut off before the statement runs, or before the
+    /// response arrives.
     fn fenced<T>(&self, statement: impl FnOnce(&mut Database) -> T) -> Result<T> {
         self.budget.spend()?;
         let mut database = self.database.lock();
@@ -263,8 +265,8 @@ impl Clients {
     }
 }
 
-/// Stores the chunk of `seed` as part of a large upload, while the uploader runs now and then and the bucket
-/// comes and goes.
+/// Stores the chunk of `seed` as part of a large upload, while the uploader runs now and then and
+/// the bucket comes and goes.
 fn upload_with_outages(
     machine: &Machine,
     store: &LogStore,

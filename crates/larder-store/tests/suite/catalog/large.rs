@@ -1,4 +1,5 @@
-//! Tests large trees, folders and histories. A commit blocks other writers, so it must not read them in full.
+//! Tests large trees, folders and histories. A commit blocks other writers, so it must not read
+//! them in full.
 
 use super::{Fixture, ROOT, create, create_nested_folders, manifest_root, name};
 use larder_core::{ErrorKind, NodeId, NodeKind, ProjectNumber, Result, Timestamp};
@@ -40,8 +41,8 @@ fn the_depth_limit_applies_to_large_trees() {
             .kind(),
         ErrorKind::Invalid
     );
-    // The limit also applies when an earlier operation in the same commit moves the deep folder into the
-    // tree.
+    // The limit also applies when an earlier operation in the same commit moves the deep folder
+    // into the tree.
     let aside = Op::Rename {
         from: (large, name("z")),
         to: (ROOT, name("z")),

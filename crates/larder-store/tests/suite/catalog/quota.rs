@@ -1,5 +1,5 @@
-//! Tests quota accounting against a tree walk after random changes, and while deleted files are restored
-//! concurrently.
+//! Tests quota accounting against a tree walk after random changes, and while deleted files are
+//! restored concurrently.
 
 use super::{Fixture, ROOT, create, manifest_root, name};
 use larder_core::{ErrorKind, NodeId, NodeKind, Result, Timestamp};
@@ -35,7 +35,8 @@ fn reachable_bytes(catalog: &dyn Catalog) -> u64 {
     bytes
 }
 
-/// Returns a random change to random nodes, including deleted ones. Many of these changes will fail.
+/// Returns a random change to random nodes, including deleted ones. Many of these changes will
+/// fail.
 fn random_change(f: &Fixture, random: &mut Random) -> Op {
     let new = f.new_id();
     let node = |random: &mut Random| {
@@ -167,8 +168,8 @@ fn concurrent_restore_does_not_reject_a_write_within_quota() {
     let [_, _, back, new] = files;
     assert_eq!(catalog.used_bytes().expect("the files are counted"), 31);
 
-    // The hook restores a file after the next commit has started checking its quota, but before it commits.
-    // The check's first read counts the files that the commit itself restores.
+    // The hook restores a file after the next commit has started checking its quota, but before it
+    // commits. The check's first read counts the files that the commit itself restores.
     let other = catalog.clone();
     *kv.before_next_get.lock() = Some(Box::new(move || {
         let ops = vec![Op::Undelete {

@@ -1,5 +1,5 @@
-//! Tests which change feed reports a versioned record, and what a scan finds while a record is being
-//! replaced.
+//! Tests which change feed reports a versioned record, and what a scan finds while a record is
+//! being replaced.
 
 use super::quota::InterruptedKv;
 use super::{Fixture, ROOT, create};
@@ -132,8 +132,8 @@ fn index_scan_finds_a_token_during_secret_rotation() {
         };
         catalog.commit(commit).expect("the records are changed");
     };
-    // A token's key depends on its secret, so rotating the secret replaces the record. Here the new key sorts
-    // before the old one.
+    // A token's key depends on its secret, so rotating the secret replaces the record. Here the new
+    // key sorts before the old one.
     let token = |key: &[u8]| {
         Op::Put(Box::new(NewRecord {
             table: RecordTable::Tokens,

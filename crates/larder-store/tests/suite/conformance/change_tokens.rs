@@ -1,4 +1,5 @@
-//! Folder change tokens, which change when anything below the folder changes and are stable otherwise.
+//! Folder change tokens, which change when anything below the folder changes and are stable
+//! otherwise.
 
 use super::locks::{acquire, lock, release};
 use super::{Case, ROOT, Session, create, location, name, set_content};
@@ -36,7 +37,8 @@ fn tokens(catalog: &dyn Catalog, folders: &[NodeId]) -> Vec<u64> {
         .expect("the folders have change tokens")
 }
 
-/// Checks that `op` changes the tokens of the folders in `changed`, but not of those in `unchanged`.
+/// Checks that `op` changes the tokens of the folders in `changed`, but not of those in
+/// `unchanged`.
 fn assert_token_changes(s: &Session<'_>, op: Op, changed: &[NodeId], unchanged: &[NodeId]) {
     let before = (tokens(s.catalog, changed), tokens(s.catalog, unchanged));
     let description = format!("{op:?}");

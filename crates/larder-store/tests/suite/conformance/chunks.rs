@@ -135,7 +135,8 @@ fn chunks_can_be_stored_together(store: &dyn ChunkStore) {
     let lease = store.lease();
     let chunk = |body: Vec<u8>| (ChunkId::from_body(&body), Bytes::from(body));
     let chunks: Vec<(ChunkId, Bytes)> = bodies().into_iter().map(chunk).collect();
-    // On the first call the store already has one of the chunks, and on the second it has all of them.
+    // On the first call the store already has one of the chunks, and on the second it has all of
+    // them.
     store
         .put(&lease, &chunks[3].0, &chunks[3].1)
         .expect("the content is stored");

@@ -1,5 +1,5 @@
-//! Drafts: nodes that are not visible yet, and folders that are temporarily hidden. Also covers permanently
-//! deleted folders.
+//! Drafts: nodes that are not visible yet, and folders that are temporarily hidden. Also covers
+//! permanently deleted folders.
 
 use super::history::{purge, unlink};
 use super::{Case, ROOT, Session, location, name, set_content};

@@ -1,7 +1,7 @@
 //! Conformance tests for the guarantees that every backend must provide.
 //!
-//! Each case takes an empty store or catalog and panics if a guarantee is violated. A backend's tests call
-//! [`chunk_store`] or [`catalog`] with a function that creates an empty instance.
+//! Each case takes an empty store or catalog and panics if a guarantee is violated. A backend's
+//! tests call [`chunk_store`] or [`catalog`] with a function that creates an empty instance.
 
 mod attributes;
 mod authors;
@@ -100,8 +100,8 @@ impl Session<'_> {
     fn expect_rejection(&self, op: Op) -> ErrorKind {
         let before = (self.counts(), self.latest_cursor());
         let kind = self.run(vec![op]).expect_err("the operation fails").kind();
-        // Compare changes rather than cursors, because in a database backend even a rejected commit may
-        // advance the cursor.
+        // Compare changes rather than cursors, because in a database backend even a rejected commit
+        // may advance the cursor.
         assert_eq!(
             (self.counts(), self.changes_after(&before.1)),
             (before.0, Vec::new())

@@ -226,7 +226,8 @@ fn scans_return_each_stable_record_once(s: &Session<'_>) {
                     .map(|(_, record)| record.key[0])
                     .filter(|key| key.is_multiple_of(2)),
             );
-            // During the scan, add and remove records with odd keys, and rewrite those with even keys.
+            // During the scan, add and remove records with odd keys, and rewrite those with even
+            // keys.
             let even = (seen.len() as u8) & !1;
             let ops = vec![
                 remove(&[even + 1]),

@@ -6,8 +6,8 @@ use larder_store::log::LogStore;
 use larder_testkit::scaled;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The number of permanent keys. Each is followed by a key that is repeatedly added and removed, and that
-/// index merges drop.
+/// The number of permanent keys. Each is followed by a key that is repeatedly added and removed,
+/// and that index merges drop.
 const KEYS: usize = 3000;
 const ROUNDS: u64 = 2;
 

@@ -1,5 +1,5 @@
-//! Corrupt files: the index is rebuilt whatever state it is in, corrupt records are detected, and everything
-//! else stays readable.
+//! Corrupt files: the index is rebuilt whatever state it is in, corrupt records are detected, and
+//! everything else stays readable.
 
 use super::fixture::*;
 use larder_core::{ChunkId, ErrorKind, Manifest, Name, NodeContent, NodeId, NodeKind, Timestamp};
@@ -116,7 +116,8 @@ fn chunks_corrupted_after_verification_are_not_returned() {
             .expect("the chunk is stored")
     };
     let [first, second, third] = [0, 1, 2].map(|index| offset_of(&bodies[index]));
-    // Flip one bit in the first chunk, and overwrite the second with the intact record of another chunk.
+    // Flip one bit in the first chunk, and overwrite the second with the intact record of another
+    // chunk.
     segment[first + 200_000] ^= 4;
     segment.copy_within(third - 64..third + bodies[2].len(), second - 64);
     fs::write(&path, segment).expect("the file is written");
@@ -262,8 +263,8 @@ fn damaged_manifest_page_does_not_stop_gc() {
         "damaged bodies are not pages"
     );
     store.checkpoint().expect("the index is written");
-    // Damage the page's payload. Find it through the id in the preceding header, which works whether or not
-    // the payload is compressed.
+    // Damage the page's payload. Find it through the id in the preceding header, which works
+    // whether or not the payload is compressed.
     flip_bit(folder.path(), &id.0, 60);
     assert!(
         collect().is_err(),
@@ -424,8 +425,8 @@ fn encrypted_store_needs_its_key_and_leaks_no_plaintext() {
 
 /// Returns a store whose index does not fit into its cache.
 fn open_with_large_index(folder: &Path) -> Arc<LogStore> {
-    // Use a small cache, so that reads hit the files. Prevent further checkpoints, because the merge after a
-    // checkpoint would replace the files.
+    // Use a small cache, so that reads hit the files. Prevent further checkpoints, because the
+    // merge after a checkpoint would replace the files.
     let settings = LogSettings {
         index_cache_bytes: 256 << 10,
         ..MANUAL_CHECKPOINTS
@@ -470,8 +471,8 @@ fn failed_index_is_rebuilt_by_the_next_start() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open_with_large_index(folder.path());
     let mut good = Vec::new();
-    // Corrupt the index inside a garbage collection, because the store does not rebuild its index while one
-    // is running.
+    // Corrupt the index inside a garbage collection, because the store does not rebuild its index
+    // while one is running.
     let collected = store.collect(
         |_| {
             good = corrupt_index(folder.path());
@@ -486,7 +487,8 @@ fn failed_index_is_rebuilt_by_the_next_start() {
         ErrorKind::Corrupt
     );
     drop(store);
-    // The files look intact again, but the store may have written to the index while they were damaged.
+    // The files look intact again, but the store may have written to the index while they were
+    // damaged.
     let files_remain = restore_index(&good);
     let store = open(folder.path());
     assert!(store.was_rebuilt() || !files_remain);

@@ -1,4 +1,5 @@
-//! A full or failing disk: errors are clear, nothing is lost, and the store recovers when the disk does.
+//! A full or failing disk: errors are clear, nothing is lost, and the store recovers when the disk
+//! does.
 
 use super::fixture::*;
 use larder_core::{ChunkId, ErrorKind};
@@ -172,7 +173,8 @@ fn failed_checkpoints_lose_nothing() {
         trace: Some(trace.clone()),
         ..log_deps()
     };
-    // Prevent background checkpoints, which could leave the failing checkpoints with nothing to write.
+    // Prevent background checkpoints, which could leave the failing checkpoints with nothing to
+    // write.
     let store = LogStore::open(folder.path(), MANUAL_CHECKPOINTS, &deps).expect("the store opens");
     for i in 0..200 {
         store.kv().apply(batch(i)).expect("the change is committed");
@@ -232,7 +234,8 @@ fn failed_sync_ends_the_log_before_the_first_lost_commit() {
     trace.fail(IoOperation::Sync, 0, 1, EIO);
     assert!(store.kv().wait_durable(positions[2]).is_err());
     drop(store);
-    // The failed sync left the second of the three commits in the page cache only. Simulate its loss.
+    // The failed sync left the second of the three commits in the page cache only. Simulate its
+    // loss.
     let path = folder.path().join("segments/00000001");
     let mut bytes = std::fs::read(&path).expect("the segment is read");
     let lost = noise(2, 300);
@@ -273,8 +276,8 @@ fn gc_after_a_failed_checkpoint_loses_no_change() {
         .checkpoint()
         .expect_err("the superblock cannot be written");
     trace.clear_faults();
-    // This deletion is newer than the frozen memtable that the next checkpoint writes, and is in the only
-    // segment that gets compacted.
+    // This deletion is newer than the frozen memtable that the next checkpoint writes, and is in
+    // the only segment that gets compacted.
     set(&store, "nkey", None);
     (0..15).for_each(|i| _ = put(&store, &noise(i, 100_000)));
     assert_eq!(collect(&store, &[]), 1);
@@ -427,8 +430,8 @@ fn rebuild_skips_unreadable_blocks_but_fails_on_a_dead_disk() {
         let dir = folder.path().join(successful_reads.to_string());
         copy_dir(&intact, &dir);
         let trace = Arc::new(IoTrace::default());
-        // Fail four reads, because one bad block is read with read-ahead, then on its own, and twice more
-        // during the search for the next header.
+        // Fail four reads, because one bad block is read with read-ahead, then on its own, and
+        // twice more during the search for the next header.
         trace.fail(IoOperation::Read, successful_reads, 4, EIO);
         let deps = LogDeps {
             trace: Some(trace.clone()),

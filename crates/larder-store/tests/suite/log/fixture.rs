@@ -19,8 +19,8 @@ pub const SMALL: LogSettings = LogSettings {
     is_cache: false,
 };
 
-/// Settings with which a store checkpoints only when the test requests it, so that its files can be copied
-/// while it is open.
+/// Settings with which a store checkpoints only when the test requests it, so that its files can be
+/// copied while it is open.
 pub const MANUAL_CHECKPOINTS: LogSettings = LogSettings {
     memtable_bytes: 1 << 30,
     checkpoint_log_bytes: 1 << 40,
@@ -153,7 +153,8 @@ pub fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Flips one bit in the first segment that contains `needle`, `at` bytes after the start of the match.
+/// Flips one bit in the first segment that contains `needle`, `at` bytes after the start of the
+/// match.
 pub fn flip_bit(folder: &Path, needle: &[u8], at: isize) {
     let mut paths: Vec<std::path::PathBuf> = std::fs::read_dir(folder.join("segments"))
         .expect("the folder is listed")

@@ -71,8 +71,8 @@ fn body(i: u64) -> Vec<u8> {
     noise(i, 100_000)
 }
 
-/// Stores chunks numbered from `from` until the disk is full. Returns the number of the first chunk that did
-/// not fit.
+/// Stores chunks numbered from `from` until the disk is full. Returns the number of the first chunk
+/// that did not fit.
 fn fill(store: &Arc<LogStore>, from: u64) -> u64 {
     for i in from..from + 1000 {
         match store.put(&store.lease(), &ChunkId::from_body(&body(i)), &body(i)) {
@@ -109,8 +109,8 @@ fn collect_keeping(store: &Arc<LogStore>, files: impl Iterator<Item = u64>) -> G
         .expect("a collection works on a full disk")
 }
 
-/// Evicts chunks other than those in `kept`, until another chunk fits and the log is at most `percent` of its
-/// current size. On a full disk, a device uses 87%.
+/// Evicts chunks other than those in `kept`, until another chunk fits and the log is at most
+/// `percent` of its current size. On a full disk, a device uses 87%.
 fn evict(store: &Arc<LogStore>, percent: u64, kept: impl Iterator<Item = u64>) -> GcStats {
     let kept: Vec<ChunkId> = kept.map(|i| ChunkId::from_body(&body(i))).collect();
     let mark = |mark: larder_store::log::MarkFn<'_>| {
@@ -145,8 +145,8 @@ fn ballast(folder: &Path, free_bytes: usize) -> PathBuf {
     path
 }
 
-/// Returns a store with `chunks` chunks in large segments, and a ballast file that leaves only `free_bytes`
-/// bytes free.
+/// Returns a store with `chunks` chunks in large segments, and a ballast file that leaves only
+/// `free_bytes` bytes free.
 fn open_with_large_segments(
     disk: &SmallDisk,
     chunks: u64,
@@ -159,16 +159,16 @@ fn open_with_large_segments(
     (store, ballast(disk.0.path(), free_bytes))
 }
 
-/// Returns a store with 50 chunks and values on a completely full disk, the ballast file, and the number of
-/// additional changes that still fit.
+/// Returns a store with 50 chunks and values on a completely full disk, the ballast file, and the
+/// number of additional changes that still fit.
 fn on_full_disk(disk: &SmallDisk) -> (Arc<LogStore>, PathBuf, u64) {
     let store = open(&disk.store());
     for i in 0..50 {
         put(&store, &body(i));
         set(&store, &format!("nfile{i:03}"), Some(&noise(i, 150)));
     }
-    // Take a checkpoint now, so that none starts in the background while the free space is being measured and
-    // filled.
+    // Take a checkpoint now, so that none starts in the background while the free space is being
+    // measured and filled.
     store.checkpoint().expect("the index is written");
     let ballast = ballast(disk.0.path(), 0);
     let rejected = (0..2000u64).find_map(|i| {
@@ -476,8 +476,8 @@ fn files_can_be_deleted_on_a_completely_full_disk() {
     let (store, ..) = on_full_disk(&disk);
     let remove = |store: &Arc<LogStore>, i: u64| {
         let key = |what: &str| format!("n{what}{i:03}").into_bytes();
-        // The edits of a deletion: the name is removed, a history entry is added, and the node and its folder
-        // change.
+        // The edits of a deletion: the name is removed, a history entry is added, and the node and
+        // its folder change.
         let edits = vec![
             (key("file"), None),
             (key("gone"), Some(noise(i, 60))),

@@ -1,5 +1,5 @@
-//! Garbage collection: live and leased chunks stay, space is freed, and concurrent readers and writers see no
-//! errors.
+//! Garbage collection: live and leased chunks stay, space is freed, and concurrent readers and
+//! writers see no errors.
 
 use super::fixture::*;
 use larder_core::{
@@ -325,8 +325,8 @@ fn chunks_referenced_by_a_record_survive_gc() {
             .kind(),
         ErrorKind::NotFound
     );
-    // Move the content from the record into a file during the mark phase, after that file has already been
-    // scanned.
+    // Move the content from the record into a file during the mark phase, after that file has
+    // already been scanned.
     let finish = || {
         let mtime = Timestamp(1);
         let content = Op::SetContent {
@@ -369,7 +369,8 @@ fn segment_with_an_unreadable_chunk_is_compacted_once() {
         put(&store, &body(i));
         set(&store, &format!("nkey{i:03}"), Some(&noise(i, 500)));
     }
-    // The corrupt chunk comes after the edits in its segment, and the next segment has already started.
+    // The corrupt chunk comes after the edits in its segment, and the next segment has already
+    // started.
     let bad = ChunkId::from_body(&body(35));
     let good = ChunkId::from_body(&body(49));
     flip_bit(folder.path(), &body(35)[..64], 5000);
@@ -518,7 +519,8 @@ fn startup_after_gc_has_little_to_replay() {
     let before = store.stats().expect("the store is readable").checkpoints;
     let moved = collect(&store, &[]).moved_bytes;
     let checkpoints = store.stats().expect("the store is readable").checkpoints - before;
-    // Startup replays everything appended since the last checkpoint, which must be at most two memtables.
+    // Startup replays everything appended since the last checkpoint, which must be at most two
+    // memtables.
     let replayed = moved / (checkpoints + 1);
     assert!(
         moved > 10 * SMALL.memtable_bytes as u64,

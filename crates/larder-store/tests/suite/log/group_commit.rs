@@ -1,5 +1,5 @@
-//! Group commit: callers that wait for the disk at the same time share one sync. Chunks that are stored
-//! together share one write.
+//! Group commit: callers that wait for the disk at the same time share one sync. Chunks that are
+//! stored together share one write.
 
 use super::fixture::*;
 use bytes::Bytes;

@@ -1,5 +1,5 @@
-//! Corrupt metadata records: a scrub re-appends their content from the index, and nothing is deleted until it
-//! has.
+//! Corrupt metadata records: a scrub re-appends their content from the index, and nothing is
+//! deleted until it has.
 
 use super::fixture::*;
 use larder_core::{ChunkId, ErrorKind};
@@ -87,7 +87,8 @@ fn scrub_recovers_damaged_records_from_the_index() {
     set(&store, "nghost", Some(b"boo"));
     set(&store, "nghost", None);
     flip_bit(folder.path(), KEY.as_bytes(), 3);
-    // The flip above corrupted the record that sets `KEY`. Now corrupt the record that deletes `nghost`.
+    // The flip above corrupted the record that sets `KEY`. Now corrupt the record that deletes
+    // `nghost`.
     let removal = b"\x06\0\xff\xff\xff\xffnghost";
     flip_bit(folder.path(), removal, 0);
     let digest = store.digest().expect("the index is readable");
@@ -134,8 +135,8 @@ fn hole_that_grows_counts_as_a_new_hole() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
     let store = open(folder.path());
     fill(&store);
-    // Corrupt the header of chunk 70, and later the headers of the following records, which contain the
-    // value.
+    // Corrupt the header of chunk 70, and later the headers of the following records, which contain
+    // the value.
     flip_bit(folder.path(), &noise(70, 10_000)[..64], -60);
     assert_eq!(
         store
@@ -243,8 +244,8 @@ fn checkpoint_does_not_mark_a_failed_index_as_valid() {
     }
     store.checkpoint().expect("the index is written");
     let old = index_files(&dir).swap_remove(0);
-    // Corrupt the index inside a garbage collection, because the store does not rebuild its index while one
-    // is running.
+    // Corrupt the index inside a garbage collection, because the store does not rebuild its index
+    // while one is running.
     let collected = store.collect(
         |_| {
             let good = corrupt_index(&dir);
@@ -334,7 +335,8 @@ fn large_value_with_a_damaged_header_is_still_verified() {
     let long = noise(1, 5000);
     set(&store, "xlong", Some(&long));
     let read = || store.kv().get(b"xlong").map_err(|error| error.kind());
-    // Corrupt a length in the header. The value stays readable, because the index stores this length too.
+    // Corrupt a length in the header. The value stays readable, because the index stores this
+    // length too.
     flip_bit(folder.path(), b"xlong", -60);
     assert_eq!(read(), Ok(Some(long.clone())), "the value is intact");
     flip_bit(folder.path(), &long[..64], 4000);

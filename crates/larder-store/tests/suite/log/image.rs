@@ -1,8 +1,8 @@
 //! Simulates what a power failure can leave on disk, based on a recording of file operations.
 //!
-//! `fdatasync` makes the writes to a file durable, and `fsync` on a folder makes its entries durable. Any
-//! subset of the unsynced changes may survive: any 512-byte sectors of a write, and any of the creations,
-//! renames and deletions.
+//! `fdatasync` makes the writes to a file durable, and `fsync` on a folder makes its entries
+//! durable. Any subset of the unsynced changes may survive: any 512-byte sectors of a write, and
+//! any of the creations, renames and deletions.
 
 use larder_store::log::IoEvent;
 use larder_testkit::Random;

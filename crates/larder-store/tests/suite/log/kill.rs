@@ -1,5 +1,5 @@
-//! Repeatedly kills a process with an open store at random times. Everything that the process acknowledged
-//! must survive.
+//! Repeatedly kills a process with an open store at random times. Everything that the process
+//! acknowledged must survive.
 
 use super::fixture::*;
 use larder_core::ChunkId;
@@ -25,8 +25,8 @@ fn is_live(i: u64, newest: u64) -> bool {
     i.is_multiple_of(3) || i + 50 > newest
 }
 
-/// Makes commits numbered from `next` until the process is killed, and prints each acknowledged commit. A
-/// second thread runs garbage collection and checkpoints.
+/// Makes commits numbered from `next` until the process is killed, and prints each acknowledged
+/// commit. A second thread runs garbage collection and checkpoints.
 fn child(folder: &Path, next: u64) -> ! {
     let store = open(folder);
     let background = store.clone();
@@ -81,7 +81,8 @@ fn newest(store: &Arc<LogStore>) -> Option<u64> {
         .map(|bytes| u64::from_le_bytes(bytes.try_into().expect("the slice has 8 bytes")))
 }
 
-/// Starts a child, kills it after about `commits` commits, and returns the last one that it acknowledged.
+/// Starts a child, kills it after about `commits` commits, and returns the last one that it
+/// acknowledged.
 fn run_and_kill(folder: &Path, next: u64, commits: u64) -> Option<u64> {
     let exe = std::env::current_exe().expect("the test binary has a path");
     let mut child = Command::new(exe)

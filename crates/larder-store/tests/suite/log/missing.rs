@@ -1,5 +1,5 @@
-//! Segments missing from the middle of the log. Without an index, such a store is rejected. Neither a crash
-//! nor an earlier release may make a complete store look incomplete.
+//! Segments missing from the middle of the log. Without an index, such a store is rejected. Neither
+//! a crash nor an earlier release may make a complete store look incomplete.
 
 use super::fixture::*;
 use super::image::{DiskImage, Survives};
@@ -91,7 +91,8 @@ fn collect(store: &LogStore) -> u64 {
         .segments
 }
 
-/// Creates a store and deletes all of its chunks. Returns the segment list from before the deletion.
+/// Creates a store and deletes all of its chunks. Returns the segment list from before the
+/// deletion.
 fn create_and_collect(folder: &Path) -> Vec<u8> {
     create_store(folder);
     let old_list = fs::read(folder.join(LIST)).expect("the segment list is read");
@@ -183,7 +184,8 @@ fn scrub_recovers_the_metadata_of_a_missing_segment() {
 fn scrub_forgets_unreferenced_missing_segments() {
     let folder = scratch();
     let old_list = create_and_collect(folder.path());
-    // Put an outdated list back, as can happen in a copied directory whose files date from different times.
+    // Put an outdated list back, as can happen in a copied directory whose files date from
+    // different times.
     fs::write(folder.path().join(LIST), old_list).expect("the file is written");
     let store = start(folder.path());
     assert!(store.missing_segments().is_some());

@@ -1,5 +1,5 @@
-//! Tests the zero padding after the last record of a segment, which makes small commits faster to sync. The
-//! padding must never be mistaken for corruption, nor hide any.
+//! Tests the zero padding after the last record of a segment, which makes small commits faster to
+//! sync. The padding must never be mistaken for corruption, nor hide any.
 
 use super::fixture::*;
 use super::image::{DiskImage, Survives};
@@ -229,7 +229,8 @@ fn padding_is_skipped_on_a_full_disk() {
     let (store, trace) = open_with_trace(folder.path());
     for i in 0..20 {
         let position = set(&store, &key(i), Some(&noise(i, 100)));
-        // The next write must be the padding. If it were not, the injected fault would fail the next change.
+        // The next write must be the padding. If it were not, the injected fault would fail the
+        // next change.
         trace.fail(IoOperation::Write, 0, 1, ENOSPC);
         store
             .kv()
@@ -294,8 +295,9 @@ fn body(i: u64) -> Vec<u8> {
     noise(1000 + i, 600)
 }
 
-/// Opens the store of a killed process and checks its first `commits` commits. The next chunk may already be
-/// present, but only if it is intact. Then writes more, simulates killing this process too, and checks again.
+/// Opens the store of a killed process and checks its first `commits` commits. The next chunk may
+/// already be present, but only if it is intact. Then writes more, simulates killing this process
+/// too, and checks again.
 fn assert_survives_a_kill(folder: &Path, commits: u64) {
     let open = |folder: &Path| {
         LogStore::open(folder, SHORT_SEGMENTS, &log_deps()).expect("the store opens")

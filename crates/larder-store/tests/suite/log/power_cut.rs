@@ -1,8 +1,8 @@
-//! Simulates power failures at every write and sync of a store, where any part of the unsynced data may
-//! survive.
+//! Simulates power failures at every write and sync of a store, where any part of the unsynced data
+//! may survive.
 //!
-//! After each failure the store must open with every acknowledged commit. Commits must be atomic, the
-//! surviving commits must have no gaps, and a scrub must find no corruption.
+//! After each failure the store must open with every acknowledged commit. Commits must be atomic,
+//! the surviving commits must have no gaps, and a scrub must find no corruption.
 
 use super::fixture::*;
 use super::image::{DiskImage, Survives};
@@ -14,7 +14,8 @@ use larder_testkit::{Random, scaled};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Settings for segments of a few records, so that a power failure often hits a newly created segment.
+/// Settings for segments of a few records, so that a power failure often hits a newly created
+/// segment.
 const TINY: LogSettings = LogSettings {
     segment_bytes: 48 << 10,
     ..MANUAL_CHECKPOINTS
@@ -31,7 +32,8 @@ fn is_alive(i: u64) -> bool {
     i.is_multiple_of(4) || i > COMMITS / 2
 }
 
-/// Puts a chunk, then commits several keys, one of them with a value that is too long for the index.
+/// Puts a chunk, then commits several keys, one of them with a value that is too long for the
+/// index.
 fn commit(store: &Arc<LogStore>, i: u64) -> u64 {
     put(store, &body(i));
     let key = |prefix: &str| format!("n{prefix}{i:03}").into_bytes();
@@ -141,7 +143,8 @@ fn assert_consistent(store: &Arc<LogStore>, acknowledged: Option<u64>) {
     assert_eq!((scrubbed.damaged.len(), scrubbed.damaged_records), (0, 0));
 }
 
-/// Opens the store after a cut, checks it, continues to use it, and checks it again after another start.
+/// Opens the store after a cut, checks it, continues to use it, and checks it again after another
+/// start.
 fn assert_recovers(root: &Path, settings: LogSettings, acknowledged: Option<u64>) {
     let open =
         |id: &str| LogStore::open(root, settings, &log_deps_for_boot(id)).expect("the store opens");
@@ -274,7 +277,8 @@ fn shorten(segment: &Path) {
         .expect("the file is truncated");
 }
 
-/// Opens the store several times after a cut. The commits before `lost` must exist, the others must not.
+/// Opens the store several times after a cut. The commits before `lost` must exist, the others must
+/// not.
 fn assert_log_ends_before(root: &Path, lost: u64) {
     for id in ["second boot", "third boot", "third boot"] {
         let store = LogStore::open(root, TINY, &log_deps_for_boot(id)).expect("the store opens");
@@ -408,8 +412,8 @@ fn new_data_directory_syncs_its_parents() {
         let is_parent_sync = |event: &&IoEvent| matches!(event, IoEvent::SyncFolder(folder) if folder.starts_with(".."));
         trace.events().iter().filter(is_parent_sync).count()
     };
-    // The first start creates both `new` and `store`, and syncs the parent of each. The second start syncs
-    // neither.
+    // The first start creates both `new` and `store`, and syncs the parent of each. The second
+    // start syncs neither.
     for _ in 0..2 {
         drop(open());
         assert_eq!(parent_syncs(), 2);

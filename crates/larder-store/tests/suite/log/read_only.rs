@@ -79,8 +79,8 @@ fn store_in_use_is_rejected() {
     );
 }
 
-/// Opens `folder` as another machine would. Returns whether the log is complete, and the number of readable
-/// chunks.
+/// Opens `folder` as another machine would. Returns whether the log is complete, and the number of
+/// readable chunks.
 fn salvage(folder: &Path, ids: &[ChunkId]) -> (bool, usize) {
     let scratch = tempfile::tempdir().expect("the folder is created");
     let deps = log_deps_for_boot("another machine");

@@ -8,7 +8,8 @@ use larder_store::log::{LogSettings, LogStore};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Number of short values that are written in one batch. They repeat, so that the batch is compressed.
+/// Number of short values that are written in one batch. They repeat, so that the batch is
+/// compressed.
 const SHORT_VALUES: u64 = 300;
 
 fn fill(store: &Arc<LogStore>, count: u64) {
@@ -328,8 +329,8 @@ fn moved_store_does_not_harm_a_new_store_at_its_old_path() {
     other.close().expect("the store is closed");
     drop(other);
     let segments = names(&original.join("segments"));
-    // If they were not rejected, the collection would delete segments at the old path, and the writes after
-    // it would create new ones there.
+    // If they were not rejected, the collection would delete segments at the old path, and the
+    // writes after it would create new ones there.
     let collected = store.collect(|_| Ok(0), &mut |_| ()).map(drop);
     let put = |seed| {
         let body = noise(seed, 20_000);

@@ -1,5 +1,5 @@
-//! A data directory's format version is raised before writing the first key that earlier releases do not
-//! understand, because their garbage collection would delete the chunks of other projects.
+//! A data directory's format version is raised before writing the first key that earlier releases
+//! do not understand, because their garbage collection would delete the chunks of other projects.
 
 use super::server::{HOME, PHOTOS, Server};
 use crate::log::fixture::{SMALL, log_deps, open};
@@ -38,8 +38,8 @@ fn format_is_raised_before_the_first_project_key() {
         IoEvent::Write(name, _, bytes) => name.starts_with(file) && matches(bytes),
         _ => false,
     };
-    // 4 is the record kind for a META record with such keys. Earlier releases treat it as corruption, and
-    // therefore delete nothing.
+    // 4 is the record kind for a META record with such keys. Earlier releases treat it as
+    // corruption, and therefore delete nothing.
     let has_new_record = |bytes: &[u8]| bytes.windows(5).any(|bytes| bytes == b"LRD1\x04");
     let first = position(&|event| written(event, "segments/", &has_new_record));
     let raised = position(&|event| written(event, "superblock.new", &|bytes| bytes[8] == 2));

@@ -1,5 +1,6 @@
-//! Compares random histories of several projects, with garbage collections, restarts and crashes, against a
-//! model. Also tests projects that write the same chunks concurrently during garbage collection.
+//! Compares random histories of several projects, with garbage collections, restarts and crashes,
+//! against a model. Also tests projects that write the same chunks concurrently during garbage
+//! collection.
 
 use super::server::{HOME, MUSIC, PHOTOS, ROOT, Server};
 use crate::log::fixture::{MANUAL_CHECKPOINTS, copy_dir, log_deps_for_boot, open, scratch};
@@ -23,8 +24,8 @@ const FILES: u8 = 3;
 /// The number of collections during concurrent writes.
 const ROUNDS: u64 = 30;
 
-/// Small segments, so that some get compacted. Checkpoints happen only during garbage collection, because the
-/// files are copied while the store is open.
+/// Small segments, so that some get compacted. Checkpoints happen only during garbage collection,
+/// because the files are copied while the store is open.
 const TINY: LogSettings = LogSettings {
     segment_bytes: 16 << 10,
     ..MANUAL_CHECKPOINTS

@@ -1,5 +1,5 @@
-//! Device-hosted content: which of its chunks garbage collection keeps, and that listing a chunk does not
-//! prove possession.
+//! Device-hosted content: which of its chunks garbage collection keeps, and that listing a chunk
+//! does not prove possession.
 
 use super::server::{HOME, MUSIC, PHOTOS, ROOT, Server};
 use crate::log::fixture::open;
@@ -76,8 +76,8 @@ fn content_reported_during_gc_does_not_prove_possession() {
     server.write(HOME, "file", &[b"any"]);
     server.write(MUSIC, "song", &[b"secret"]);
     let mut secret = None;
-    // The files of `home` are scanned first, so the first callback creates the hosted file before its project
-    // is scanned.
+    // The files of `home` are scanned first, so the first callback creates the hosted file before
+    // its project is scanned.
     let mark = |live: MarkFn<'_>| {
         server.projects.mark(|id| {
             secret.get_or_insert_with(|| {
@@ -154,8 +154,8 @@ fn unreferenced_hosted_records_are_deleted() {
             .expect("the index lookup succeeds")
             .len()
     };
-    // The first collection keeps the record, because it could be running between a device's report and its
-    // commit.
+    // The first collection keeps the record, because it could be running between a device's report
+    // and its commit.
     for expected in [2, 1, 1] {
         server.collect();
         assert_eq!(count(), expected);

@@ -1,5 +1,5 @@
-//! A power failure may truncate the log after any record. The store must still know which projects possess
-//! each chunk.
+//! A power failure may truncate the log after any record. The store must still know which projects
+//! possess each chunk.
 
 use super::server::{HOME, MUSIC, PHOTOS, Server};
 use crate::log::fixture::{MANUAL_CHECKPOINTS, copy_dir, log_deps_for_boot, noise, scratch};

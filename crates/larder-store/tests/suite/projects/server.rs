@@ -80,8 +80,8 @@ impl Server {
             .expect("the chunk is stored");
     }
 
-    /// Creates a file that consists of these chunks, or replaces its content. A lease must protect the
-    /// chunks.
+    /// Creates a file that consists of these chunks, or replaces its content. A lease must protect
+    /// the chunks.
     pub fn commit_file(&self, project: ProjectNumber, text: &str, bodies: &[&[u8]]) -> Committed {
         let lease = self.projects.chunks(project).lease();
         let mut file_manifest = Manifest::default();

@@ -7,9 +7,9 @@ use larder_policy::folder_sync::{CommonState, ItemId, TreePath};
 const MAX_LINKS: usize = 16;
 
 impl Journal {
-    /// Returns a path other than `path` that refers to the file `id` on either side, and whose common state
-    /// satisfies `is_wanted`. That predicate is needed because, by now, one side may have a different file at
-    /// the path.
+    /// Returns a path other than `path` that refers to the file `id` on either side, and whose
+    /// common state satisfies `is_wanted`. That predicate is needed because, by now, one side may
+    /// have a different file at the path.
     pub(crate) fn find_hard_link(
         &mut self,
         id: ItemId,

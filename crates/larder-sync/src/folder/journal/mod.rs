@@ -1,8 +1,9 @@
-//! The journal, which stores the last common state of a synced folder and its server in an append-only file
-//! that is compacted from time to time.
+//! The journal, which stores the last common state of a synced folder and its server in an
+//! append-only file that is compacted from time to time.
 //!
-//! Transactions are atomic: after a crash, the file is truncated at the first incomplete transaction. Callers
-//! must make changes durable before recording them. The file format is defined in `record`.
+//! Transactions are atomic: after a crash, the file is truncated at the first incomplete
+//! transaction. Callers must make changes durable before recording them. The file format is defined
+//! in `record`.
 //!
 //! See `docs/decisions/0291-append-only-sync-state.md`.
 
@@ -37,8 +38,8 @@ const JOURNAL_FILE: &str = "journal";
 const LOCK_FILE: &str = "lock";
 /// The file is compacted once stale records outnumber live ones by more than this.
 const STALE_RECORD_SLACK: usize = 10_000;
-/// The file is compacted once its change feed positions take up more than this many bytes. A position can be
-/// large, because it lists every server-side change that has not been synced yet.
+/// The file is compacted once its change feed positions take up more than this many bytes. A
+/// position can be large, because it lists every server-side change that has not been synced yet.
 const MAX_POSITION_BYTES: u64 = 64 << 20;
 /// Records per transaction in a compacted file.
 const RECORDS_PER_TRANSACTION: usize = 1000;
@@ -52,7 +53,8 @@ pub(super) struct Journal {
     record_count: usize,
     /// Total size of the transactions that contain a position.
     position_bytes: u64,
-    /// The number of transactions by this process, excluding transactions that only begin or end steps.
+    /// The number of transactions by this process, excluding transactions that only begin or end
+    /// steps.
     commit_count: u64,
     synced: BTreeMap<TreePath, CommonState>,
     pair: Pair,
@@ -60,9 +62,11 @@ pub(super) struct Journal {
     times: HashMap<NodeId, FolderTimeRecord>,
     /// Steps without a recorded outcome.
     pending_steps: BTreeMap<TreePath, PendingStep>,
-    /// Local aliases, shared with the local folder so that it can resolve paths while the journal is locked.
+    /// Local aliases, shared with the local folder so that it can resolve paths while the journal
+    /// is locked.
     aliases: Arc<RwLock<LocalAliases>>,
-    /// An index from item id, on either side, to paths. Built on first use, and may contain stale entries.
+    /// An index from item id, on either side, to paths. Built on first use, and may contain stale
+    /// entries.
     by_id: Option<BTreeSet<(ItemId, TreePath)>>,
     _lock: File,
 }
@@ -120,8 +124,8 @@ impl Journal {
             rest = tail;
         }
         if !rest.is_empty() {
-            // Cut off the invalid tail. Otherwise a new transaction could overwrite just its first part, and
-            // make the old transactions behind that part readable again.
+            // Cut off the invalid tail. Otherwise a new transaction could overwrite just its first
+            // part, and make the old transactions behind that part readable again.
             journal.file.set_len(journal.length).map_err(io_error)?;
         }
         journal.compact_if_stale()?;
@@ -185,8 +189,8 @@ impl Journal {
             }
             JournalRecord::Forgotten(path) => {
                 for (path, common_state) in remove_subtree(&mut self.synced, &path) {
-                    // The server may still have the item, so record it as an unsynced server-side item. If
-                    // the server has deleted it, the change feed will report that.
+                    // The server may still have the item, so record it as an unsynced server-side
+                    // item. If the server has deleted it, the change feed will report that.
                     self.position
                         .unsynced_changes
                         .entry(path)
@@ -216,8 +220,8 @@ impl Journal {
         if changes.get(from) != Some(&SideState::Gone) {
             return rename(changes, from, to);
         }
-        // The server already had the item at its new path. Descendants that are not listed there were
-        // deleted.
+        // The server already had the item at its new path. Descendants that are not listed there
+        // were deleted.
         remove_subtree(changes, from);
         for path in self
             .synced
@@ -418,7 +422,8 @@ mod tests {
             drop(journal);
             assert_eq!(paths(&open()), ["a", "c"], "{length} bytes");
         }
-        // Transactions after a corrupt one are not applied either, even once it has been overwritten.
+        // Transactions after a corrupt one are not applied either, even once it has been
+        // overwritten.
         let end = std::fs::read(&file).expect("the file is read").len();
         ["d", "e"].into_iter().for_each(|path| {
             open()

@@ -13,7 +13,8 @@ use larder_policy::folder_sync::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// A change to the last common state. Variants are stored by index, so new ones must be added at the end.
+/// A change to the last common state. Variants are stored by index, so new ones must be added at
+/// the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum JournalRecord {
     /// Both sides agree about a path.
@@ -28,12 +29,13 @@ pub(crate) enum JournalRecord {
     FeedPosition(FeedPosition),
     /// Ids reserved by older releases. No longer used.
     Blocks(Vec<u8>),
-    /// The on-disk alias for the last component of a path, or `None` if the real name is in use again.
+    /// The on-disk alias for the last component of a path, or `None` if the real name is in use
+    /// again.
     Alias(TreePath, Option<Vec<u8>>),
     /// The times of a folder, keyed by the server's node id so that they survive renames.
     Times(NodeId, FolderTimeRecord),
-    /// An intent record for a step that is about to start, keyed by path. If the run is interrupted, the next
-    /// run determines whether the step completed.
+    /// An intent record for a step that is about to start, keyed by path. If the run is
+    /// interrupted, the next run determines whether the step completed.
     Begun(TreePath, PendingStep),
     /// The step is done or has failed, and the journal has its outcome.
     Ended(TreePath),
@@ -50,7 +52,8 @@ pub(crate) struct PendingStep {
 /// The information needed to tell whether a step completed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum StepKind {
-    /// A commit on the server. The server applies each entry only once, and recognizes a resent entry.
+    /// A commit on the server. The server applies each entry only once, and recognizes a resent
+    /// entry.
     Commit(OpId, Vec<OutboxStep>),
     /// A local item is moved to the path.
     Place {
@@ -73,8 +76,8 @@ pub(crate) struct Pair {
     pub(crate) marker: String,
     /// The project's id.
     pub(crate) project: String,
-    /// The node id and creation time of the server's folder. The time is needed because other servers use the
-    /// same ids.
+    /// The node id and creation time of the server's folder. The time is needed because other
+    /// servers use the same ids.
     pub(crate) folder: ItemId,
     /// Whether extended attributes are synced.
     pub(crate) with_xattrs: bool,
@@ -87,7 +90,8 @@ pub(crate) struct Pair {
 pub(crate) struct FeedPosition {
     /// The cursor; `None` if all folders have to be listed.
     pub(crate) cursor: Option<Cursor>,
-    /// The server's differences from the common state, as of this position, that have not been synced yet.
+    /// The server's differences from the common state, as of this position, that have not been
+    /// synced yet.
     pub(crate) unsynced_changes: BTreeMap<TreePath, SideState>,
 }
 
@@ -96,8 +100,8 @@ pub(crate) struct FeedPosition {
 pub(crate) struct FolderTimeRecord {
     /// The mtime on both sides.
     pub(crate) times: FolderTimes,
-    /// The folder's ctime on the server. A device sends this to prove that it knows the folder's current
-    /// state.
+    /// The folder's ctime on the server. A device sends this to prove that it knows the folder's
+    /// current state.
     pub(crate) ctime: Timestamp,
 }
 
@@ -113,8 +117,8 @@ pub(super) fn encode_transaction(records: &[JournalRecord]) -> Vec<u8> {
     .concat()
 }
 
-/// Decodes the first transaction and returns it with the remaining bytes, or `None` if it is incomplete or
-/// corrupt.
+/// Decodes the first transaction and returns it with the remaining bytes, or `None` if it is
+/// incomplete or corrupt.
 pub(super) fn decode_transaction(bytes: &[u8]) -> Option<(Vec<JournalRecord>, &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<4>()?;
     let (checksum, rest) = rest.split_first_chunk::<4>()?;

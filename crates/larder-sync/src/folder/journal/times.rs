@@ -1,4 +1,5 @@
-//! Stores folder mtimes, keyed by the server's node id. `folder::times` compares and propagates them.
+//! Stores folder mtimes, keyed by the server's node id. `folder::times` compares and propagates
+//! them.
 
 use super::{FolderTimeRecord, Journal, STALE_RECORD_SLACK};
 use larder_core::NodeId;
@@ -27,8 +28,8 @@ impl Journal {
         self.times.insert(node, times);
     }
 
-    /// Returns the folders whose mtime has not been propagated yet. This also drops the times of deleted or
-    /// excluded folders, so all differences must be recorded first.
+    /// Returns the folders whose mtime has not been propagated yet. This also drops the times of
+    /// deleted or excluded folders, so all differences must be recorded first.
     pub(crate) fn pending_folder_times(&mut self) -> Vec<PendingFolderTime> {
         let is_pending = |record: &FolderTimeRecord| {
             Side::BOTH
@@ -36,8 +37,8 @@ impl Journal {
                 .any(|side| record.times.needs_update(side))
         };
         let has_many_stale = self.times.len() > self.synced.len() + STALE_RECORD_SLACK;
-        // The common case. With a million files, scanning all paths would take longer than the rest of the
-        // run.
+        // The common case. With a million files, scanning all paths would take longer than the rest
+        // of the run.
         if !has_many_stale && !self.times.values().any(is_pending) {
             return Vec::new();
         }

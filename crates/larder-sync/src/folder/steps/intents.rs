@@ -1,5 +1,5 @@
-//! Write-ahead intent records for sync steps. After an interruption, they keep the next run from mistaking
-//! this device's own changes for another client's changes.
+//! Write-ahead intent records for sync steps. After an interruption, they keep the next run from
+//! mistaking this device's own changes for another client's changes.
 
 use crate::folder::journal::{JournalRecord, PendingStep, StepKind};
 use crate::folder::root::TRASH;
@@ -19,10 +19,12 @@ pub(crate) struct ServerChange {
 }
 
 impl Round<'_> {
-    /// Commits changes on the server, and records the applied changes. Returns one result per change.
+    /// Commits changes on the server, and records the applied changes. Returns one result per
+    /// change.
     ///
     /// # Errors
-    /// Any error from the journal or the server. The next round then determines which changes took effect.
+    /// Any error from the journal or the server. The next round then determines which changes took
+    /// effect.
     pub(crate) fn commit(&self, changes: &[ServerChange]) -> Result<Vec<Result<()>>> {
         // Deleting an item that is then gone on both sides needs no intent record.
         let needs_intent = changes
@@ -104,8 +106,8 @@ impl Round<'_> {
                 records.extend(applied.flat_map(|(change, _)| change.on_success));
             }
             Err(error) if is_server_failure(&error) => return Err(error),
-            // This device no longer has write access, so it cannot find out which changes were applied. Any
-            // that were applied are treated as new changes on the server.
+            // This device no longer has write access, so it cannot find out which changes were
+            // applied. Any that were applied are treated as new changes on the server.
             Err(error) => tracing::debug!(%error, "the outcome of interrupted changes is unknown"),
         }
         self.record(records)
@@ -113,9 +115,9 @@ impl Round<'_> {
 
     /// Returns true if a staged item was moved into place.
     ///
-    /// If the item is not at its path, it may still have been moved there, and then moved or deleted by the
-    /// user. However, after a reboot, or if the staging folder has been replaced, the item may simply have
-    /// been lost.
+    /// If the item is not at its path, it may still have been moved there, and then moved or
+    /// deleted by the user. However, after a reboot, or if the staging folder has been replaced,
+    /// the item may simply have been lost.
     fn was_moved_into_place(&self, path: &[u8], kind: &StepKind) -> bool {
         let StepKind::Place {
             id,
@@ -155,9 +157,9 @@ impl Round<'_> {
             && !replaces.as_ref().is_some_and(was_not_replaced)
     }
 
-    /// Returns true if the trash holds the item `id` under `path`. A downloaded item passes through the trash
-    /// when it replaces another item. It stays there if the replacement is undone because the user has just
-    /// saved that other item.
+    /// Returns true if the trash holds the item `id` under `path`. A downloaded item passes through
+    /// the trash when it replaces another item. It stays there if the replacement is undone because
+    /// the user has just saved that other item.
     fn is_trashed(&self, path: &[u8], id: ItemId) -> bool {
         let runs = self
             .root

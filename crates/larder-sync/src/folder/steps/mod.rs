@@ -1,8 +1,8 @@
 //! Executes a sync plan.
 //!
-//! The order is: renames that free up a path, then new folders and other renames, then file copies, and
-//! finally deletions. As an exception, files that are hard-linked on the server are deleted before the
-//! copies. `intents` determines which steps an interrupted run completed.
+//! The order is: renames that free up a path, then new folders and other renames, then file copies,
+//! and finally deletions. As an exception, files that are hard-linked on the server are deleted
+//! before the copies. `intents` determines which steps an interrupted run completed.
 
 mod intents;
 
@@ -63,8 +63,8 @@ impl Round<'_> {
             );
         }
         let [local, remote] = deletions;
-        // Delete hard links first. Otherwise a change made through another link would look like a change to
-        // the deleted item.
+        // Delete hard links first. Otherwise a change made through another link would look like a
+        // change to the deleted item.
         let is_linked = |path: &TreePath| {
             self.rows[path]
                 .remote_item()
@@ -162,9 +162,9 @@ impl Round<'_> {
         self.record(records)
     }
 
-    /// Returns the intent record for a local rename. Returns `None` if the new name already exists. On a
-    /// case-insensitive file system that may be the item itself, which is then renamed through an
-    /// intermediate name.
+    /// Returns the intent record for a local rename. Returns `None` if the new name already exists.
+    /// On a case-insensitive file system that may be the item itself, which is then renamed through
+    /// an intermediate name.
     fn rename_intent(&self, action: &SyncAction) -> Option<JournalRecord> {
         let SyncAction::Rename {
             on: Side::Local,
@@ -206,7 +206,8 @@ impl Round<'_> {
         })
     }
 
-    /// Returns the server location of `path`, or `None` if its parent folder does not exist there yet.
+    /// Returns the server location of `path`, or `None` if its parent folder does not exist there
+    /// yet.
     fn location(&self, path: &[u8], created: &CreatedFolders) -> Result<Option<Location>> {
         let folder = self.remote_folder(parent(path), created);
         folder
@@ -331,8 +332,9 @@ impl Round<'_> {
         self.commit_remote(changes)
     }
 
-    /// Records that the items of the common state are gone on `side`, before propagating that to the other
-    /// side. If this run is interrupted and the user restores one of the items, the next run keeps it.
+    /// Records that the items of the common state are gone on `side`, before propagating that to
+    /// the other side. If this run is interrupted and the user restores one of the items, the next
+    /// run keeps it.
     fn record_gone(&self, side: Side, paths: &[TreePath]) -> Result<()> {
         let mut records = Vec::new();
         let journal = self.journal.lock();
@@ -351,8 +353,8 @@ impl Round<'_> {
             if side == Side::Local {
                 gone.local.ctime = row.change_token.ctime;
             }
-            // Avoid duplicate records. A folder with excluded contents is never deleted, so it comes up in
-            // every round.
+            // Avoid duplicate records. A folder with excluded contents is never deleted, so it
+            // comes up in every round.
             if gone != *base {
                 records.push(JournalRecord::Synced(path.clone(), gone));
             }
@@ -386,8 +388,8 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// Handles a change that the server rejected. A failed rename falls back to a copy. A deleted folder is
-    /// kept if it still contains excluded items.
+    /// Handles a change that the server rejected. A failed rename falls back to a copy. A deleted
+    /// folder is kept if it still contains excluded items.
     fn handle_rejection(&self, change: &ServerChange, error: Error) -> Result<()> {
         let is_rename = matches!(change.on_success[..], [JournalRecord::Moved { .. }]);
         let keeps_folder =
@@ -405,8 +407,8 @@ impl Round<'_> {
             .remote_item()
             .ok_or_else(|| Error::conflict("it changed during the sync"))?;
         let wanted = row.wanted_attributes(Side::Local);
-        // Create the folder with its final permissions, so that it is never too permissive, even if the run
-        // stops here.
+        // Create the folder with its final permissions, so that it is never too permissive, even if
+        // the run stops here.
         let create = || self.create_new(path, |entry| entry.make_folder(wanted.mode));
         let entry = self.root.preserving_times([path], create)?;
         entry.set_attributes(&wanted).map_err(io_error)?;
@@ -422,8 +424,8 @@ impl Round<'_> {
         Ok(times.into_iter().chain([created]).collect())
     }
 
-    /// Renames a local item to match a rename on the server. If `from` equals `to`, the item already has the
-    /// right path, and only the journal needs updating.
+    /// Renames a local item to match a rename on the server. If `from` equals `to`, the item
+    /// already has the right path, and only the journal needs updating.
     fn rename_local(
         &self,
         base_path: &TreePath,
@@ -462,8 +464,9 @@ impl Round<'_> {
             .root
             .preserving_times([from, to], || self.create_new(to, rename))?;
         let local = new_entry.stat().map_err(io_error)?.change_token;
-        // The rename should have changed only the ctime. If anything else differs, the next round must detect
-        // it. An item that is marked as gone needs the new ctime too, or it would count as restored.
+        // The rename should have changed only the ctime. If anything else differs, the next round
+        // must detect it. An item that is marked as gone needs the new ctime too, or it would count
+        // as restored.
         if before.ctime == base.local.ctime
             && local
                 == (ChangeToken {

@@ -1,6 +1,6 @@
-//! Randomized histories of two folders in which applications save, link, swap and move files, and take
-//! snapshots of folders. No faults are injected, and nothing changes during a sync run. In the end, both
-//! folders must have the same contents, permissions and timestamps.
+//! Randomized histories of two folders in which applications save, link, swap and move files, and
+//! take snapshots of folders. No faults are injected, and nothing changes during a sync run. In the
+//! end, both folders must have the same contents, permissions and timestamps.
 //!
 //! A failing history is shrunk to its relevant steps before it is printed.
 
@@ -14,8 +14,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The number of final runs, alternating between the devices. The last run must have nothing to do.
 const FINAL_RUNS: usize = 8;
-/// The number of histories that run in parallel. A sync run mostly waits for the disk and for the kernel's
-/// clock.
+/// The number of histories that run in parallel. A sync run mostly waits for the disk and for the
+/// kernel's clock.
 const THREADS: usize = 16;
 /// The leading octal digits of a directory's mode. Source: inode(7).
 const FOLDER_MODE: &str = "40";
@@ -24,7 +24,8 @@ const PATHS: [&str; 11] = [
     "a", "b", "c", "D", "D/a", "D/b", "D/F", "D/F/a", "E", "E/a", "E/b",
 ];
 
-/// An operation that an application performs on a path. Some operations also use a second path, `to`.
+/// An operation that an application performs on a path. Some operations also use a second path,
+/// `to`.
 #[derive(Clone, Copy, Debug)]
 enum Operation {
     Create,
@@ -45,7 +46,8 @@ enum Operation {
     SetTime,
 }
 
-/// All operations. Those that other operations depend on are listed more than once, to make them more likely.
+/// All operations. Those that other operations depend on are listed more than once, to make them
+/// more likely.
 const OPERATIONS: [Operation; 18] = [
     Operation::Create,
     Operation::Create,
@@ -74,8 +76,8 @@ struct Change {
     operation: Operation,
     path: &'static str,
     to: &'static str,
-    /// The number from which the content of a new file, the permissions or the time is derived. It always has
-    /// six digits, so all contents have the same length.
+    /// The number from which the content of a new file, the permissions or the time is derived. It
+    /// always has six digits, so all contents have the same length.
     number: u64,
 }
 
@@ -162,7 +164,8 @@ fn history(random: &mut Random) -> Vec<Step> {
         let count = *random.choose(&[2, 3, 5, 8, 12]);
         steps.extend(changes(random, count));
         if random.one_in(3) {
-            // Sync only one device, so that the devices differ in what they know of each other's changes.
+            // Sync only one device, so that the devices differ in what they know of each other's
+            // changes.
             steps.push(Step::Sync(random.below(2) as usize));
             steps.extend(changes(random, 2));
         }
@@ -170,8 +173,8 @@ fn history(random: &mut Random) -> Vec<Step> {
     steps
 }
 
-/// Runs a history on two new devices. Returns a description of the failure, or `None` if both folders end up
-/// identical.
+/// Runs a history on two new devices. Returns a description of the failure, or `None` if both
+/// folders end up identical.
 fn find_failure(history: &[Step]) -> Option<String> {
     let server = server();
     let devices = ["one", "other"].map(|name| {
@@ -214,8 +217,8 @@ fn find_failure(history: &[Step]) -> Option<String> {
     }
     let [one, other] = devices.each_ref().map(|device| {
         let mut snapshot = device.snapshot();
-        // A folder that both devices created before the first run keeps its own permissions on each device
-        // until one side changes them.
+        // A folder that both devices created before the first run keeps its own permissions on each
+        // device until one side changes them.
         for folder in snapshot
             .values_mut()
             .filter(|item| both_make_folders && item.starts_with(FOLDER_MODE))

@@ -1,4 +1,5 @@
-//! Tests that each side receives the other side's changes, and transfers no more content than necessary.
+//! Tests that each side receives the other side's changes, and transfers no more content than
+//! necessary.
 
 use super::{Device, TRASH_DIR, devices, name, node, remote_root, server};
 use larder_core::{Attrs, ChunkId, NodeId, NodeKind, chunker};
@@ -94,8 +95,8 @@ fn folder_moved_in_arrives_with_its_contents() {
         .expect("the folder is renamed");
     one.sync();
     assert!(one.path("new/x").exists() && one.path("new/y").exists());
-    // The owner gets full access locally, because the folder's permissions on the server would not allow
-    // entering it.
+    // The owner gets full access locally, because the folder's permissions on the server would not
+    // allow entering it.
     assert_eq!(
         one.path("new").metadata().expect("the file exists").mode() & 0o700,
         0o700
@@ -351,7 +352,8 @@ fn detects_a_change_right_after_the_file_was_read() {
         let path = one.path("a");
         let mut is_changed = false;
         *server.fault.lock() = Some(Box::new(move |request: Request<'_>| {
-            // The file has already been read for this request. Change it without changing its size or mtime.
+            // The file has already been read for this request. Change it without changing its size
+            // or mtime.
             if matches!(request, Request::Chunks) && !std::mem::replace(&mut is_changed, true) {
                 let time = path
                     .metadata()

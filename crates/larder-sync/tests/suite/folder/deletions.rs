@@ -1,11 +1,12 @@
-//! Tests that apparent deletions are not propagated, because a disk may be unmounted or the server may be a
-//! different one.
+//! Tests that apparent deletions are not propagated, because a disk may be unmounted or the server
+//! may be a different one.
 
 use super::{Device, REMOTE, devices, name, server};
 use larder_core::{ErrorKind, NodeId, Result};
 use larder_sync::folder::SyncSummary;
 
-/// Syncs a device that is expected to hold back deletions, and returns the warnings that explain why.
+/// Syncs a device that is expected to hold back deletions, and returns the warnings that explain
+/// why.
 fn sync_holding_back_deletions(device: &Device) -> Vec<String> {
     let summary = device.try_sync().expect("the folder syncs");
     assert_eq!(summary.deleted, 0);
@@ -99,8 +100,8 @@ fn another_server_is_rejected() {
 #[test]
 fn rejected_run_creates_no_folder_on_the_server() {
     let (_, [mut one, _]) = devices(["a"]);
-    // Start with fresh sync state and another server, although the local folder is already synced with the
-    // first server.
+    // Start with fresh sync state and another server, although the local folder is already synced
+    // with the first server.
     let other = server();
     one.server = other.clone();
     one.data_dir = tempfile::tempdir().expect("the temporary folder is created");

@@ -1,8 +1,8 @@
-//! Randomized histories of two devices, in which requests fail, responses are lost, a disk accepts no new
-//! files, users edit files during a sync, and other clients rename folders on the server.
+//! Randomized histories of two devices, in which requests fail, responses are lost, a disk accepts
+//! no new files, users edit files during a sync, and other clients rename folders on the server.
 //!
-//! In the end, both folders must be identical. Any content that no user removed, and any content that was
-//! ever synced, must still be in a folder, in its trash or in the server's history.
+//! In the end, both folders must be identical. Any content that no user removed, and any content
+//! that was ever synced, must still be in a folder, in its trash or in the server's history.
 
 use super::{Device, REMOTE, name, remote_root, server};
 use larder_core::{ChunkId, Error, ErrorKind, Node, NodeId};
@@ -37,8 +37,8 @@ struct User {
 }
 
 impl User {
-    /// Makes a random change below `top`. Any step can fail, because a sync run may be changing the same
-    /// paths.
+    /// Makes a random change below `top`. Any step can fail, because a sync run may be changing the
+    /// same paths.
     fn change(&mut self, top: &Path) {
         let [from, to] = [(); 2].map(|()| top.join(self.random.choose(&FOLDERS)));
         let [file, other] =
@@ -84,7 +84,8 @@ impl User {
     }
 }
 
-/// Makes about one request in eight fail, and has the user change the folder `top` during some requests.
+/// Makes about one request in eight fail, and has the user change the folder `top` during some
+/// requests.
 fn inject_faults(server: &Server, user: &Arc<Mutex<User>>, top: PathBuf) {
     let user = user.clone();
     *server.fault.lock() = Some(Box::new(move |request: Request<'_>| {
@@ -116,8 +117,8 @@ fn inject_faults(server: &Server, user: &Arc<Mutex<User>>, top: PathBuf) {
     }));
 }
 
-/// An item in a folder. Folder modes are omitted, because a folder that both devices created before the first
-/// run keeps its own mode on each device.
+/// An item in a folder. Folder modes are omitted, because a folder that both devices created before
+/// the first run keeps its own mode on each device.
 #[derive(Debug, PartialEq)]
 enum Entry {
     Folder {
@@ -223,8 +224,8 @@ fn sync_with_faults(server: &Server, user: &Arc<Mutex<User>>, device: &Device) {
         .store(loses_response, Ordering::Relaxed);
     let incoming = device.path(INCOMING);
     if is_disk_full {
-        // Simulate a full disk by putting a file where the staging folder belongs, so that no download can be
-        // stored.
+        // Simulate a full disk by putting a file where the staging folder belongs, so that no
+        // download can be stored.
         drop(fs::remove_dir_all(&incoming));
         device.write(INCOMING, "");
     }

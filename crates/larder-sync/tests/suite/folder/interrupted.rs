@@ -1,5 +1,6 @@
-//! Tests that the work of an interrupted sync run is never mistaken for another client's change. Whatever the
-//! user has done since, there are no conflicts, no deleted file reappears, and no file is duplicated.
+//! Tests that the work of an interrupted sync run is never mistaken for another client's change.
+//! Whatever the user has done since, there are no conflicts, no deleted file reappears, and no file
+//! is duplicated.
 
 use super::{Device, devices};
 use larder_core::Error;
@@ -31,8 +32,8 @@ fn disconnect_after(server: &Server, mut requests: u64) {
     }));
 }
 
-/// Returns a device's journal and the offset of each transaction, followed by the end offset of the last
-/// transaction.
+/// Returns a device's journal and the offset of each transaction, followed by the end offset of the
+/// last transaction.
 fn transactions(device: &Device) -> (Vec<u8>, Vec<usize>) {
     let journal = fs::read(device.data_dir.path().join("journal")).expect("the journal is read");
     let mut starts = vec![0];
@@ -42,8 +43,8 @@ fn transactions(device: &Device) -> (Vec<u8>, Vec<usize>) {
     (journal, starts)
 }
 
-/// Truncates the journal before the last recorded outcome, as if the run had been killed just before
-/// recording it. The run must have changed nothing since that outcome.
+/// Truncates the journal before the last recorded outcome, as if the run had been killed just
+/// before recording it. The run must have changed nothing since that outcome.
 fn truncate_last_outcome(device: &Device) {
     let (journal, starts) = transactions(device);
     // After its last change, a run only records its position in the change feed.
@@ -61,7 +62,8 @@ fn truncate_last_outcome(device: &Device) {
         .expect("the journal is written");
 }
 
-/// Discards everything that a run has recorded since it last started moving downloaded files into place.
+/// Discards everything that a run has recorded since it last started moving downloaded files into
+/// place.
 fn truncate_after_move_intent(device: &Device) {
     let (journal, starts) = transactions(device);
     let offset = journal
@@ -76,8 +78,9 @@ fn truncate_after_move_intent(device: &Device) {
         .expect("the journal is written");
 }
 
-/// A simulated user of both devices, with the expected file contents by path. No conflicts can arise, because
-/// each path is used only once and a file is changed only on a device that has its latest content.
+/// A simulated user of both devices, with the expected file contents by path. No conflicts can
+/// arise, because each path is used only once and a file is changed only on a device that has its
+/// latest content.
 struct User {
     random: Random,
     expected_contents: BTreeMap<String, String>,

@@ -73,8 +73,8 @@ fn mode_of_a(device: &Device) -> u32 {
     device.path("a").metadata().expect("the file exists").mode() & 0o777
 }
 
-/// Writes the same content with different modes on both devices, syncs them, and asserts that each keeps its
-/// mode.
+/// Writes the same content with different modes on both devices, syncs them, and asserts that each
+/// keeps its mode.
 #[track_caller]
 fn assert_equal_files_keep_their_modes(devices: &[Device; 2]) {
     let modes = [0o600, 0o644];

@@ -1,5 +1,5 @@
-//! Tests ignore patterns on the server that devices cannot use. Clients other than `larder sync` can write
-//! such patterns.
+//! Tests ignore patterns on the server that devices cannot use. Clients other than `larder sync`
+//! can write such patterns.
 
 use super::{Device, devices, name, node, remote_root, server};
 use larder_core::{Attrs, ErrorKind, NodeContent, NodeKind, Timestamp};

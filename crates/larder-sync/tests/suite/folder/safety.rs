@@ -255,8 +255,8 @@ fn file_purged_before_its_folder_is_restored_is_deleted_locally() {
         .expect("the node exists")
         .node
         .id;
-    // Purge the existing history first, because otherwise the purge below would delete an old version instead
-    // of a file in the folder.
+    // Purge the existing history first, because otherwise the purge below would delete an old
+    // version instead of a file in the folder.
     server.purge(99);
     server.remove(at.0, "in");
     server.purge(1);

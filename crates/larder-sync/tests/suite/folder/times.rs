@@ -1,5 +1,5 @@
-//! Tests that folders have the same mtime on both sides, and that a sync run never changes a folder's mtime
-//! as a side effect.
+//! Tests that folders have the same mtime on both sides, and that a sync run never changes a
+//! folder's mtime as a side effect.
 
 use super::{Device, devices, node};
 use larder_core::{Error, ErrorKind};
@@ -92,7 +92,8 @@ fn file_created_during_a_run_updates_the_folder_mtime() {
     other.write("in/b", "b");
     other.sync();
     one.write("c", "c");
-    // The user adds this file after the run has compared the folder, but before the run downloads `b`.
+    // The user adds this file after the run has compared the folder, but before the run downloads
+    // `b`.
     let late = one.path("in/late");
     *server.after_push.lock() = Some(Box::new(move |_| {
         std::fs::write(late, "late").expect("the file is written")

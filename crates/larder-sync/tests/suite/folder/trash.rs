@@ -1,5 +1,5 @@
-//! Tests that a device's trash keeps files long enough and stays bounded, even if the device's clock is
-//! wrong.
+//! Tests that a device's trash keeps files long enough and stays bounded, even if the device's
+//! clock is wrong.
 
 use super::{Device, devices};
 use larder_core::{DAY_NS, Timestamp};
@@ -19,8 +19,8 @@ fn discard(device: &Device, run: &str, gib: u64) {
         .expect("the file is created");
 }
 
-/// Runs a sync that replaces a file on the first device. Returns, for each of the trash subfolders `runs`,
-/// whether it still exists afterward.
+/// Runs a sync that replaces a file on the first device. Returns, for each of the trash subfolders
+/// `runs`, whether it still exists afterward.
 fn kept_after_run<const N: usize>([one, other]: &[Device; 2], runs: [&str; N]) -> [bool; N] {
     other.write("a", other.read("a") + "+");
     other.sync();
@@ -109,7 +109,8 @@ fn other_users_cannot_read_the_trash() {
 fn each_conflict_points_to_its_losing_version() {
     let (_, [one, mut other]) = devices(["a"]);
     other.settings.options.policy = ConflictPolicy::KeepServer;
-    // The second run reuses the same trash directory, as happens when two runs start within one second.
+    // The second run reuses the same trash directory, as happens when two runs start within one
+    // second.
     for text in ["first", "second"] {
         one.write("a", format!("{text} at the server"));
         one.sync();

@@ -1,4 +1,5 @@
-//! Tests incremental sync runs, which compare only the local folders that the watcher reported as changed.
+//! Tests incremental sync runs, which compare only the local folders that the watcher reported as
+//! changed.
 
 use super::times::{mtime_ns, set_mtime};
 use super::{Device, devices};
@@ -127,7 +128,8 @@ fn changing_a_hard_linked_file_triggers_one_full_scan() {
     one.sync();
     let sync = start_watching(&one);
     one.write("a/x", "changed");
-    // These files are created after the first comparison, so only a second full scan would find them.
+    // These files are created after the first comparison, so only a second full scan would find
+    // them.
     let late = OTHER_FOLDERS.map(|folder| one.path(&format!("{folder}/late")));
     *server.fault.lock() = Some(Box::new(move |request: Request<'_>| {
         if matches!(request, Request::Entry(_)) {

@@ -1,5 +1,5 @@
-//! Tests that a file keeps its extended attributes when the server rejects a change to the file, even if the
-//! attributes do not fit in one step.
+//! Tests that a file keeps its extended attributes when the server rejects a change to the file,
+//! even if the attributes do not fit in one step.
 
 use super::device::Device;
 use super::{ROOT, name, reconcile, tree};

@@ -1,6 +1,6 @@
-//! Tests that a device never modifies an outbox entry that the server may have applied (a *claimed* entry),
-//! even if the device has no record of sending it. The server would treat the modified entry as a duplicate,
-//! and the change would be lost.
+//! Tests that a device never modifies an outbox entry that the server may have applied (a *claimed*
+//! entry), even if the device has no record of sending it. The server would treat the modified
+//! entry as a duplicate, and the change would be lost.
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, tree};

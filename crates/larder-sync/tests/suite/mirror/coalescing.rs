@@ -1,5 +1,5 @@
-//! Tests outbox coalescing. Removing a file drops its earlier unsent changes, so that no content is uploaded
-//! needlessly. A new file that is renamed is sent only under its final name.
+//! Tests outbox coalescing. Removing a file drops its earlier unsent changes, so that no content is
+//! uploaded needlessly. A new file that is renamed is sent only under its final name.
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, follow, name, tree};

@@ -1,4 +1,5 @@
-//! Tests the records that tell the user about conflicts: when they are listed, and when they are pruned.
+//! Tests the records that tell the user about conflicts: when they are listed, and when they are
+//! pruned.
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, tree};

@@ -70,7 +70,8 @@ pub enum Step {
     },
 }
 
-/// Generates an action on one of two devices. `link_weight` is the weight of the link and exchange actions.
+/// Generates an action on one of two devices. `link_weight` is the weight of the link and exchange
+/// actions.
 pub fn step(link_weight: u32) -> impl Strategy<Value = (usize, Step)> {
     let index = 0..6_usize;
     let name_index = 0..3_usize;
@@ -221,7 +222,8 @@ proptest! {
         devices.iter().for_each(Device::settle);
         (devices[0].policy, devices[1].policy) = policies;
         for (content, (device_index, step)) in steps.iter().enumerate() {
-            // One device learns about new folders as the crawler does, and the other one by listing them.
+            // One device learns about new folders as the crawler does, and the other one by listing
+            // them.
             devices[0].mirror.load_subtrees(&[ROOT]).expect("the tree is listed");
             // Impossible actions fail and change nothing.
             let _ = apply_step(&devices[*device_index], step, content as u8);

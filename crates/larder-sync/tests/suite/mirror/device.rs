@@ -82,7 +82,8 @@ impl Device {
         self.mirror.commit(commit).map(drop)
     }
 
-    /// Creates a file whose content is derived from the number `content`, or a folder if `content` is `None`.
+    /// Creates a file whose content is derived from the number `content`, or a folder if `content`
+    /// is `None`.
     pub fn create_node(&self, parent: NodeId, text: &str, content: Option<u8>) -> Result<NodeId> {
         let id = self.mirror.new_id().expect("an id is reserved");
         let (kind, content) = match content {
@@ -179,8 +180,8 @@ impl Device {
         self.push_deferring(limit, None)
     }
 
-    /// Pushes up to `limit` entries, deferring the entry at position `deferred_index` and the entries that it
-    /// blocks. Returns true if any entries were sent.
+    /// Pushes up to `limit` entries, deferring the entry at position `deferred_index` and the
+    /// entries that it blocks. Returns true if any entries were sent.
     pub fn push_deferring(&self, limit: usize, deferred_index: Option<usize>) -> bool {
         let mut deferred = DeferredEntries::default();
         let entries = self
@@ -229,7 +230,8 @@ impl Device {
         !entries.is_empty()
     }
 
-    /// Reconciles one more batch with the server. Returns true if there is nothing more to do for now.
+    /// Reconciles one more batch with the server. Returns true if there is nothing more to do for
+    /// now.
     pub fn reconcile_some(&self) -> bool {
         self.mirror
             .reconcile_some()

@@ -9,7 +9,8 @@ use larder_testkit::{Random, Server, scaled};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-/// Ways to save the file `F` that the server recognizes even if a device has merged several of them.
+/// Ways to save the file `F` that the server recognizes even if a device has merged several of
+/// them.
 const SAVES: [&str; 7] = [
     "write F",
     "new tmp; mv tmp F",
@@ -99,8 +100,8 @@ impl World {
         }
     }
 
-    /// Pushes all changes, and returns true if a document is deleted, or remains with its node `last_pushed`,
-    /// which an editor has left as a backup.
+    /// Pushes all changes, and returns true if a document is deleted, or remains with its node
+    /// `last_pushed`, which an editor has left as a backup.
     fn has_ended(&self, document: NodeId, last_pushed: NodeId) -> bool {
         self.name_of(document).is_none() || self.node_of(document) == last_pushed
     }
@@ -286,7 +287,8 @@ fn a_damaged_record_does_not_block_its_file() {
     assert_eq!(world.name_of(document), None);
 }
 
-/// The model is the name that the user expects: saving keeps it, renaming changes it, and deleting ends it.
+/// The model is the name that the user expects: saving keeps it, renaming changes it, and deleting
+/// ends it.
 #[test]
 fn random_histories_match_the_model() {
     let mut random = Random::seeded();

@@ -73,8 +73,8 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Applies `steps` to a server and its mirror, then has the mirror catch up with the change feed. Returns the
-/// mirror's tree and the server's tree.
+/// Applies `steps` to a server and its mirror, then has the mirror catch up with the change feed.
+/// Returns the mirror's tree and the server's tree.
 fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
     let server = Server::new();
     let mirror = new_mirror(&server);
@@ -151,7 +151,8 @@ fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
         };
     }
     follow(&mirror);
-    // A file with several hard links is up to date only after all of their folders have been listed.
+    // A file with several hard links is up to date only after all of their folders have been
+    // listed.
     tree(&mirror);
     let mut local = tree(&mirror);
     let remote = tree(&server.catalog);
@@ -159,13 +160,13 @@ fn trees_after(steps: impl IntoIterator<Item = Step>) -> [Tree; 2] {
     [local, remote]
 }
 
-/// Copies the server's version to files that the mirror has marked as stale (version 0). Only files with
-/// another hard link outside the tree may be marked this way.
+/// Copies the server's version to files that the mirror has marked as stale (version 0). Only files
+/// with another hard link outside the tree may be marked this way.
 ///
-/// When a deleted folder reappears, the mirror marks everything below it as stale, because those nodes may
-/// have been recreated with lower versions. Listing the folder clears the marks. If the folder is deleted
-/// before it is listed, a file stays marked under its other names. The file's state is still current, because
-/// the change feed reports all of its changes.
+/// When a deleted folder reappears, the mirror marks everything below it as stale, because those
+/// nodes may have been recreated with lower versions. Listing the folder clears the marks. If the
+/// folder is deleted before it is listed, a file stays marked under its other names. The file's
+/// state is still current, because the change feed reports all of its changes.
 fn replace_stale_versions(local: &mut Tree, remote: &Tree) {
     for (path, local_node) in local {
         let Some(remote_node) = remote.get(path).map(|remote_node| &remote_node.node) else {
@@ -227,7 +228,8 @@ fn linked_file_stays_current_when_its_folder_disappears_and_returns() {
             parent: 6,
             name: 0,
         },
-        // The mirror does not know the target folder, so it considers `/n0` deleted after reconciling.
+        // The mirror does not know the target folder, so it considers `/n0` deleted after
+        // reconciling.
         Step::Rename {
             from: (5, 0),
             to: (4, 2),

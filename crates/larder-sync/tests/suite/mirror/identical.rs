@@ -1,5 +1,5 @@
-//! Tests that identical trees created on two devices are merged, at a cost that is linear in the size of the
-//! tree.
+//! Tests that identical trees created on two devices are merged, at a cost that is linear in the
+//! size of the tree.
 
 use super::device::Device;
 use super::{ROOT, name, tree};
@@ -47,8 +47,8 @@ fn fill(device: &Device, folders: usize, content: u8) {
     }
 }
 
-/// Returns the number of key-value pairs that a device reads while pushing a tree that another device has
-/// already pushed. The second device's files contain `content`.
+/// Returns the number of key-value pairs that a device reads while pushing a tree that another
+/// device has already pushed. The second device's files contain `content`.
 fn count_reads(folders: usize, content: u8) -> u64 {
     let server = Server::new();
     let count = Arc::new(AtomicU64::new(0));
@@ -89,8 +89,8 @@ fn the_cost_of_merging_equal_trees_is_linear() {
 }
 
 /// Has two devices save the same file by writing it under a temporary name and renaming it. If
-/// `replaces_existing`, the rename replaces a file that both devices know. If `sends_temporary_names`, the
-/// temporary names reach the server.
+/// `replaces_existing`, the rename replaces a file that both devices know. If
+/// `sends_temporary_names`, the temporary names reach the server.
 fn save_by_renaming(replaces_existing: bool, sends_temporary_names: bool) {
     let server = Server::new();
     let devices = [Device::new(&server), Device::new(&server)];
@@ -149,8 +149,8 @@ fn copy_is_kept_if_the_identical_file_changes() {
         .expect("file was created");
     one.settle();
     assert_eq!(two.lookup(ROOT, "letter"), letter);
-    // Both users keep the old content under the same name, one by moving the file and the other by copying
-    // it.
+    // Both users keep the old content under the same name, one by moving the file and the other by
+    // copying it.
     two.create_node(ROOT, "backup", Some(1))
         .expect("the copy is created");
     two.write(letter, 2).expect("the original is written");

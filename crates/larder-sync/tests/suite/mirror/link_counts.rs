@@ -1,5 +1,5 @@
-//! Tests link counts. A file's new content reaches the server as long as the file has a name on the device,
-//! and a folder survives the removal of its subfolders.
+//! Tests link counts. A file's new content reaches the server as long as the file has a name on the
+//! device, and a folder survives the removal of its subfolders.
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, follow, name, tree};
@@ -33,8 +33,8 @@ fn files_linked_on_another_device_survive_an_unlink() {
         b: (ROOT, name("b")),
     })
     .expect("the names are exchanged");
-    // On the server, "b" is also a link to the file. On this device, "b" belonged to another file, which gets
-    // renamed.
+    // On the server, "b" is also a link to the file. On this device, "b" belonged to another file,
+    // which gets renamed.
     one.push(1);
     assert_eq!(one.mirror.node(file).expect("node exists").nlink, 2);
     one.write(file, 3).expect("the file is written");
@@ -89,8 +89,8 @@ fn content_is_sent_if_another_device_removed_the_other_name() {
     assert_eq!(tree(&one.mirror), tree(&server.catalog));
 }
 
-/// Returns a device of `server`, a folder on that device, and a file in the folder that is linked as "a" and
-/// "b".
+/// Returns a device of `server`, a folder on that device, and a file in the folder that is linked
+/// as "a" and "b".
 fn linked_file(server: &Arc<Server>) -> (Device, NodeId, NodeId) {
     let device = Device::new(server);
     let folder = server.create(ROOT, "folder", NodeKind::Folder);
@@ -109,8 +109,8 @@ fn linked_file(server: &Arc<Server>) -> (Device, NodeId, NodeId) {
 
 #[test]
 fn new_content_restores_a_deleted_hard_linked_file() {
-    // Each case gives the names, one per letter, that the server removes before it removes the folder, and
-    // the name under which the file is restored.
+    // Each case gives the names, one per letter, that the server removes before it removes the
+    // folder, and the name under which the file is restored.
     for (removed, restored) in [("", "b"), ("b", "a"), ("a", "b"), ("ba", "a")] {
         let server = Server::new();
         let (device, folder, file) = linked_file(&server);

@@ -1,5 +1,5 @@
-//! Tests races between listings and the change feed, in which the feed reports a change before a listing page
-//! with the older state arrives.
+//! Tests races between listings and the change feed, in which the feed reports a change before a
+//! listing page with the older state arrives.
 
 use super::device::manifest_root;
 use super::{ROOT, follow, name, new_mirror, tree};
@@ -152,7 +152,8 @@ fn first_listing_waits_for_subtrees_that_are_being_loaded() {
     let mirror = Arc::new(new_mirror(&server));
     let reader = mirror.clone();
     let (sender, waited) = std::sync::mpsc::channel();
-    // The response cannot arrive while the hook runs, so the listing waits for as long as it is allowed to.
+    // The response cannot arrive while the hook runs, so the listing waits for as long as it is
+    // allowed to.
     *server.after_listing.lock() = Some(Box::new(move |_: &Server| {
         let started = std::time::Instant::now();
         reader.list(ROOT, None, 9).expect("the folder is listed");

@@ -1,5 +1,5 @@
-//! Tests local changes below folders that are gone from the server because they were deleted or purged, or
-//! that the device never knew.
+//! Tests local changes below folders that are gone from the server because they were deleted or
+//! purged, or that the device never knew.
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, follow, name, tree};
@@ -16,7 +16,8 @@ fn paths(catalog: &dyn Catalog) -> Vec<String> {
     tree(catalog).into_keys().collect()
 }
 
-/// Creates nested folders on the server and looks them up on the device. Returns their ids, outermost first.
+/// Creates nested folders on the server and looks them up on the device. Returns their ids,
+/// outermost first.
 fn folders(server: &Arc<Server>, device: &Device, names: &[&str]) -> Vec<NodeId> {
     let mut ids = vec![ROOT];
     for text in names {
@@ -156,8 +157,8 @@ fn changes_without_content_below_a_purged_folder_are_dropped() {
     assert_eq!(device.mirror.conflicts().expect("records are readable"), []);
 }
 
-/// Returns a device and one of its folders, which the server has moved into a folder that the device does not
-/// know.
+/// Returns a device and one of its folders, which the server has moved into a folder that the
+/// device does not know.
 fn folder_moved_out_of_sight(server: &Arc<Server>) -> (Device, NodeId) {
     let outer = server.create(ROOT, "outer", NodeKind::Folder);
     let unknown = server.create(outer, "unknown", NodeKind::Folder);
@@ -529,8 +530,8 @@ fn undeleted_folders_show_their_current_entries() {
     assert_eq!(device.lookup(subfolder, "new"), new);
 }
 
-/// Recreates a node on the server under its former id, as another device does when it has written to the
-/// node.
+/// Recreates a node on the server under its former id, as another device does when it has written
+/// to the node.
 fn recreate(server: &Server, at: (NodeId, &str), id: NodeId, content: Option<u8>) {
     let (kind, content) = match content {
         Some(content) => (NodeKind::File, NodeContent::File(manifest_root(content))),

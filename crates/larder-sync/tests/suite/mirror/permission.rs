@@ -78,8 +78,8 @@ fn rejected_id_request_alone_does_not_make_the_mirror_read_only() {
     let server = Server::new();
     let device = Device::with_index(Device::new(&server).backup(), &server);
     server.is_read_only.store(true, Ordering::Relaxed);
-    // Write access returns right after the id request is rejected, so the following requests show that the
-    // user may write, and that the rejection had some other cause.
+    // Write access returns right after the id request is rejected, so the following requests show
+    // that the user may write, and that the rejection had some other cause.
     grant_write_at_request(&server, 1);
     follow(&device.mirror);
     assert!(

@@ -1,5 +1,5 @@
-//! Tests nodes that reappear after the server has purged them or their children, as seen by a device that
-//! missed the deletion.
+//! Tests nodes that reappear after the server has purged them or their children, as seen by a
+//! device that missed the deletion.
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, follow, name, tree};
@@ -90,7 +90,8 @@ fn files_reappear_with_their_new_content_after_a_purge() {
     let server = Server::new();
     let [one, two] = [(); 2].map(|()| Device::new(&server));
     let file = server.create(ROOT, "file", NodeKind::File);
-    // Raise the version, so that the file later reappears with a lower version than the devices know.
+    // Raise the version, so that the file later reappears with a lower version than the devices
+    // know.
     for mode in 0o600..0o610 {
         let attrs = Attrs {
             mode: Some(mode),

@@ -1,5 +1,5 @@
-//! Tests that after a rejection, the mirror is reconciled with the server page by page while local changes
-//! continue.
+//! Tests that after a rejection, the mirror is reconciled with the server page by page while local
+//! changes continue.
 
 use super::device::Device;
 use super::{ROOT, name};
@@ -12,8 +12,8 @@ use std::sync::atomic::Ordering;
 /// The number of folders in the device's mirror.
 const FOLDERS: usize = 40;
 
-/// Returns a device that needs reconciling, because its last folder has a name that the server does not have.
-/// The server lists one folder per request.
+/// Returns a device that needs reconciling, because its last folder has a name that the server does
+/// not have. The server lists one folder per request.
 fn device_needing_reconcile() -> (Arc<Server>, Device, NodeId) {
     let server = Server::new();
     server.tree_page_entries.store(1, Ordering::Relaxed);

@@ -1,5 +1,5 @@
-//! Tests devices that are restored from a backup whose outbox holds changes that the server has since
-//! received. The backup has no record that they were sent.
+//! Tests devices that are restored from a backup whose outbox holds changes that the server has
+//! since received. The backup has no record that they were sent.
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, name, tree};
@@ -9,8 +9,8 @@ use larder_testkit::Server;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Returns a device restored from a backup that was taken just after it created `file` with content 1. After
-/// the backup, the device wrote `later_content`, if given, and sent everything.
+/// Returns a device restored from a backup that was taken just after it created `file` with
+/// content 1. After the backup, the device wrote `later_content`, if given, and sent everything.
 fn restored_device(server: &Arc<Server>, later_content: Option<u8>) -> Device {
     let device = Device::new(server);
     let file = device

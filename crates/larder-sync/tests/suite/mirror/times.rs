@@ -1,5 +1,5 @@
-//! Tests timestamps when a device and its server have different clocks. Pushing a change never alters a time
-//! that stat(2) reports, and all devices see the same times.
+//! Tests timestamps when a device and its server have different clocks. Pushing a change never
+//! alters a time that stat(2) reports, and all devices see the same times.
 
 use super::convergence::{Step, apply_step, step};
 use super::device::{Device, manifest_root};
@@ -29,7 +29,8 @@ fn times(catalog: &dyn Catalog) -> BTreeMap<String, (Timestamp, Timestamp)> {
     times
 }
 
-/// Returns a server with a folder, and a device whose clock is offset from the server's by `offset`.
+/// Returns a server with a folder, and a device whose clock is offset from the server's by
+/// `offset`.
 fn with_clock_skew(offset: i64) -> (Arc<Server>, Device, NodeId) {
     let server = Server::new();
     let folder = server.create(ROOT, "folder", NodeKind::Folder);
@@ -41,8 +42,8 @@ fn with_clock_skew(offset: i64) -> (Arc<Server>, Device, NodeId) {
 
 #[test]
 fn sending_a_change_keeps_all_times() {
-    // The device's clock is an hour behind the server's, an hour ahead of it, or just within the skew that a
-    // server accepts.
+    // The device's clock is an hour behind the server's, an hour ahead of it, or just within the
+    // skew that a server accepts.
     for offset in [
         -3_600_000_000_000,
         3_600_000_000_000,
@@ -239,7 +240,8 @@ fn discarded_drafts_leave_the_same_folder_times_everywhere() {
 
 #[test]
 fn folders_changed_by_two_devices_get_a_new_time() {
-    // If the folder kept the last device's timestamp, that device would not notice the other device's change.
+    // If the folder kept the last device's timestamp, that device would not notice the other
+    // device's change.
     let (server, one, folder) = with_clock_skew(5_000_000);
     let two = Device::new(&server);
     two.clock.store(-5_000_000, Ordering::Relaxed);
@@ -371,8 +373,8 @@ fn recreated_folders_get_the_server_times() {
     assert_eq!(times(&device.mirror)["/folder"], (first, first));
 }
 
-/// Pushes the first entry, which the server rejects, and moves the node that the entry restores into the
-/// recovery folder, as a device does after too many rejections.
+/// Pushes the first entry, which the server rejects, and moves the node that the entry restores
+/// into the recovery folder, as a device does after too many rejections.
 fn recover(device: &Device) {
     let entries = device.mirror.claim_from(0, 1).expect("outbox is readable");
     let (rejection, changes) = device
@@ -407,8 +409,8 @@ fn recovering_a_folder_preserves_its_file_times() {
     let (server, device, folder) = with_clock_skew(HOUR_NS);
     let file = server.create(folder, "file", NodeKind::File);
     assert_eq!(device.lookup(folder, "file"), file);
-    // The server deletes the folder and gives its name to a new one, while the device restores the old
-    // folder.
+    // The server deletes the folder and gives its name to a new one, while the device restores the
+    // old folder.
     server
         .run(Op::Unlink {
             parent: ROOT,
@@ -569,8 +571,8 @@ fn reviving_a_file_restored_elsewhere_changes_no_times() {
     assert_eq!(device.lookup(folder, "file"), file);
     server.remove(folder, "file");
     follow(&device.mirror);
-    // An application still has the file open and writes to it, so this device revives the file. The server
-    // has already restored it at another path, and changes nothing.
+    // An application still has the file open and writes to it, so this device revives the file. The
+    // server has already restored it at another path, and changes nothing.
     device
         .run(Op::Revive {
             node: file,

@@ -1,4 +1,5 @@
-//! Tests in which two devices and the server change the same tree, with and without syncing in between.
+//! Tests in which two devices and the server change the same tree, with and without syncing in
+//! between.
 
 use super::device::{Device, manifest_root};
 use super::{ROOT, follow, name, reconcile, tree};
@@ -377,8 +378,8 @@ fn unlisted_folders_do_not_count_as_empty() {
     );
 }
 
-/// Has two devices write the same file, the second with the given policy and mtime. Returns the resulting
-/// names, the file's current size and the sizes of all its versions.
+/// Has two devices write the same file, the second with the given policy and mtime. Returns the
+/// resulting names, the file's current size and the sizes of all its versions.
 fn after_both_write(policy: ConflictPolicy, mtime: i64) -> (Vec<String>, u64, BTreeSet<u64>) {
     let server = Server::new();
     let one = Device::new(&server);

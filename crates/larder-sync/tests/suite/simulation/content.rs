@@ -18,8 +18,8 @@ pub fn content(number: u64) -> Vec<u8> {
     bytes
 }
 
-/// Returns true if a file has lost bytes, or is empty because writing it failed. Simulated users never write
-/// holes, so a hole means lost data.
+/// Returns true if a file has lost bytes, or is empty because writing it failed. Simulated users
+/// never write holes, so a hole means lost data.
 pub fn is_damaged(manifest_root: &ManifestRoot) -> bool {
     manifest_root.size_bytes == 0
         || manifest_root

@@ -1,5 +1,5 @@
-//! A simulated device, made up of a drive on top of a mirror and its stores. Each store can fail, and the
-//! device can crash.
+//! A simulated device, made up of a drive on top of a mirror and its stores. Each store can fail,
+//! and the device can crash.
 
 use super::content::{content_number, is_damaged};
 use super::disk::Disk;
@@ -195,8 +195,8 @@ impl Device {
         self.faults.clear();
     }
 
-    /// Calls `act` in the middle of the next upload step, as if from another thread, after the step has read
-    /// the outbox `reads + 1` times.
+    /// Calls `act` in the middle of the next upload step, as if from another thread, after the step
+    /// has read the outbox `reads + 1` times.
     pub fn during_upload(&self, reads: u64, act: impl FnOnce() + Send + 'static) {
         after_reads(self.faults.clone(), reads, Box::new(act));
     }
@@ -283,8 +283,8 @@ impl Device {
         catch_up(&self.deps)
     }
 
-    /// Returns the numbers of the current and former contents of `nodes` for which the device has every
-    /// chunk.
+    /// Returns the numbers of the current and former contents of `nodes` for which the device has
+    /// every chunk.
     pub fn stored_contents(&self, nodes: &[NodeId]) -> Vec<u64> {
         let number_if_complete = |manifest_root: &larder_core::ManifestRoot| {
             let bodies = manifest_root

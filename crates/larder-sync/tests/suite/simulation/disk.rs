@@ -1,5 +1,5 @@
-//! A simulated disk. It keeps its current state and its state at the last sync, and a power cut reverts it to
-//! the latter.
+//! A simulated disk. It keeps its current state and its state at the last sync, and a power cut
+//! reverts it to the latter.
 
 use larder_core::Result;
 use larder_store::kv::{KeyValue, Kv, WriteBatch};
@@ -43,8 +43,8 @@ impl Disk {
             .expect("disk is readable")
     }
 
-    /// Makes the whole index durable. Syncing the chunks calls this too, because the chunks and the index
-    /// share one log.
+    /// Makes the whole index durable. Syncing the chunks calls this too, because the chunks and the
+    /// index share one log.
     pub fn sync(&self) {
         *self.0.durable.lock() = self.snapshot();
     }

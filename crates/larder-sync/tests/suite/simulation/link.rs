@@ -1,5 +1,5 @@
-//! A device's simulated connection to the server, and the server's chunks. Requests and responses are lost,
-//! some requests arrive twice, and bytes are corrupted.
+//! A device's simulated connection to the server, and the server's chunks. Requests and responses
+//! are lost, some requests arrive twice, and bytes are corrupted.
 
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, ErrorKind, ManifestRoot, Name, NodeId, NodeWithXattrs, Result};
@@ -16,10 +16,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// One in this many requests is lost. Lost responses and duplicated requests occur at the same rate.
+/// One in this many requests is lost. Lost responses and duplicated requests occur at the same
+/// rate.
 const FAULT_ODDS: u64 = 12;
-/// In one in this many pushes, the server temporarily rejects an entry, as if another user had locked its
-/// file.
+/// In one in this many pushes, the server temporarily rejects an entry, as if another user had
+/// locked its file.
 const LOCKED_ODDS: u64 = 6;
 /// One in this many chunk uploads finds the server's disk full.
 const DISK_FULL_ODDS: u64 = 12;
@@ -34,8 +35,8 @@ impl ServerChunks {
         self.0.lock().get(id).cloned()
     }
 
-    /// Simulates a server restart by dropping unreferenced chunks, which were kept only for the devices that
-    /// uploaded them.
+    /// Simulates a server restart by dropping unreferenced chunks, which were kept only for the
+    /// devices that uploaded them.
     pub fn sweep(&self, server: &Server) {
         let used: BTreeSet<ChunkId> = manifest_roots(&server.catalog, &server.created.lock())
             .iter()
@@ -93,8 +94,8 @@ impl Link {
         })
     }
 
-    /// Calls `act` before the device receives the response to its next request. `act` must not send a request
-    /// itself.
+    /// Calls `act` before the device receives the response to its next request. `act` must not send
+    /// a request itself.
     pub fn during_request(&self, act: impl FnOnce() + Send + 'static) {
         *self.hook.lock() = Some(Box::new(act));
     }
@@ -124,8 +125,8 @@ impl Link {
         response
     }
 
-    /// Returns the chunks of an entry that the server is missing. Returns none for an entry that was already
-    /// applied, because such an entry is not checked again.
+    /// Returns the chunks of an entry that the server is missing. Returns none for an entry that
+    /// was already applied, because such an entry is not checked again.
     fn missing_chunks(&self, entry: &OutboxEntry) -> Vec<ChunkId> {
         if self.is_applied(entry) {
             return Vec::new();

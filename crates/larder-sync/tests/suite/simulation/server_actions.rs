@@ -1,5 +1,5 @@
-//! Changes made directly on the server, without regard to the devices. Folders are deleted, moved and
-//! restored, and history is purged.
+//! Changes made directly on the server, without regard to the devices. Folders are deleted, moved
+//! and restored, and history is purged.
 
 use super::content::{content_number, is_damaged};
 use super::link::{ServerChunks, manifest_roots};
@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 
 /// The entry limit for a complete purge, which is more than the server's history ever contains.
 const FULL_PURGE_LIMIT: usize = 100_000;
-/// The range of the server's clock, which ticks once per change. A simulation run makes about this many
-/// changes.
+/// The range of the server's clock, which ticks once per change. A simulation run makes about this
+/// many changes.
 const CLOCK_RANGE: u64 = 150;
 
 /// Returns all nodes of the tree, each with its parent and name.
@@ -53,8 +53,8 @@ fn content_numbers(
     read.collect()
 }
 
-/// Makes a random change on the server, and returns its description for the trace. The server rejects
-/// impossible changes.
+/// Makes a random change on the server, and returns its description for the trace. The server
+/// rejects impossible changes.
 pub fn act(server: &Server, rng: &mut Random) -> String {
     let tree = tree(server);
     let mut pick = || tree.get(rng.below(1 + tree.len() as u64) as usize).cloned();
@@ -123,8 +123,8 @@ pub fn act(server: &Server, rng: &mut Random) -> String {
     }
 }
 
-/// Purges all or part of the server's history, which may leave a deleted tree partly purged. Returns the
-/// numbers of the contents that may be gone.
+/// Purges all or part of the server's history, which may leave a deleted tree partly purged.
+/// Returns the numbers of the contents that may be gone.
 pub fn purge(server: &Server, server_chunks: &ServerChunks, rng: &mut Random) -> BTreeSet<u64> {
     let all = readable_contents(server, server_chunks);
     let live = tree(server)

@@ -1,5 +1,5 @@
-//! Tests content that is in the outbox when a device starts, and that is replaced or deleted before it is
-//! sent.
+//! Tests content that is in the outbox when a device starts, and that is replaced or deleted before
+//! it is sent.
 
 use super::content::content;
 use super::device::Device;
@@ -15,8 +15,8 @@ struct World {
     server: Arc<Server>,
     server_chunks: Arc<ServerChunks>,
     device: Device,
-    /// The number of the content that the device has written. That content is large enough that the device
-    /// spends an extra request on finding out whether it still has to be uploaded.
+    /// The number of the content that the device has written. That content is large enough that the
+    /// device spends an extra request on finding out whether it still has to be uploaded.
     first_content: u64,
 }
 

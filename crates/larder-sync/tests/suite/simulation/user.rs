@@ -19,8 +19,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-/// The name prefix of the files that both users save with the same content. Random actions never change these
-/// files.
+/// The name prefix of the files that both users save with the same content. Random actions never
+/// change these files.
 pub const IDENTICAL_PREFIX: &str = "equal";
 /// Maximum number of attempts to list a tree. No sequence of faults lasts this long.
 const MAX_LIST_ATTEMPTS: usize = 10_000;
@@ -45,11 +45,11 @@ pub struct User {
     /// A file that an earlier action opened in the mount for writing.
     open_file: Arc<Mutex<Option<OpenFile>>>,
     faults: Faults,
-    /// The number of the content that the current action replaces. The user may be unable to see that
-    /// content, because the server has removed its folder.
+    /// The number of the content that the current action replaces. The user may be unable to see
+    /// that content, because the server has removed its folder.
     replaced: Arc<Mutex<Option<u64>>>,
-    /// The folder used by an earlier action. A process may still be working in the folder even though it has
-    /// since been removed.
+    /// The folder used by an earlier action. A process may still be working in the folder even
+    /// though it has since been removed.
     previous_folder: Arc<Mutex<NodeId>>,
     /// Set if a store may return an error for a call that took effect.
     pub may_lose_responses: Arc<AtomicBool>,
@@ -94,8 +94,8 @@ impl User {
         }
     }
 
-    /// Returns every node that the user sees, starting with the root. While offline, the user sees only what
-    /// the mirror has cached.
+    /// Returns every node that the user sees, starting with the root. While offline, the user sees
+    /// only what the mirror has cached.
     pub fn visible_nodes(&self) -> Result<Vec<VisibleNode>> {
         let is_offline = self.link.is_offline.load(Ordering::Relaxed);
         let catalog = if is_offline {
@@ -111,8 +111,8 @@ impl User {
             // Until the device has received a folder's move, it may show the folder inside itself.
             if folder.is_folder() && folders.insert(folder.id) {
                 let listed = match catalog.list(folder.id, None, 1000) {
-                    // The folder was deleted on the server, but this device has not received the deletion
-                    // yet.
+                    // The folder was deleted on the server, but this device has not received the
+                    // deletion yet.
                     Err(error) if error.kind() == ErrorKind::NotFound => continue,
                     listed => listed?,
                 };
@@ -126,8 +126,8 @@ impl User {
         Ok(nodes)
     }
 
-    /// Returns the files that the user sees, with the numbers of their contents. A file's mtime is its
-    /// content number.
+    /// Returns the files that the user sees, with the numbers of their contents. A file's mtime is
+    /// its content number.
     fn files(&self) -> BTreeMap<NodeId, u64> {
         let visible_nodes = (0..MAX_LIST_ATTEMPTS)
             .find_map(|_| self.visible_nodes().ok())
@@ -186,15 +186,16 @@ impl User {
         Actor::for_mount(self.mount.number(), 0, 0)
     }
 
-    /// Clears the store faults if they could lose a response. The mount would retry the commit and set
-    /// attributes that the file already has, which changes the ctime on this device only.
+    /// Clears the store faults if they could lose a response. The mount would retry the commit and
+    /// set attributes that the file already has, which changes the ctime on this device only.
     fn clear_response_faults(&self) {
         if self.may_lose_responses.swap(false, Ordering::Relaxed) {
             self.faults.clear();
         }
     }
 
-    /// Opens or creates a file in the mount, or writes or removes the file that an earlier action opened.
+    /// Opens or creates a file in the mount, or writes or removes the file that an earlier action
+    /// opened.
     fn act_in_mount(
         &self,
         rng: &mut Random,
@@ -224,8 +225,8 @@ impl User {
             self.remove_open();
             return Ok(None);
         }
-        // A fault could replace the old content with only part of the new content, and partial content has no
-        // number.
+        // A fault could replace the old content with only part of the new content, and partial
+        // content has no number.
         self.faults.clear();
         let open_file = self.open_file.lock().take();
         let Some(OpenFile {
@@ -306,8 +307,8 @@ impl User {
         let _ = self.mount.release(handle);
     }
 
-    /// Closes the open file, or removes it if it was never written, and flushes any content that could not be
-    /// stored earlier.
+    /// Closes the open file, or removes it if it was never written, and flushes any content that
+    /// could not be stored earlier.
     pub fn finish(&self) {
         let open_file = self.open_file.lock().as_ref().map(|open_file| open_file.id);
         if open_file.is_some_and(|id| self.mirror.local().node(id).is_ok_and(|node| node.draft)) {
@@ -338,8 +339,8 @@ impl User {
             .rename(&self.mount_actor(), from, to, RenameFlags::Replace)
     }
 
-    /// Creates or removes an empty file, or does both, as if from another thread during a request. Sends no
-    /// requests itself.
+    /// Creates or removes an empty file, or does both, as if from another thread during a request.
+    /// Sends no requests itself.
     pub fn touch(&self, rng: &mut Random) {
         self.faults.clear();
         let local = self.mirror.local();

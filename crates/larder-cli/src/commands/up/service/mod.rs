@@ -1,7 +1,7 @@
 //! `larder up --service`: hands a drive over to the system service.
 //!
-//! `placement` makes the drive available at the service's data directory, `settings` saves options for the
-//! service, and `system` runs the programs that both need.
+//! `placement` makes the drive available at the service's data directory, `settings` saves options
+//! for the service, and `system` runs the programs that both need.
 
 mod placement;
 mod settings;
@@ -29,8 +29,8 @@ const SUPPORTED_OPTIONS: [&str; 12] = [
     "json", "verbose",
 ];
 
-/// Rejects an `up --service` whose options the service would not get, such as `--encryption-key`. `matches`
-/// is the command line that `larder` has parsed.
+/// Rejects an `up --service` whose options the service would not get, such as `--encryption-key`.
+/// `matches` is the command line that `larder` has parsed.
 ///
 /// # Errors
 /// `Invalid`, naming the first such option.
@@ -66,13 +66,13 @@ pub fn check_service_options(larder: &Command, matches: &ArgMatches) -> Result<(
     Ok(())
 }
 
-/// Gives a drive to the service, saves `options` for it, then starts the service and enables it at boot. If
-/// the service already has that drive, only the options change.
+/// Gives a drive to the service, saves `options` for it, then starts the service and enables it at
+/// boot. If the service already has that drive, only the options change.
 ///
 /// # Errors
-/// `Denied` if not run as root, or if the service could not access a directory; `NotFound` if there is no
-/// drive or no service; `Exists` if the service has another drive in use; `Invalid` if other machines
-/// would lose access; errors from stopping, moving and starting.
+/// `Denied` if not run as root, or if the service could not access a directory; `NotFound` if there
+/// is no drive or no service; `Exists` if the service has another drive in use; `Invalid` if other
+/// machines would lose access; errors from stopping, moving and starting.
 pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         return Err(Error::denied(
@@ -129,14 +129,15 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
     Ok(())
 }
 
-/// Returns the running service's URL for this machine, which stays the same when the network changes.
+/// Returns the running service's URL for this machine, which stays the same when the network
+/// changes.
 fn service_url(context: &CliContext) -> Option<String> {
     let store = context.store_in(Some(SERVICE_DATA.into())).ok()?;
     client::status(&store).ok()??.local_url
 }
 
-/// Returns the data directory of the user who runs sudo. Returns the service's directory instead if only the
-/// service has a drive, or if its drive has already been put on another disk.
+/// Returns the data directory of the user who runs sudo. Returns the service's directory instead if
+/// only the service has a drive, or if its drive has already been put on another disk.
 #[expect(
     clippy::disallowed_methods,
     reason = "only the program itself reads the environment"

@@ -1,7 +1,8 @@
 //! Makes a drive available at the service's data directory. See decision 0745.
 //!
-//! A drive on another disk stays there, and the data directory becomes a symlink to it. Any other drive moves
-//! into the data directory. Nothing is deleted: an empty drive that the service has created is renamed.
+//! A drive on another disk stays there, and the data directory becomes a symlink to it. Any other
+//! drive moves into the data directory. Nothing is deleted: an empty drive that the service has
+//! created is renamed.
 
 use super::system::{
     SERVICE_USER, check_reachable, create_on_other_disk, is_on_other_disk, mount_point, run,
@@ -27,7 +28,8 @@ const SUPERBLOCK_MAGIC: [u8; 8] = *b"LRDSUPER";
 
 /// Where a drive is, and where it will be.
 pub struct Placement {
-    /// The drive's directory, without symlinks. It is empty if the service is to create or restore the drive.
+    /// The drive's directory, without symlinks. It is empty if the service is to create or restore
+    /// the drive.
     pub from: PathBuf,
     /// The directory in which the service will keep the drive.
     pub to: PathBuf,
@@ -36,12 +38,12 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Decides where the drive in `data` goes. `is_default` means that the user did not name that directory.
-    /// A named directory on another disk is created if necessary.
+    /// Decides where the drive in `data` goes. `is_default` means that the user did not name that
+    /// directory. A named directory on another disk is created if necessary.
     ///
     /// # Errors
-    /// `NotFound` if there is no drive; `Exists` if other files are in the way; `Denied` if the service could
-    /// not reach the drive; `Invalid` for a path that the service cannot use.
+    /// `NotFound` if there is no drive; `Exists` if other files are in the way; `Denied` if the
+    /// service could not reach the drive; `Invalid` for a path that the service cannot use.
     pub fn plan(data: &Path, is_default: bool) -> Result<Self> {
         if !contains_drive(data) {
             if is_default {
@@ -54,7 +56,8 @@ impl Placement {
         }
         let from = data.canonicalize().map_err(io_error(data))?;
         if is_default {
-            // The user controls where this path leads, so even an empty directory may be somebody else's.
+            // The user controls where this path leads, so even an empty directory may be somebody
+            // else's.
             check_drive(&from, &from)?;
         } else {
             check_drive_or_empty(&from, &from)?;
@@ -89,7 +92,8 @@ impl Placement {
         Ok(Self { from, to, drop_in })
     }
 
-    /// Moves or links the drive, and gives it to the service's user. No process may have the drive open.
+    /// Moves or links the drive, and gives it to the service's user. No process may have the drive
+    /// open.
     ///
     /// # Errors
     /// `Conflict` if the directory has been replaced since it was checked; I/O errors.
@@ -135,7 +139,8 @@ impl Placement {
             std::os::unix::fs::symlink(&self.to, service_data).map_err(io_error(service_data))?;
         }
         if self.drop_in.is_some() {
-            // Without the link and the drop-in, the service would create a new drive after a power cut.
+            // Without the link and the drop-in, the service would create a new drive after a power
+            // cut.
             run("sync", &["-f", "/var/lib", SERVICE_DISK_DROP_IN])?;
         }
         run("systemctl", &["daemon-reload"]).map(drop)
@@ -189,8 +194,8 @@ fn check_drive_or_empty(dir: &Path, shown: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Checks that `dir` is private, and that its owner has created a drive in it. File names prove nothing,
-/// because anyone can create them in a shared directory.
+/// Checks that `dir` is private, and that its owner has created a drive in it. File names prove
+/// nothing, because anyone can create them in a shared directory.
 fn check_drive(dir: &Path, shown: &Path) -> Result<()> {
     let metadata = dir.symlink_metadata().map_err(io_error(shown))?;
     let is_service = |uid| user_name(uid) == SERVICE_USER;
@@ -218,8 +223,8 @@ fn superblock_owner(dir: &Path) -> Option<u32> {
     (magic == SUPERBLOCK_MAGIC).then_some(metadata.uid())
 }
 
-/// Checks that nobody has added files, users or projects to the service's drive, so that the drive in
-/// `replacement` can take its place.
+/// Checks that nobody has added files, users or projects to the service's drive, so that the drive
+/// in `replacement` can take its place.
 fn check_unused(replacement: &Path) -> Result<()> {
     if replacement.starts_with(SERVICE_DATA) {
         return Err(Error::invalid(format!(
@@ -233,7 +238,8 @@ fn check_unused(replacement: &Path) -> Result<()> {
     }
     let StatusResponse { nodes, .. } = client::decode(&query_service(&["status"])?)?;
     let count = |command: &[&str]| query_service(command).map(|list| list.as_array().map(Vec::len));
-    // A new drive has the user `admin` and the project `home`, whose root folder counts as one node.
+    // A new drive has the user `admin` and the project `home`, whose root folder counts as one
+    // node.
     if nodes <= 1
         && count(&["user", "list"])?.is_some_and(|users| users <= 1)
         && count(&["project", "list"])? == Some(1)
@@ -263,8 +269,8 @@ fn query_service(command: &[&str]) -> Result<Value> {
     serde_json::from_slice(&output).map_err(|e| Error::internal(command.join(" ")).with_source(e))
 }
 
-/// Opens `dir`, and returns a path that leads to it for as long as it is open. The drive's previous owner
-/// could replace any part of the original path with a symlink.
+/// Opens `dir`, and returns a path that leads to it for as long as it is open. The drive's previous
+/// owner could replace any part of the original path with a symlink.
 fn pin(dir: &Path) -> Result<(File, PathBuf)> {
     let handle = File::open(dir).map_err(io_error(dir))?;
     let handle_path = format!("/proc/{}/fd/{}", std::process::id(), handle.as_raw_fd());
@@ -324,8 +330,8 @@ fn unused_name(path: &Path) -> PathBuf {
         .expect("some number is unused")
 }
 
-/// Moves a drive. Across file systems, the original is only removed once the copy is complete and durable.
-/// Errors refer to `from` as `shown`.
+/// Moves a drive. Across file systems, the original is only removed once the copy is complete and
+/// durable. Errors refer to `from` as `shown`.
 fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
     let is_mount_point = to.exists();
     match fs::rename(from, to) {

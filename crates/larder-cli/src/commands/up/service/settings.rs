@@ -1,4 +1,5 @@
-//! Saves options in the service's configuration, after checking that the service's user can use them.
+//! Saves options in the service's configuration, after checking that the service's user can use
+//! them.
 
 use super::system::{SERVICE_USER, check_reachable, create_on_other_disk, run, run_as_service};
 use crate::context::CliContext;
@@ -19,8 +20,8 @@ const ENVIRONMENT_FILE: &str = "/etc/larder/environment";
 /// Saves `--listen`, `--backup`, `--show` and `--notify` for the drive in `data`.
 ///
 /// # Errors
-/// `Denied` or `NotFound` if the service could not use a directory; `Invalid` for a bad value, or if other
-/// machines would lose access.
+/// `Denied` or `NotFound` if the service could not use a directory; `Invalid` for a bad value, or
+/// if other machines would lose access.
 pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Result<()> {
     let old_text = match std::fs::read_to_string(SYSTEM_CONFIG_FILE) {
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => String::new(),
@@ -99,8 +100,8 @@ fn sets(line: &str, key: &str) -> bool {
         .is_some_and(|(name, _)| name.trim() == key)
 }
 
-/// Returns the TOML document `text` with `key` set to `value`, which is a string or a list of strings. JSON
-/// and TOML have the same syntax for those.
+/// Returns the TOML document `text` with `key` set to `value`, which is a string or a list of
+/// strings. JSON and TOML have the same syntax for those.
 fn with_setting(text: &str, key: &str, value: &Value) -> String {
     let mut result = format!("{key} = {value}\n");
     // The old value may span several lines, and ends as soon as it parses.
@@ -118,8 +119,8 @@ fn with_setting(text: &str, key: &str, value: &Value) -> String {
     result
 }
 
-/// Saves `notify` in the service's environment. It may contain a password, and every user can read the
-/// configuration file.
+/// Saves `notify` in the service's environment. It may contain a password, and every user can read
+/// the configuration file.
 fn save_notify(notify: &str) -> Result<()> {
     NotifyTarget::parse(notify).map_err(|error| Error::invalid(format!("--notify: {error}")))?;
     if !Path::new(ENVIRONMENT_FILE).exists() {
@@ -147,8 +148,8 @@ fn save_notify(notify: &str) -> Result<()> {
     .map_err(io_error)
 }
 
-/// Checks that the service can write to a backup in a directory. The owner is not changed automatically,
-/// because the path may come from a file that an ordinary user controls.
+/// Checks that the service can write to a backup in a directory. The owner is not changed
+/// automatically, because the path may come from a file that an ordinary user controls.
 fn check_backup_access(url: &str) -> Result<()> {
     if as_directory(url).is_none() {
         return Ok(());

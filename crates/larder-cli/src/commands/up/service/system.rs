@@ -68,8 +68,8 @@ pub fn is_on_other_disk(path: &Path) -> bool {
     device(path) != device(Path::new("/var/lib"))
 }
 
-/// Creates the directory `path` for the service, unless it would be on the system disk, which usually means
-/// that the intended disk is not mounted.
+/// Creates the directory `path` for the service, unless it would be on the system disk, which
+/// usually means that the intended disk is not mounted.
 ///
 /// # Errors
 /// `NotFound` for the system disk.
@@ -83,7 +83,8 @@ pub fn create_on_other_disk(path: &Path) -> Result<()> {
     }
     if !path.exists() {
         run("install", &["-d", &shown])?;
-        // This fails on exFAT and SMB, where a mount option sets the owner. Callers check the access.
+        // This fails on exFAT and SMB, where a mount option sets the owner. Callers check the
+        // access.
         let _ = run("chown", &["-h", &format!("{SERVICE_USER}:"), &shown]);
     }
     Ok(())

@@ -1,5 +1,5 @@
-//! Tests that the server never shows a state that the device did not have, no matter when the device uploads
-//! its changes. Applications rely on the order in which they write their files.
+//! Tests that the server never shows a state that the device did not have, no matter when the
+//! device uploads its changes. Applications rely on the order in which they write their files.
 
 use crate::mount::device::Device;
 use crate::mount::name;
@@ -50,8 +50,8 @@ struct App {
     folder: NodeId,
     /// Every state that the folder has had.
     states: Arc<Mutex<HashSet<State>>>,
-    /// Decides when the device uploads between two calls. `None` disables these uploads, for example while an
-    /// upload is already running.
+    /// Decides when the device uploads between two calls. `None` disables these uploads, for
+    /// example while an upload is already running.
     random: Option<Arc<Mutex<Random>>>,
 }
 
@@ -87,8 +87,8 @@ impl App {
         }
     }
 
-    /// Starts an upload and runs `action` right after it has read the outbox. If the outbox is not read, runs
-    /// `action` afterwards.
+    /// Starts an upload and runs `action` right after it has read the outbox. If the outbox is not
+    /// read, runs `action` afterwards.
     fn interrupt(&self, action: impl Fn(&Self) + Send + 'static) {
         let Some(random) = &self.random else { return };
         let pause = Duration::from_millis(*random.lock().choose(&PAUSES_MS));
@@ -155,7 +155,8 @@ impl App {
     }
 }
 
-/// Writes a segment, records it in the manifest, and deletes the oldest segment, as LevelDB and RocksDB do.
+/// Writes a segment, records it in the manifest, and deletes the oldest segment, as LevelDB and
+/// RocksDB do.
 fn merge_segments(app: &App, number: u64) {
     app.write(&format!("segment{number}"), &number.to_le_bytes(), false);
     app.write("MANIFEST", &number.to_le_bytes(), true);
@@ -235,8 +236,8 @@ fn a_server_shows_only_states_that_the_device_had() {
     }
 }
 
-/// Returns the number of the newest file that the file `index` refers to. That number is encoded as the
-/// length of the index file.
+/// Returns the number of the newest file that the file `index` refers to. That number is encoded as
+/// the length of the index file.
 fn newest(visible: &State, index: &str) -> u64 {
     visible.get(index).map_or(0, |extents| {
         extents.iter().map(|extent| extent.len_bytes).sum()
@@ -246,7 +247,8 @@ fn newest(visible: &State, index: &str) -> u64 {
 #[test]
 fn index_is_not_sent_before_the_files_it_references() {
     let device = Device::new();
-    // Git keeps objects and refs in separate folders, as a photo library does with photos and their catalog.
+    // Git keeps objects and refs in separate folders, as a photo library does with photos and their
+    // catalog.
     let [objects, references] = ["objects", "references"].map(|folder| App::new(&device, folder));
     let objects_folder = objects.folder;
     let references_folder = references.folder;

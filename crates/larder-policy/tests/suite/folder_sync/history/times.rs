@@ -1,4 +1,5 @@
-//! Folder mtimes on both sides. User changes update a folder's mtime, but changes made by sync runs do not.
+//! Folder mtimes on both sides. User changes update a folder's mtime, but changes made by sync runs
+//! do not.
 
 use super::World;
 use larder_core::Timestamp;
@@ -22,7 +23,8 @@ impl World {
             .unwrap_or(Timestamp(folder as i64))
     }
 
-    /// Gives the folder `to`, which a run is creating on side `on`, the mtime of the source folder `from`.
+    /// Gives the folder `to`, which a run is creating on side `on`, the mtime of the source folder
+    /// `from`.
     pub(super) fn copy_time(&mut self, on: Side, from: u64, to: u64) {
         let time = self.time(from);
         self.times.insert(to, time);
@@ -55,7 +57,8 @@ impl World {
         }
     }
 
-    /// Brings each folder's mtime in line with the other side. Returns `None` if the run is interrupted.
+    /// Brings each folder's mtime in line with the other side. Returns `None` if the run is
+    /// interrupted.
     pub(super) fn sync_times(&mut self) -> Option<()> {
         for pair in self.folders() {
             for side in Side::BOTH {

@@ -21,8 +21,8 @@ fn copy(world: &World, requester: &Caller, to: &str) -> TestResponse {
     )
 }
 
-/// Starts a copy of 1,501 entries whose first commit blocks until the returned sender is signaled. Also
-/// returns the job's URL.
+/// Starts a copy of 1,501 entries whose first commit blocks until the returned sender is signaled.
+/// Also returns the job's URL.
 fn blocked_copy(world: &World, requester: &Caller) -> (String, mpsc::Sender<()>) {
     let folder = world.folder(NodeId::ROOT, "a");
     for number in 0..1500 {
@@ -161,7 +161,8 @@ fn restore_stops_when_its_user_loses_access() {
     for number in 0..1500 {
         world.put(folder.id, &number.to_string(), b"");
     }
-    // Copying an earlier state of the folder takes several commits, and does not check access by itself.
+    // Copying an earlier state of the folder takes several commits, and does not check access by
+    // itself.
     let (resume, wait) = mpsc::channel();
     let (report_blocked, blocked) = mpsc::channel();
     world.faults.before_next_commit(Box::new(move || {
@@ -178,7 +179,8 @@ fn restore_stops_when_its_user_loses_access() {
         &body,
     );
     let job = response.header("location").expect("the job has a URL");
-    // Progress is reported before the commit, so waiting for progress could block the role change instead.
+    // Progress is reported before the commit, so waiting for progress could block the role change
+    // instead.
     blocked
         .recv_timeout(Duration::from_secs(60))
         .expect("the restore commits");

@@ -1,5 +1,5 @@
-//! Tests the REST calls that commands run directly on a drive without a server, as the drive's owner or as a
-//! mount user.
+//! Tests the REST calls that commands run directly on a drive without a server, as the drive's
+//! owner or as a mount user.
 
 use crate::rest::{caller, ok};
 use crate::support::{World, actor};
@@ -7,8 +7,8 @@ use larder_core::{DrivePath, ErrorKind, Node, NodeId};
 use larder_rest_api::{MountUser, RestCall};
 use serde_json::{Value, json};
 
-/// Runs a call. If `writable_path` is given, the caller is a mount user who may write to that path but may
-/// not read 7-byte files.
+/// Runs a call. If `writable_path` is given, the caller is a mount user who may write to that path
+/// but may not read 7-byte files.
 fn call(
     world: &World,
     writable_path: Option<&str>,

@@ -54,7 +54,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Commits durably, and returns the number of bytes that the commit had to send to the database.
+    /// Commits durably, and returns the number of bytes that the commit had to send to the
+    /// database.
     fn commit(&self) -> Result<usize> {
         let before = self.database_bytes();
         self.store
@@ -90,7 +91,8 @@ fn assert_committed(store: &Arc<LogStore>, seeds: Range<u64>) {
 fn only_the_ends_of_a_large_upload_reach_the_database() {
     let cluster = Cluster::start(machine(1 << 20));
     for seed in 0..60 {
-        // Outside `home`, a possession record precedes each chunk. Other users get responses meanwhile.
+        // Outside `home`, a possession record precedes each chunk. Other users get responses
+        // meanwhile.
         let key = [&b"z"[..], &[seed as u8; 36]].concat();
         let batch = WriteBatch {
             edits: vec![(key, Some(Vec::new()))],
