@@ -3,7 +3,9 @@
 import { createHash } from "node:crypto";
 import { readFileSync } from "node:fs";
 import { minifySync, type Plugin } from "vite";
-import { EXEMPT_FILES } from "./budget.ts";
+
+/** The document readers are not cached: they take megabytes, and documents cannot be opened offline. */
+const DOCUMENT_READERS = /pdf|highlight|markdown|office/;
 
 export function serviceWorker(): Plugin {
   return {
@@ -11,7 +13,7 @@ export function serviceWorker(): Plugin {
     enforce: "post",
     generateBundle(_, bundle) {
       const files = Object.keys(bundle).filter(
-        (name) => name.startsWith("assets/") && !EXEMPT_FILES.test(name),
+        (name) => name.startsWith("assets/") && !DOCUMENT_READERS.test(name),
       );
       const list = JSON.stringify(files.sort());
       const version = createHash("sha256").update(list).digest("hex").slice(0, 8);

@@ -14,9 +14,10 @@ const proxy = { target: server, changeOrigin: false, ws: true, secure: false };
  */
 const chunkGroups = [
   { name: "app", tags: ["$initial" as const] },
+  { name: "texts", test: /src\/i18n\/features/ },
   { name: "components", test: /src\/(components\/|people\/(avatar|login-name|roles))/ },
   { name: "search", test: /src\/(search|recent|starred)\// },
-  { name: "viewer", test: /src\/(details|viewer|photos)\/(?!photos-page)/ },
+  { name: "viewer", test: /src\/(details|viewer)\// },
   { name: "history", test: /src\/(history|deleted)\// },
   { name: "sharing", test: /src\/(people|sharing)\// },
   { name: "settings", test: /src\/(devices|phone|settings)\/(?!qr)/ },
@@ -38,7 +39,7 @@ export default defineConfig({
     license: { fileName: "licenses/libraries.txt" },
     rolldownOptions: { output: { codeSplitting: { groups: chunkGroups } } },
     reportCompressedSize: false,
-    // The `budget` plugin enforces the size limits.
+    // The `budget` plugin enforces the size limit.
     chunkSizeWarningLimit: Infinity,
   },
   server: { proxy: { "/api": proxy, "/dav": proxy, "/s/": proxy } },

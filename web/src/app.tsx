@@ -31,28 +31,27 @@ import { me, server } from "./session/session";
 import { loadPreferences } from "./settings/preferences";
 import { loadLinks } from "./sharing/links";
 import { loadStars } from "./starred/stars";
-import { withTexts } from "./i18n/load";
 import { onEvents } from "./api/events";
 
-const GuestPage = lazy(() => withTexts(import("./guests/guest-page")));
-const LinkLogIn = lazy(() => withTexts(import("./phone/link-login")));
-const RoomsPage = lazy(() => withTexts(import("./rooms/rooms-page")));
-const PastPage = lazy(() => withTexts(import("./history/history-page")));
+const GuestPage = lazy(() => import("./guests/guest-page"));
+const LinkLogIn = lazy(() => import("./phone/link-login"));
+const RoomsPage = lazy(() => import("./rooms/rooms-page"));
+const PastPage = lazy(() => import("./history/history-page"));
 
 /** Lazily loaded pages by their first path segment. The files page is always loaded. */
 const pages: Record<string, Component> = {
-  devices: lazy(() => withTexts(import("./devices/devices-page"))),
-  deleted: lazy(() => withTexts(import("./deleted/deleted-page"))),
-  links: lazy(() => withTexts(import("./sharing/links-page"))),
-  phone: lazy(() => withTexts(import("./phone/phone-page"))),
-  photos: lazy(() => withTexts(import("./photos/photos-page"))),
-  projects: lazy(() => withTexts(import("./people/project-page"))),
-  recent: lazy(() => withTexts(import("./recent/recent-page"))),
+  devices: lazy(() => import("./devices/devices-page")),
+  deleted: lazy(() => import("./deleted/deleted-page")),
+  links: lazy(() => import("./sharing/links-page")),
+  phone: lazy(() => import("./phone/phone-page")),
+  photos: lazy(() => import("./photos/photos-page")),
+  projects: lazy(() => import("./people/project-page")),
+  recent: lazy(() => import("./recent/recent-page")),
   rooms: RoomsPage,
-  search: lazy(() => withTexts(import("./search/search-page"))),
-  server: lazy(() => withTexts(import("./admin/server-page"))),
-  settings: lazy(() => withTexts(import("./settings/settings-page"))),
-  starred: lazy(() => withTexts(import("./starred/starred-page"))),
+  search: lazy(() => import("./search/search-page")),
+  server: lazy(() => import("./admin/server-page")),
+  settings: lazy(() => import("./settings/settings-page")),
+  starred: lazy(() => import("./starred/starred-page")),
 };
 
 export function App() {

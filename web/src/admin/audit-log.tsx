@@ -6,7 +6,7 @@ import type { Project, Schemas, User } from "../api/types";
 import { formatExactTime, formatDateTime } from "../format";
 import { Card } from "../components/card";
 import { attempt } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { unambiguousName } from "../people/names";
 import { eventName } from "./events";
 

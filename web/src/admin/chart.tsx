@@ -3,7 +3,7 @@
 import { Index } from "solid-js";
 import type { Schemas } from "../api/types";
 import { formatDateTime } from "../format";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 type Activity = Schemas["Activity"];
 

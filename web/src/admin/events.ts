@@ -1,6 +1,6 @@
 // Describes audit log events. Each description completes a sentence that starts with the user's name.
 
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().admin.events;
 

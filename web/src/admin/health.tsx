@@ -7,7 +7,7 @@ import { formatDate, formatDateTime, formatNumber, formatSize } from "../format"
 import { Card } from "../components/card";
 import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { Chart } from "./chart";
 import { HistoriesCard, SpaceCard } from "./space";
 

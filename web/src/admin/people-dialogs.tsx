@@ -11,7 +11,7 @@ import { showToast } from "../components/toasts";
 import { Select } from "../components/select";
 import { suggestLogin } from "../people/login-name";
 import { roleOptions } from "../people/roles";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 export const GIGABYTE = 1_000_000_000;
 

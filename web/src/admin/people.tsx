@@ -8,7 +8,7 @@ import { openMenu, type Command } from "../components/menu";
 import { attempt, showToast } from "../components/toasts";
 import { Avatar } from "../people/avatar";
 import { me } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import {
   changeUser,
   ResetPasswordDialog,

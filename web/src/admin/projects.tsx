@@ -9,7 +9,7 @@ import { Field } from "../components/field";
 import { Form } from "../components/form";
 import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { RetentionField, retentionDays } from "../people/project-settings";
 import { parseGigabytes, GIGABYTE } from "./people-dialogs";
 

@@ -5,7 +5,7 @@ import { route, pageUrl } from "../router";
 import { api } from "../api/client";
 import type { Project } from "../api/types";
 import { server } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { Health } from "./health";
 import { AuditLogCard } from "./audit-log";
 import { PeopleCard } from "./people";

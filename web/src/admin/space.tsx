@@ -6,7 +6,7 @@ import { formatDateTime, formatSize } from "../format";
 import { folderUrl } from "../router";
 import { Card } from "../components/card";
 import { displayName, nameOf, parentOf } from "../files/paths";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 type Usage = Schemas["SpaceUsage"];
 

@@ -8,7 +8,7 @@ const fetch = vi.fn<typeof globalThis.fetch>();
 const promptLogin = vi.fn(async () => {});
 
 beforeEach(() => {
-  activate("en", en);
+  activate("en", en.core);
   fetch.mockReset().mockImplementation(async () => Response.json({}));
   promptLogin.mockClear();
   vi.stubGlobal("fetch", fetch);

@@ -1,5 +1,5 @@
 import { createSignal } from "solid-js";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { copyToClipboard } from "./clipboard";
 import { Icon } from "./icon";
 

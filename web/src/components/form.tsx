@@ -1,6 +1,6 @@
 import { createSignal, type JSX } from "solid-js";
 import { Problem } from "../api/client";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().components.form;
 

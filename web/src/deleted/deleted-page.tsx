@@ -10,7 +10,7 @@ import { Select } from "../components/select";
 import { Skeleton, EmptyState, ErrorState } from "../components/states";
 import { attempt } from "../components/toasts";
 import { me } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { loadDeletions } from "./deletions";
 import { GroupCard } from "./group-card";
 import { personName } from "../people/names";

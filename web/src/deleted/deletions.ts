@@ -6,7 +6,7 @@ import type { DeletedFile, Project } from "../api/types";
 import { showToast } from "../components/toasts";
 import { reportSkipped, revertLastUndo, type Skipped } from "../history/result";
 import { itemProblem } from "../files/changes";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().deleted.deletions;
 

@@ -10,7 +10,8 @@ import { confirm } from "../components/confirm";
 import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
 import { me } from "../session/session";
-import { language, featureTexts } from "../i18n";
+import { language } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { purge, restore, type Deletion, type Group } from "./deletions";
 import { initials, personName } from "../people/names";
 

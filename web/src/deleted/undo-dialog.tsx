@@ -13,7 +13,7 @@ import { formatDateTime } from "../format";
 import { loadMoments } from "../history/moments";
 import { Action, PathList, SkippedList, Summary, type Row } from "../history/result";
 import { countChanges, openResult, revertLastUndo } from "../history/result";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { distinct, startingPoints } from "./undo-choices";
 import { personName } from "../people/names";
 

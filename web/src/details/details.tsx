@@ -8,7 +8,7 @@ import { displayName } from "../files/paths";
 import { hasThumbnail, Thumbnail } from "../files/thumbnail";
 import { formatExactTime, formatDateTime, formatSize, formatRelativeTime } from "../format";
 import { Icon, type IconName } from "../components/icon";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { findProject } from "../layout/projects";
 import { MediaDetails } from "./media";
 import { toggleDetails } from "./visibility";

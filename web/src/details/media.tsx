@@ -5,7 +5,7 @@ import { api } from "../api/client";
 import type { Entry } from "../api/types";
 import type { FolderParams } from "../files/folder";
 import { formatDateTime } from "../format";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().details.summary;
 

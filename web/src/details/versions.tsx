@@ -11,7 +11,7 @@ import { confirm } from "../components/confirm";
 import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
 import { me } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { memberName, personName } from "../people/names";
 
 const texts = () => featureTexts().details.versions;

@@ -8,7 +8,7 @@ import { Dialog } from "../components/dialog";
 import { Icon, type IconName } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
 import { me } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { serverUrl } from "../sharing/address";
 import { AddressWarning } from "../sharing/address-warning";
 import "./add-device.css";

@@ -7,7 +7,7 @@ import { parentOf } from "../files/paths";
 import { findProject } from "../layout/projects";
 import { Card } from "../components/card";
 import { attempt } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { sendDeviceCommand } from "./devices";
 
 const texts = () => featureTexts().devices.conflictsCard;

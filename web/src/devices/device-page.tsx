@@ -9,7 +9,7 @@ import { openMenu, type Command } from "../components/menu";
 import { attempt, showToast } from "../components/toasts";
 import { Skeleton, EmptyState } from "../components/states";
 import { SpeedCard } from "../settings/speed";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { ConflictsCard } from "./conflicts-card";
 import { sendDeviceCommand, tokens } from "./devices";
 import { FoldersCard } from "./folders-card";

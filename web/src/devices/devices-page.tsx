@@ -11,7 +11,7 @@ import { Icon } from "../components/icon";
 import { openMenu } from "../components/menu";
 import { attempt } from "../components/toasts";
 import { Skeleton } from "../components/states";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { AddDevice } from "./add-device";
 import { DevicePage } from "./device-page";
 import "./devices.css";

@@ -11,7 +11,7 @@ import { Icon } from "../components/icon";
 import { latestValue } from "../components/latest-value";
 import { attempt, showToast } from "../components/toasts";
 import { Select } from "../components/select";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 type Rules = Schemas["RuleList"];
 type PlacedFolder = Omit<Schemas["PlacedFolder"], "id">;

@@ -1,6 +1,6 @@
 import type { Token } from "../api/types";
 import { formatRelativeTime } from "../format";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().devices.lastUse;
 

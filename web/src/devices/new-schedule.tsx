@@ -6,7 +6,7 @@ import { Field } from "../components/field";
 import { Form } from "../components/form";
 import { Select } from "../components/select";
 import { projects } from "../layout/projects";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { weekdayName, WEEKDAYS } from "./weekdays";
 
 const texts = () => featureTexts().devices.newSchedule;

@@ -9,7 +9,7 @@ import { openDialog } from "../components/dialog";
 import { Icon } from "../components/icon";
 import { openMenu } from "../components/menu";
 import { attempt } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { NewScheduleDialog } from "./new-schedule";
 import { weekdayName } from "./weekdays";
 

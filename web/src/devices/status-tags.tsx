@@ -4,7 +4,7 @@ import { Show } from "solid-js";
 import type { Device } from "../api/types";
 import { formatRelativeTime } from "../format";
 import { Icon, type IconName } from "../components/icon";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().devices.status;
 

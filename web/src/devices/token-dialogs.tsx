@@ -5,7 +5,7 @@ import { Dialog, openDialog } from "../components/dialog";
 import { Field } from "../components/field";
 import { Form } from "../components/form";
 import { showToast } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { removeToken, renameToken } from "./devices";
 
 const texts = () => featureTexts().devices.tokenDialogs;

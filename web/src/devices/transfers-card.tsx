@@ -9,7 +9,7 @@ import { Card } from "../components/card";
 import { Icon, type IconName } from "../components/icon";
 import { attempt } from "../components/toasts";
 import { me } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { sendDeviceCommand } from "./devices";
 import { createPoll } from "./poll";
 

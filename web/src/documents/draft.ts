@@ -14,7 +14,7 @@ import { showToast } from "../components/toasts";
 import { me } from "../session/session";
 import { withRetry } from "../uploads/retry";
 import { uploadFile } from "../uploads/tus";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { draftKeys, draftPrefix } from "./stored-drafts";
 
 const texts = () => featureTexts().documents.draft;

@@ -1,7 +1,7 @@
 // Previews the text and tables of an office document, and says that the layout and the images are missing.
 
 import { For, Show, createSignal, onCleanup, untrack, type JSX } from "solid-js";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { readOfficeText, type Block, type OfficeText } from "./office-text";
 import { openParts } from "./office-zip";
 import { Spinner } from "./spinner";

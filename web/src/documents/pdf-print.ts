@@ -4,7 +4,7 @@
 import type { PDFDocumentProxy, PDFPageProxy } from "pdfjs-dist/legacy/build/pdf.mjs";
 import { onCleanup } from "solid-js";
 import { hideProgress, showProgress } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 /** All images are in memory at once, so longer files have to be downloaded for printing. */
 const MAX_PRINTED_PAGES = 200;

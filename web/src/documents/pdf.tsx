@@ -12,7 +12,7 @@ import openjpeg from "pdfjs-dist/wasm/openjpeg.wasm?url";
 import { Index, Show, createEffect, createSignal, on, onCleanup, onMount, untrack, type JSX } from "solid-js";
 import { Icon, type IconName } from "../components/icon";
 import { attempt } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { createPdfPrinter } from "./pdf-print";
 import { createPdfSearch, rectanglesOf, type PdfMatch, type PdfSearch } from "./pdf-search";
 import { Spinner } from "./spinner";

@@ -1,4 +1,4 @@
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 /** Shows that the viewer is loading a file. */
 export function Spinner() {

@@ -2,7 +2,6 @@
 
 import { basePath } from "../router";
 import { me } from "../session/session";
-import { withTexts } from "../i18n/load";
 
 /** The prefix of the user's draft keys. It includes the base path, because servers may share a host. */
 export const draftPrefix = () => `draft/${me()?.user}${basePath}:`;
@@ -10,5 +9,5 @@ export const draftPrefix = () => `draft/${me()?.user}${basePath}:`;
 export const draftKeys = () => Object.keys(localStorage).filter((key) => key.startsWith(draftPrefix()));
 
 export async function recoverDrafts() {
-  if (draftKeys().length > 0) (await withTexts(import("./draft"))).saveStoredDrafts();
+  if (draftKeys().length > 0) (await import("./draft")).saveStoredDrafts();
 }

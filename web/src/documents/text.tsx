@@ -19,7 +19,7 @@ import { displayName } from "../files/paths";
 import { showError, showToast } from "../components/toasts";
 import { me } from "../session/session";
 import { openFile } from "../viewer/open-file";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { createDraft, hashOf } from "./draft";
 import { decodeText, type PlainText } from "./plain-text";
 import { Spinner } from "./spinner";

@@ -8,7 +8,7 @@ import { openMenu, type Command } from "../components/menu";
 import { attempt } from "../components/toasts";
 import type { ListHandle } from "../components/virtual-list";
 import { Skeleton, EmptyState, ErrorState } from "../components/states";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import type { GalleryProps } from "../photos/gallery";
 import { rename } from "./changes";
 import type { Collection } from "./collection";

@@ -10,7 +10,6 @@ import { attempt } from "../components/toasts";
 import { isStarred, toggleStar } from "../starred/stars";
 import { choose, shownFolder } from "../uploads/add";
 import { coreTexts } from "../i18n";
-import { withTexts } from "../i18n/load";
 import { moveOrCopy, remove } from "./changes";
 import type { Folder, FolderParams } from "./folder";
 import { FolderPicker } from "./folder-picker";
@@ -20,9 +19,9 @@ import type { Selection } from "./selection";
 
 const texts = () => coreTexts().files.commands;
 
-const newText = () => withTexts(import("../documents/new-text"));
-const sendDialog = () => withTexts(import("../sharing/send-dialog"));
-const shareDialog = () => withTexts(import("../sharing/share-dialog"));
+const newText = () => import("../documents/new-text");
+const sendDialog = () => import("../sharing/send-dialog");
+const shareDialog = () => import("../sharing/share-dialog");
 
 interface CommandContext {
   folder: Folder;

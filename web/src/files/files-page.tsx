@@ -13,7 +13,6 @@ import { openMenu } from "../components/menu";
 import { openFile, openFileName } from "../viewer/open-file";
 import { setShownFolder } from "../uploads/add";
 import { coreTexts } from "../i18n";
-import { withTexts } from "../i18n/load";
 import { rename } from "./changes";
 import { createCommands, type Commands } from "./commands";
 import { createDrag } from "./drag";
@@ -26,9 +25,9 @@ import { nameOf } from "./paths";
 import { createSelection } from "./selection";
 import { createFolderView } from "./view";
 
-const Viewer = lazy(async () => ({ default: (await withTexts(import("../viewer/viewer"))).Viewer }));
+const Viewer = lazy(async () => ({ default: (await import("../viewer/viewer")).Viewer }));
 const Gallery = lazy(async () => ({ default: (await import("../photos/gallery")).Gallery }));
-const DetailsPane = lazy(async () => ({ default: (await withTexts(import("../details/pane"))).DetailsPane }));
+const DetailsPane = lazy(async () => ({ default: (await import("../details/pane")).DetailsPane }));
 
 const texts = () => coreTexts().files.page;
 

@@ -23,10 +23,10 @@ import { Gallery } from "../photos/gallery";
 import { openFile, openFileName } from "../viewer/open-file";
 import { Viewer } from "../viewer/viewer";
 import { WidePage, describeLink, token, type GuestLink } from "./layout";
-import { guestTexts } from "./texts";
+import { featureTexts } from "../i18n/features";
 import { GuestUploads, addFiles } from "./uploads";
 
-const texts = () => guestTexts().link;
+const texts = () => featureTexts().guests.link;
 
 /** Proxies commonly reject URLs above 8 KiB. */
 const MAX_URL_LENGTH = 8000;
@@ -139,7 +139,7 @@ export function FolderPage(props: { link: GuestLink }) {
           <Show when={props.link.accepts_uploads && !path()}>
             <button class="btn" onClick={addFiles}>
               <Icon name="upload" class="desktop-only" />
-              {guestTexts().uploads.add}
+              {featureTexts().guests.uploads.add}
             </button>
           </Show>
           <Show when={folder.total() !== 0 && !folder.problem()}>

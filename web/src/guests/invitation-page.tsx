@@ -12,9 +12,9 @@ import { LoginForm } from "../session/login";
 import { logOut, me } from "../session/session";
 import { CardPage, token } from "./layout";
 import { suggestLogin } from "../people/login-name";
-import { guestTexts } from "./texts";
+import { featureTexts } from "../i18n/features";
 
-const texts = () => guestTexts().invitation;
+const texts = () => featureTexts().guests.invitation;
 
 /** The sender of an invitation that was created with a command on the server's machine. */
 const OPERATOR = "(operator)";
@@ -48,7 +48,7 @@ export function InvitationPage() {
       <Match when={problem()?.status === 404}>
         <CardPage title={texts().gone} text={texts().goneHint}>
           <a class="btn wide" href={pageUrl()}>
-            {guestTexts().link.logIn}
+            {featureTexts().guests.link.logIn}
           </a>
         </CardPage>
       </Match>

@@ -5,9 +5,9 @@ import { handleLinkClick, pageUrl, route } from "../router";
 import type { Schemas } from "../api/types";
 import { Brand } from "../components/brand";
 import { formatSize } from "../format";
-import { guestTexts } from "./texts";
+import { featureTexts } from "../i18n/features";
 
-const texts = () => guestTexts().link;
+const texts = () => featureTexts().guests.link;
 
 export type GuestLink = Schemas["GuestLink"];
 
@@ -66,7 +66,7 @@ export function WidePage(props: WidePageProps) {
 /** Returns a line such as `Anna shares this with you · 14 items · 3 MB · until 21 Jan`. */
 export function describeLink(link: GuestLink, size?: number | null, count?: string): string {
   const parts = [
-    link.entry ? texts().shares(link.by) : guestTexts().uploads.asks(link.by),
+    link.entry ? texts().shares(link.by) : featureTexts().guests.uploads.asks(link.by),
     count,
     size && formatSize(size),
     link.downloads && texts().downloadsLeft(link.downloads),

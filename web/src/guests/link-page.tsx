@@ -13,10 +13,10 @@ import { displayName } from "../files/paths";
 import { FileContent } from "../viewer/content";
 import { FolderPage } from "./folder-page";
 import { CardPage, WidePage, describeLink, token, type GuestLink } from "./layout";
-import { guestTexts } from "./texts";
+import { featureTexts } from "../i18n/features";
 import { UploadPage } from "./uploads";
 
-const texts = () => guestTexts().link;
+const texts = () => featureTexts().guests.link;
 
 export function LinkPage() {
   const [link, setLink] = createSignal<GuestLink>();

@@ -15,9 +15,9 @@ import { createRetry } from "../uploads/retry";
 import { uploadOnce } from "../uploads/tus";
 import { ActiveFiles, Interrupted, RejectedFiles, Summary } from "../uploads/uploads";
 import { CardPage, WidePage, describeLink, token, type GuestLink } from "./layout";
-import { guestTexts } from "./texts";
+import { featureTexts } from "../i18n/features";
 
-const texts = () => guestTexts().uploads;
+const texts = () => featureTexts().guests.uploads;
 
 /** Further files are only counted. */
 const MAX_LISTED_FILES = 1000;
@@ -133,6 +133,6 @@ function startQueue(link: GuestLink, onArrived: (file: ArrivedFile) => void) {
 function explain({ code, message }: Problem, sender: string): string {
   if (code === "quota-exceeded" || code === "no-space") return texts().noSpace(sender);
   if (code === "too-large" || code === "link-full") return `${texts().overLimit} ${texts().newLink(sender)}`;
-  if (code === "link-expired") return `${guestTexts().link.gone}. ${texts().newLink(sender)}`;
+  if (code === "link-expired") return `${featureTexts().guests.link.gone}. ${texts().newLink(sender)}`;
   return code === "invalid-credentials" ? texts().reload : message;
 }

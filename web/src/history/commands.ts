@@ -6,7 +6,7 @@ import { createCommands, type Commands } from "../files/commands";
 import type { Selection } from "../files/selection";
 import type { Command } from "../components/menu";
 import { attempt } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import type { Snapshot } from "./snapshot";
 import { confirmAndRestore } from "./restore-buttons";
 

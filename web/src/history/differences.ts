@@ -2,7 +2,7 @@
 
 import type { Entry } from "../api/types";
 import { formatNumber } from "../format";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { isChanged } from "./compare";
 import type { Snapshot } from "./snapshot";
 

@@ -18,7 +18,7 @@ import { openMenu } from "../components/menu";
 import type { ListHandle } from "../components/virtual-list";
 import { shortcutOf } from "../components/shortcuts";
 import { Skeleton, EmptyState, ErrorState } from "../components/states";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { describeDifference } from "./differences";
 import { loadMoments } from "./moments";
 import { createHistoryCommands } from "./commands";

@@ -10,7 +10,7 @@ import { findProject } from "../layout/projects";
 import { confirm } from "../components/confirm";
 import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { isChanged } from "./compare";
 import type { Snapshot } from "./snapshot";
 import { loadMoments, momentIndex } from "./moments";

@@ -6,7 +6,7 @@ import { refresh } from "../api/events";
 import { applyChanges } from "../files/changes";
 import { joinPath, parentOf } from "../files/paths";
 import { showHint, showToast, undoLast } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { me } from "../session/session";
 import { lookUpCurrent } from "./compare";
 import { SkippedList, Summary, openResult, reasonFor, reportSkipped, type Skipped } from "./result";

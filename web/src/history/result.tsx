@@ -7,7 +7,8 @@ import type { Schemas, UndoResult } from "../api/types";
 import { Dialog, openDialog } from "../components/dialog";
 import { currentProgress, showError } from "../components/toasts";
 import { displayName } from "../files/paths";
-import { coreTexts, featureTexts } from "../i18n";
+import { coreTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import "./result.css";
 
 const texts = () => featureTexts().history.result;

@@ -5,7 +5,7 @@ import { For, Show } from "solid-js";
 import type { FolderMoments } from "../api/types";
 import { formatDate, formatLongDateTime, formatDateTime } from "../format";
 import { Icon } from "../components/icon";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { momentIndex } from "./moments";
 import { personName } from "../people/names";
 

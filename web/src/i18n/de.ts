@@ -1,7 +1,7 @@
 // The German catalog.
 
 import { formatDate, formatNumber, formatSize } from "../format";
-import type { CoreTexts, FeatureTexts, GuestTexts } from ".";
+import type { CoreTexts, FeatureTexts } from ".";
 
 export const name = "Deutsch";
 
@@ -851,6 +851,66 @@ export const features: FeatureTexts = {
     collectionPage: { inFolder: "Im Ordner zeigen" },
   },
 
+  guests: {
+    link: {
+      logIn: "Anmelden",
+      shares: (who) => `${who} teilt das mit dir`,
+      until: (time) => `bis ${formatDate(time)}`,
+      downloadsLeft: (n) => (n === 1 ? "noch 1 Download" : `noch ${formatNumber(n)} Downloads`),
+      download: "Herunterladen",
+      downloadAll: "Alle herunterladen",
+      noSelection: "Dieser Link hat ein Download-Limit. Lade eine Datei oder den ganzen Ordner herunter.",
+      tooMany: "Das sind zu viele Dateien auf einmal. Wähle weniger aus oder lade alle herunter.",
+      empty: "Dieser Ordner ist leer",
+      gone: "Dieser Link funktioniert nicht",
+      goneHint: "Vielleicht ist er abgelaufen oder unvollständig. Bitte den Absender um einen neuen Link.",
+      locked: "Dieser Link hat ein Passwort",
+      lockedHint: "Gib das Passwort ein, das du vom Absender bekommen hast.",
+      password: "Passwort",
+      open: "Öffnen",
+      wrongPassword: "Das Passwort ist falsch.",
+    },
+    uploads: {
+      title: (folder) => `Dateien zu ${folder} hinzufügen`,
+      asks: (who) => `${who} bittet dich um Dateien`,
+      privacy: "Andere mit diesem Link sehen nicht, was du hinzufügst.",
+      drop: "Ziehe Dateien hierher",
+      add: "Dateien hinzufügen",
+      arrived: "Angekommen",
+      sentEarlier: "Schon gesendet",
+      result: (arrived, failed) =>
+        `${fileCount(arrived)} angekommen` + (failed > 0 ? `, ${formatNumber(failed)} nicht` : ""),
+      full: "Dieser Link nimmt keine Dateien mehr an",
+      newLink: (who) => `Bitte ${who} um einen neuen Link.`,
+      overLimit: "Das überschreitet das Upload-Limit des Links.",
+      noSpace: (who) => `Für diese Datei ist nicht genug Platz. Sag ${who} Bescheid.`,
+      reload: "Lade die Seite neu und gib das Passwort noch einmal ein.",
+    },
+    invitation: {
+      title: (who, project) =>
+        who ? `${who} lädt dich zu ${project} ein` : `Du bist zu ${project} eingeladen`,
+      roles: {
+        viewer: "Du kannst dort Dateien ansehen und herunterladen.",
+        editor: "Du kannst dort Dateien ansehen, hinzufügen und ändern.",
+        owner: "Du kannst dort Dateien ändern und die Mitglieder verwalten.",
+      },
+      expires: (time) => `Die Einladung ist bis ${formatDate(time)} gültig.`,
+      displayName: "Dein Name",
+      login: "Anmeldename",
+      password: "Wähle ein Passwort",
+      signUp: "Konto anlegen und beitreten",
+      badLogin: "Ein Anmeldename darf Buchstaben, Ziffern und . _ - @ enthalten, aber keine Leerzeichen.",
+      taken: (login) => `Der Anmeldename „${login}“ ist vergeben. Wähle einen anderen.`,
+      haveAccount: "Ich habe schon ein Konto",
+      noAccount: "Neues Konto anlegen",
+      joinAs: (who) => `Als ${who} beitreten`,
+      otherAccount: "Anderes Konto verwenden",
+      gone: "Diese Einladung funktioniert nicht",
+      goneHint:
+        "Vielleicht ist sie abgelaufen oder wurde schon benutzt. Bitte um eine neue oder melde dich an, " +
+        "wenn du schon beigetreten bist.",
+    },
+  },
   history: {
     commands: { open: "Öffnen", download: "Herunterladen", restore: "Wiederherstellen" },
     differences: {
@@ -1371,7 +1431,7 @@ export const features: FeatureTexts = {
       copied: (end) => (end ? `Link kopiert. Er gilt bis ${formatDate(end)}.` : "Link kopiert."),
       made: "Der Link ist fertig.",
       stopped: "Der Link gilt nicht mehr.",
-      old: "Dieser Link lässt sich nicht mehr kopieren. Aus- und einschalten macht einen neuen.",
+      noUrl: "Dieser Link lässt sich nicht mehr kopieren. Aus- und einschalten macht einen neuen.",
     },
   },
 
@@ -1434,66 +1494,5 @@ export const features: FeatureTexts = {
       details: "Details",
       others: "Andere Dateien",
     },
-  },
-};
-
-export const guests: GuestTexts = {
-  link: {
-    logIn: "Anmelden",
-    shares: (who) => `${who} teilt das mit dir`,
-    until: (time) => `bis ${formatDate(time)}`,
-    downloadsLeft: (n) => (n === 1 ? "noch 1 Download" : `noch ${formatNumber(n)} Downloads`),
-    download: "Herunterladen",
-    downloadAll: "Alle herunterladen",
-    noSelection: "Dieser Link hat ein Download-Limit. Lade eine Datei oder den ganzen Ordner herunter.",
-    tooMany: "Das sind zu viele Dateien auf einmal. Wähle weniger aus oder lade alle herunter.",
-    empty: "Dieser Ordner ist leer",
-    gone: "Dieser Link funktioniert nicht",
-    goneHint: "Vielleicht ist er abgelaufen oder unvollständig. Bitte den Absender um einen neuen Link.",
-    locked: "Dieser Link hat ein Passwort",
-    lockedHint: "Gib das Passwort ein, das du vom Absender bekommen hast.",
-    password: "Passwort",
-    open: "Öffnen",
-    wrongPassword: "Das Passwort ist falsch.",
-  },
-  uploads: {
-    title: (folder) => `Dateien zu ${folder} hinzufügen`,
-    asks: (who) => `${who} bittet dich um Dateien`,
-    privacy: "Andere mit diesem Link sehen nicht, was du hinzufügst.",
-    drop: "Ziehe Dateien hierher",
-    add: "Dateien hinzufügen",
-    arrived: "Angekommen",
-    sentEarlier: "Schon gesendet",
-    result: (arrived, failed) =>
-      `${fileCount(arrived)} angekommen` + (failed > 0 ? `, ${formatNumber(failed)} nicht` : ""),
-    full: "Dieser Link nimmt keine Dateien mehr an",
-    newLink: (who) => `Bitte ${who} um einen neuen Link.`,
-    overLimit: "Das überschreitet das Upload-Limit des Links.",
-    noSpace: (who) => `Für diese Datei ist nicht genug Platz. Sag ${who} Bescheid.`,
-    reload: "Lade die Seite neu und gib das Passwort noch einmal ein.",
-  },
-  invitation: {
-    title: (who, project) =>
-      who ? `${who} lädt dich zu ${project} ein` : `Du bist zu ${project} eingeladen`,
-    roles: {
-      viewer: "Du kannst dort Dateien ansehen und herunterladen.",
-      editor: "Du kannst dort Dateien ansehen, hinzufügen und ändern.",
-      owner: "Du kannst dort Dateien ändern und die Mitglieder verwalten.",
-    },
-    expires: (time) => `Die Einladung ist bis ${formatDate(time)} gültig.`,
-    displayName: "Dein Name",
-    login: "Anmeldename",
-    password: "Wähle ein Passwort",
-    signUp: "Konto anlegen und beitreten",
-    badLogin: "Ein Anmeldename darf Buchstaben, Ziffern und . _ - @ enthalten, aber keine Leerzeichen.",
-    taken: (login) => `Der Anmeldename „${login}“ ist vergeben. Wähle einen anderen.`,
-    haveAccount: "Ich habe schon ein Konto",
-    noAccount: "Neues Konto anlegen",
-    joinAs: (who) => `Als ${who} beitreten`,
-    otherAccount: "Anderes Konto verwenden",
-    gone: "Diese Einladung funktioniert nicht",
-    goneHint:
-      "Vielleicht ist sie abgelaufen oder wurde schon benutzt. Bitte um eine neue oder melde dich an, " +
-      "wenn du schon beigetreten bist.",
   },
 };

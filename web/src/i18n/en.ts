@@ -10,7 +10,7 @@ const fileCount = (n: number) => (n === 1 ? "1 file" : `${formatNumber(n)} files
 const changeCount = (n: number) => (n === 1 ? "1 change" : `${formatNumber(n)} changes`);
 const itemCount = (n: number) => (n === 1 ? "1 item" : `${formatNumber(n)} items`);
 
-/** Texts that are loaded before the first render. They count toward the tightest limit in `budget.ts`. */
+/** Texts that are loaded before the first render. They count toward the limit in `budget.ts`. */
 export const core = {
   components: {
     dialog: { close: "Close" },
@@ -854,6 +854,64 @@ export const features = {
     collectionPage: { inFolder: "Show in folder" },
   },
 
+  guests: {
+    link: {
+      logIn: "Log in",
+      shares: (who: string) => `${who} shares this with you`,
+      until: (time: string) => `until ${formatDate(time)}`,
+      downloadsLeft: (n: number) => (n === 1 ? "1 download left" : `${formatNumber(n)} downloads left`),
+      download: "Download",
+      downloadAll: "Download all",
+      noSelection: "This link has a download limit. Download one file or the whole folder.",
+      tooMany: "That is too many files at once. Select fewer, or download all of them.",
+      empty: "This folder is empty",
+      gone: "This link does not work",
+      goneHint: "It may have expired or be incomplete. Ask the sender for a new link.",
+      locked: "This link has a password",
+      lockedHint: "Enter the password that the sender gave you.",
+      password: "Password",
+      open: "Open",
+      wrongPassword: "The password is wrong.",
+    },
+    uploads: {
+      title: (folder: string) => `Add files to ${folder}`,
+      asks: (who: string) => `${who} asks you for files`,
+      privacy: "Other people with this link cannot see what you add.",
+      drop: "Drop files here",
+      add: "Add files",
+      arrived: "Arrived",
+      sentEarlier: "Sent earlier",
+      result: (arrived: number, failed: number) =>
+        `${fileCount(arrived)} arrived` + (failed > 0 ? `, ${formatNumber(failed)} did not` : ""),
+      full: "This link accepts no more files",
+      newLink: (who: string) => `Ask ${who} for a new link.`,
+      overLimit: "This is over the link's upload limit.",
+      noSpace: (who: string) => `There is not enough space for this file. Let ${who} know.`,
+      reload: "Reload this page, and enter the password again.",
+    },
+    invitation: {
+      title: (who: string | undefined, project: string) =>
+        who ? `${who} invites you to ${project}` : `You are invited to ${project}`,
+      roles: {
+        viewer: "You can view and download its files.",
+        editor: "You can view, add and change its files.",
+        owner: "You can change its files and manage its members.",
+      },
+      expires: (time: string) => `The invitation is valid until ${formatDate(time)}.`,
+      displayName: "Your name",
+      login: "Login name",
+      password: "Choose a password",
+      signUp: "Sign up and join",
+      badLogin: "A login name can contain letters, digits and . _ - @, but no spaces.",
+      taken: (login: string) => `The login name “${login}” is taken. Choose another one.`,
+      haveAccount: "I already have an account",
+      noAccount: "Create a new account",
+      joinAs: (who: string) => `Join as ${who}`,
+      otherAccount: "Use another account",
+      gone: "This invitation does not work",
+      goneHint: "It may have expired or been used. Ask for a new one, or log in if you have already joined.",
+    },
+  },
   history: {
     commands: { open: "Open", download: "Download", restore: "Restore" },
     differences: {
@@ -1366,7 +1424,7 @@ export const features = {
         end ? `Link copied. It expires on ${formatDate(end)}.` : "Link copied.",
       made: "The link is ready.",
       stopped: "The link no longer works.",
-      old: "This link can no longer be copied. Turn it off and on again to get a new one.",
+      noUrl: "This link can no longer be copied. Turn it off and on again to get a new one.",
     },
   },
 
@@ -1428,65 +1486,5 @@ export const features = {
       details: "Details",
       others: "Other files",
     },
-  },
-};
-
-/** Texts for share links and invitations, which members' pages never load. */
-export const guests = {
-  link: {
-    logIn: "Log in",
-    shares: (who: string) => `${who} shares this with you`,
-    until: (time: string) => `until ${formatDate(time)}`,
-    downloadsLeft: (n: number) => (n === 1 ? "1 download left" : `${formatNumber(n)} downloads left`),
-    download: "Download",
-    downloadAll: "Download all",
-    noSelection: "This link has a download limit. Download one file or the whole folder.",
-    tooMany: "That is too many files at once. Select fewer, or download all of them.",
-    empty: "This folder is empty",
-    gone: "This link does not work",
-    goneHint: "It may have expired or be incomplete. Ask the sender for a new link.",
-    locked: "This link has a password",
-    lockedHint: "Enter the password that the sender gave you.",
-    password: "Password",
-    open: "Open",
-    wrongPassword: "The password is wrong.",
-  },
-  uploads: {
-    title: (folder: string) => `Add files to ${folder}`,
-    asks: (who: string) => `${who} asks you for files`,
-    privacy: "Other people with this link cannot see what you add.",
-    drop: "Drop files here",
-    add: "Add files",
-    arrived: "Arrived",
-    sentEarlier: "Sent earlier",
-    result: (arrived: number, failed: number) =>
-      `${fileCount(arrived)} arrived` + (failed > 0 ? `, ${formatNumber(failed)} did not` : ""),
-    full: "This link accepts no more files",
-    newLink: (who: string) => `Ask ${who} for a new link.`,
-    overLimit: "This is over the link's upload limit.",
-    noSpace: (who: string) => `There is not enough space for this file. Let ${who} know.`,
-    reload: "Reload this page, and enter the password again.",
-  },
-  invitation: {
-    title: (who: string | undefined, project: string) =>
-      who ? `${who} invites you to ${project}` : `You are invited to ${project}`,
-    roles: {
-      viewer: "You can view and download its files.",
-      editor: "You can view, add and change its files.",
-      owner: "You can change its files and manage its members.",
-    },
-    expires: (time: string) => `The invitation is valid until ${formatDate(time)}.`,
-    displayName: "Your name",
-    login: "Login name",
-    password: "Choose a password",
-    signUp: "Sign up and join",
-    badLogin: "A login name can contain letters, digits and . _ - @, but no spaces.",
-    taken: (login: string) => `The login name “${login}” is taken. Choose another one.`,
-    haveAccount: "I already have an account",
-    noAccount: "Create a new account",
-    joinAs: (who: string) => `Join as ${who}`,
-    otherAccount: "Use another account",
-    gone: "This invitation does not work",
-    goneHint: "It may have expired or been used. Ask for a new one, or log in if you have already joined.",
   },
 };

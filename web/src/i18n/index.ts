@@ -1,4 +1,4 @@
-// The active language and its texts. These are signals, so the page updates when the language changes.
+// The active language and its core texts. These are signals, so the page updates when the language changes.
 // `load.ts` fills them from the catalogs in this directory.
 
 import { batch, createSignal } from "solid-js";
@@ -6,7 +6,6 @@ import type * as en from "./en";
 
 export type CoreTexts = typeof en.core;
 export type FeatureTexts = typeof en.features;
-export type GuestTexts = typeof en.guests;
 
 /** A two-letter ISO 639-1 code, which is also the name of the catalog file. */
 export type Language = string;
@@ -15,28 +14,19 @@ export const DEFAULT_LANGUAGE: Language = "en";
 
 const [language, setLanguage] = createSignal(DEFAULT_LANGUAGE);
 const [core, setCore] = createSignal<CoreTexts>();
-const [features, setFeatures] = createSignal<FeatureTexts>();
 export { language };
 
 /** Returns the texts that are available everywhere. */
 export function coreTexts(): CoreTexts {
-  return core() ?? notLoaded("call initI18n() first");
-}
-
-/** Returns the texts of lazily loaded code. Import that code through `withTexts`. */
-export function featureTexts(): FeatureTexts {
-  return features() ?? notLoaded("wrap the import() in withTexts()");
+  const texts = core();
+  if (!texts) throw new Error("texts are not loaded: call initI18n() first");
+  return texts;
 }
 
 /** Switches to texts that are already loaded. */
-export function activate(code: Language, texts: { core: CoreTexts; features?: FeatureTexts }) {
+export function activate(code: Language, texts: CoreTexts) {
   batch(() => {
     setLanguage(code);
-    setCore(texts.core);
-    setFeatures(texts.features);
+    setCore(texts);
   });
-}
-
-function notLoaded(hint: string): never {
-  throw new Error(`texts are not loaded: ${hint}`);
 }

@@ -1,17 +1,15 @@
 // Discovers the catalogs, and loads the one for the active language.
 
-import { DEFAULT_LANGUAGE, activate, type CoreTexts, type FeatureTexts, type Language } from ".";
+import { DEFAULT_LANGUAGE, activate, type CoreTexts, type Language } from ".";
 
 // Each query makes the bundler treat a catalog as a separate module, and tree shaking then keeps only the
-// requested export. This splits one source file into two chunks and a name.
+// requested export.
 const names = import.meta.glob<string>("./??.ts", { query: "?name", import: "name", eager: true });
 const cores = import.meta.glob<CoreTexts>("./??.ts", { query: "?core", import: "core" });
-const features = import.meta.glob<FeatureTexts>("./??.ts", { query: "?features", import: "features" });
 
 const pathOf = (code: Language) => `./${code}.ts`;
 
 let requested = DEFAULT_LANGUAGE;
-let needsFeatures = false;
 
 /** Returns the code and display name of each language, with the default language first. */
 export function languages(): [code: Language, name: string][] {
@@ -37,21 +35,12 @@ export function setLanguage(code: Language): Promise<void> {
   return load();
 }
 
-/** Loads the feature texts in parallel with a dynamic import: `withTexts(import("./page"))`. */
-export async function withTexts<Module>(module: Promise<Module>): Promise<Module> {
-  needsFeatures = true;
-  const [loaded] = await Promise.all([module, load()]);
-  return loaded;
-}
-
 async function load(): Promise<void> {
-  const [code, includesFeatures] = [requested, needsFeatures];
-  const [core, rest] = await Promise.all([
-    cores[pathOf(code)]!(),
-    includesFeatures ? features[pathOf(code)]!() : undefined,
-  ]);
+  const code = requested;
+  const texts = await cores[pathOf(code)]!();
   // A slow download must not overwrite the result of a later request.
-  if (code !== requested || includesFeatures !== needsFeatures) return load();
+  if (code !== requested) return load();
+
   document.documentElement.lang = code;
-  activate(code, { core, features: rest });
+  activate(code, texts);
 }

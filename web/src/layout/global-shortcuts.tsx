@@ -4,7 +4,6 @@ import { navigate, pageUrl } from "../router";
 import { openDialog } from "../components/dialog";
 import { attempt, undoLast } from "../components/toasts";
 import { shortcutOf } from "../components/shortcuts";
-import { withTexts } from "../i18n/load";
 
 /** The page that `G` followed by each key opens. */
 const GO_TO_PAGES: Record<string, string> = { f: "", r: "recent", d: "devices" };
@@ -27,7 +26,7 @@ export function handleGlobalShortcut(event: KeyboardEvent) {
 /** Opens the list of keyboard shortcuts. */
 export function showShortcuts() {
   attempt(async () => {
-    const { ShortcutsDialog } = await withTexts(import("./shortcuts-dialog"));
+    const { ShortcutsDialog } = await import("./shortcuts-dialog");
     openDialog((close) => <ShortcutsDialog onClose={close} />);
   });
 }

@@ -13,7 +13,6 @@ import { SearchButton } from "../search/search-button";
 import { logOut, me } from "../session/session";
 import { DropZone } from "../uploads/drop-zone";
 import { coreTexts } from "../i18n";
-import { withTexts } from "../i18n/load";
 import { showShortcuts } from "./global-shortcuts";
 import { projects } from "./projects";
 import { StorageMeter } from "./storage-meter";
@@ -26,7 +25,7 @@ const texts = () => coreTexts().layout.shell;
 
 function openNewProjectDialog() {
   attempt(async () => {
-    const { NewProjectDialog: NewProject } = await withTexts(import("../people/new-project"));
+    const { NewProjectDialog: NewProject } = await import("../people/new-project");
     openDialog((close) => <NewProject onClose={close} />);
   });
 }

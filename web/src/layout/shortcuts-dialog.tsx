@@ -5,7 +5,7 @@ import { Dialog } from "../components/dialog";
 import { attempt } from "../components/toasts";
 import { letterShortcutsEnabled } from "../components/shortcuts";
 import { changePreferences } from "../settings/preferences";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import "../components/card.css";
 import "./shortcuts-dialog.css";
 

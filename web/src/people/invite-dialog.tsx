@@ -10,7 +10,7 @@ import { Dialog, openDialog } from "../components/dialog";
 import { Field } from "../components/field";
 import { Icon } from "../components/icon";
 import { Select } from "../components/select";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { absoluteUrl, serverUrl } from "../sharing/address";
 import { AddressWarning } from "../sharing/address-warning";
 import { roleOptions } from "./roles";

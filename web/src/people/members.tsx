@@ -7,7 +7,7 @@ import type { Project } from "../api/types";
 import { Icon } from "../components/icon";
 import { latestValue } from "../components/latest-value";
 import { me } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { Avatar } from "./avatar";
 import { openInviteDialog } from "./invite-dialog";
 import { loadMembers } from "./names";

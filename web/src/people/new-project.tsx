@@ -4,7 +4,7 @@ import { api } from "../api/client";
 import { loadProjects } from "../layout/projects";
 import { Dialog } from "../components/dialog";
 import { Field } from "../components/field";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().people.newProject;
 

@@ -13,7 +13,7 @@ import { EmptyState } from "../components/states";
 import { showToast } from "../components/toasts";
 import { findProject, loadProjects } from "../layout/projects";
 import { me } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { Avatar } from "./avatar";
 import { openInviteDialog } from "./invite-dialog";
 import { loadMembers } from "./names";

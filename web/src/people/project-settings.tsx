@@ -8,7 +8,7 @@ import { loadProjects } from "../layout/projects";
 import { Dialog } from "../components/dialog";
 import { Field } from "../components/field";
 import { Form } from "../components/form";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().people.projectSettings;
 

@@ -1,7 +1,7 @@
 import { Dialog, openDialog } from "../components/dialog";
 import { Field } from "../components/field";
 import { Form } from "../components/form";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().people.renameDialog;
 

@@ -1,5 +1,5 @@
 import type { Role } from "../api/types";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().people.roles;
 

@@ -5,7 +5,7 @@ import { pageUrl } from "../router";
 import { Problem, api } from "../api/client";
 import { Brand } from "../components/brand";
 import { Form } from "../components/form";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().phone.linkLogin;
 

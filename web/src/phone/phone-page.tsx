@@ -10,7 +10,7 @@ import { attempt } from "../components/toasts";
 import { me } from "../session/session";
 import QrCode from "../settings/qr";
 import "../settings/settings.css";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { serverUrl } from "../sharing/address";
 import { AddressWarning } from "../sharing/address-warning";
 import "./phone.css";

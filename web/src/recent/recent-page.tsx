@@ -3,7 +3,7 @@
 import { api } from "../api/client";
 import { createCollection } from "../files/collection";
 import { CollectionPage } from "../files/collection-page";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const texts = () => featureTexts().recent.page;
 

@@ -4,7 +4,7 @@ import { For, Show, createSignal } from "solid-js";
 import { Icon } from "../components/icon";
 import type { Command } from "../components/menu";
 import { chooseSource, hasFiles, sourceOf } from "../uploads/add";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { rooms } from "./instance";
 
 const texts = () => featureTexts().rooms.chooser;

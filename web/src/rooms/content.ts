@@ -3,7 +3,7 @@
 
 import type { Source } from "../uploads/add";
 import { walk, type WalkedFile } from "../uploads/walk";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import type { Field } from "./keys";
 import type { OfferedFile } from "./messages";
 

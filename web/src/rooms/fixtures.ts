@@ -22,7 +22,7 @@ export const problem = (status: number) => new Problem(status, "internal", `${st
 export function useFakeEnvironment() {
   beforeEach(() => {
     vi.useFakeTimers();
-    activate("en", en);
+    activate("en", en.core);
   });
   afterEach(() => void vi.useRealTimers());
 }

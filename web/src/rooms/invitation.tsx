@@ -12,7 +12,7 @@ import { openMenu } from "../components/menu";
 import { Avatar } from "../people/avatar";
 import { me } from "../session/session";
 import QrCode from "../settings/qr";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { serverUrl } from "../sharing/address";
 import { AddressWarning } from "../sharing/address-warning";
 import { rooms } from "./instance";

@@ -8,7 +8,7 @@ import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
 import { me } from "../session/session";
 import { chooseSource } from "../uploads/add";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { rooms } from "./instance";
 import { isFinished, type OfferedFile, type Transfer } from "./messages";
 import { watchOtherTabs } from "./other-tabs";

@@ -13,7 +13,7 @@ import { Icon } from "../components/icon";
 import { showError } from "../components/toasts";
 import { linkUrl } from "../sharing/links";
 import { uploadFile } from "../uploads/tus";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { AddressWarning } from "../sharing/address-warning";
 
 const texts = () => featureTexts().rooms.parcel;

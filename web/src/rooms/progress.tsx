@@ -6,7 +6,7 @@ import { formatDuration, formatSize } from "../format";
 import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
 import { Avatar } from "../people/avatar";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { rooms } from "./instance";
 import { isFinished, type Transfer } from "./messages";
 

@@ -9,7 +9,7 @@ import { confirm } from "../components/confirm";
 import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
 import { me } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { rooms } from "./instance";
 import { Chooser, chooseCommands, acceptDrops } from "./chooser";
 import { Invitation, Participants } from "./invitation";

@@ -5,7 +5,7 @@ import { blake3 } from "@noble/hashes/blake3.js";
 import { bytesToHex } from "@noble/hashes/utils.js";
 import { createEffect, createSignal, on } from "solid-js";
 import type { Schemas } from "../api/types";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import type { Source } from "../uploads/add";
 import type { RoomClient } from "./client";
 import { offerFields, readContent, withBytes, type Content } from "./content";

@@ -6,11 +6,10 @@ import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
 import { shortcutOf } from "../components/shortcuts";
 import { coreTexts } from "../i18n";
-import { withTexts } from "../i18n/load";
 
 const texts = () => coreTexts().layout.searchButton;
 
-const loadDialog = () => withTexts(import("./search-dialog"));
+const loadDialog = () => import("./search-dialog");
 
 /** The delay before preloading the dialog, which lets the file list load first. */
 const PRELOAD_DELAY_MS = 1000;

@@ -10,7 +10,7 @@ import { formatRelativeTime } from "../format";
 import { findProject } from "../layout/projects";
 import { Dialog } from "../components/dialog";
 import { Icon } from "../components/icon";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import {
   createSearch,
   rememberSearch,

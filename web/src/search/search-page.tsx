@@ -4,7 +4,7 @@ import { createMemo } from "solid-js";
 import { route } from "../router";
 import { createCollection } from "../files/collection";
 import { CollectionPage } from "../files/collection-page";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { search, type KindFilter, type SearchQuery } from "./search";
 
 const texts = () => featureTexts().search.page;

@@ -3,7 +3,7 @@
 import { Show } from "solid-js";
 import { api } from "../api/client";
 import { Field, PasswordField } from "../components/field";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { signWithPasskey, supportsPasskeys } from "./passkeys";
 import { me } from "./session";
 

@@ -13,7 +13,7 @@ import { Icon } from "../components/icon";
 import { addPasskey, supportsPasskeys } from "../session/passkeys";
 import { CredentialFields, withCredentials } from "../session/reauthentication";
 import { loadMe, me } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 type Passkey = Schemas["PasskeyEntry"];
 

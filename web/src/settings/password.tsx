@@ -9,7 +9,7 @@ import { displayName } from "../files/paths";
 import { formatDate } from "../format";
 import { CredentialFields, withCredentials } from "../session/reauthentication";
 import { loadMe } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 const MIN_PASSWORD_LENGTH = 8;
 

@@ -11,7 +11,7 @@ import { Form } from "../components/form";
 import { showToast } from "../components/toasts";
 import { CredentialFields, withCredentials } from "../session/reauthentication";
 import { loadMe, me } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import "./settings.css";
 
 const QrCode = lazy(() => import("./qr"));

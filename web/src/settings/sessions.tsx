@@ -6,7 +6,7 @@ import { Card } from "../components/card";
 import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
 import { forgetBrowsing } from "../session/session";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 
 type Session = Schemas["SessionEntry"];
 

@@ -5,7 +5,7 @@ import { api } from "../api/client";
 import type { Schemas } from "../api/types";
 import { Card } from "../components/card";
 import { attempt } from "../components/toasts";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import "./settings.css";
 import { parseWeek, serializeWeek, type Speed, type Week } from "./week";
 import { WeekGrid } from "./week-grid";

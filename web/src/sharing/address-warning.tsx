@@ -1,5 +1,5 @@
 import { Show } from "solid-js";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { isLoopback, serverUrl } from "./address";
 import "./address-warning.css";
 

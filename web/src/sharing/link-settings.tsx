@@ -6,7 +6,7 @@ import { formatFutureDate, formatSize } from "../format";
 import { copyToClipboard } from "../components/clipboard";
 import { Icon } from "../components/icon";
 import { Select } from "../components/select";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { changeLink, daysFromNow, daysUntil, type LinkKind } from "./links";
 import { generatePassphrase } from "./passphrase";
 

@@ -10,7 +10,7 @@ import { copyToClipboard } from "../components/clipboard";
 import { Icon } from "../components/icon";
 import { attempt, showToast } from "../components/toasts";
 import { EmptyState } from "../components/states";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { AddressWarning } from "./address-warning";
 import { linkUrl, links, loadLinks, removeLink } from "./links";
 import { openShareDialog } from "./share-dialog";

@@ -60,7 +60,7 @@ export async function removeLink(link: Link) {
   setLinks((all) => all.filter((item) => item.id !== link.id));
 }
 
-/** Returns a link's URL, or `undefined` for links created by older releases, which did not store it. */
+/** Returns a link's URL, or `undefined` if the server can no longer decrypt the link's secret. */
 export function linkUrl(link: Link): string | undefined {
   return link.link ? absoluteUrl(link.link) : undefined;
 }

@@ -7,7 +7,7 @@ import "../components/card.css";
 import { CopyField } from "../components/copy-field";
 import { copyToClipboard } from "../components/clipboard";
 import { Dialog, openDialog } from "../components/dialog";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { AddressWarning } from "./address-warning";
 import { linkUrl, createOneTimeLink, ONE_TIME_LINK_DAYS } from "./links";
 

@@ -7,7 +7,7 @@ import { Members } from "../people/members";
 import { copyToClipboard } from "../components/clipboard";
 import { Dialog, openDialog } from "../components/dialog";
 import { Icon } from "../components/icon";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { AddressWarning } from "./address-warning";
 import { LinkSettings } from "./link-settings";
 import { linkUrl, linksTo, loadLinks, createLink, removeLink } from "./links";
@@ -103,7 +103,7 @@ function ShareDialog(props: ShareTarget & { projectInfo: Project; onClose: () =>
           {(shareLink) => (
             <ul>
               <li>
-                <Show when={linkUrl(shareLink())} fallback={<span class="small muted">{texts().old}</span>}>
+                <Show when={linkUrl(shareLink())} fallback={<span class="small muted">{texts().noUrl}</span>}>
                   {(url) => (
                     <>
                       <span class="grow truncate">{url().replace(/^https?:\/\//, "")}</span>

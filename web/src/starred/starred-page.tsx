@@ -1,7 +1,7 @@
 import { createMemo } from "solid-js";
 import { CollectionPage } from "../files/collection-page";
 import { createCollection } from "../files/collection";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { loadStars, starCount } from "./stars";
 
 const texts = () => featureTexts().starred.page;

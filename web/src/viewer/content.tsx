@@ -10,14 +10,13 @@ import { hasThumbnail, thumbnailUrl } from "../files/thumbnail";
 import { formatSize } from "../format";
 import { Icon } from "../components/icon";
 import { Spinner } from "../documents/spinner";
-import { featureTexts } from "../i18n";
-import { withTexts } from "../i18n/load";
+import { featureTexts } from "../i18n/features";
 import { VideoView } from "./video";
 import { createZoom } from "./zoom";
 
-const Text = lazy(() => withTexts(import("../documents/text")));
-const Pdf = lazy(() => withTexts(import("../documents/pdf")));
-const Office = lazy(() => withTexts(import("../documents/office")));
+const Text = lazy(() => import("../documents/text"));
+const Pdf = lazy(() => import("../documents/pdf"));
+const Office = lazy(() => import("../documents/office"));
 
 const texts = () => featureTexts().viewer.content;
 

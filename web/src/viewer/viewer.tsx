@@ -15,7 +15,7 @@ import { formatDateTime } from "../format";
 import { Icon } from "../components/icon";
 import { attempt } from "../components/toasts";
 import { isStarred } from "../starred/stars";
-import { featureTexts } from "../i18n";
+import { featureTexts } from "../i18n/features";
 import { FileContent, isText } from "./content";
 import { createFileNavigation } from "./navigation";
 import { closeFile, openFile, viewerName } from "./open-file";

@@ -6,7 +6,7 @@
 
 import { createEffect, createRoot, createSignal } from "solid-js";
 import type { Schemas } from "../../api/types";
-import { featureTexts } from "../../i18n";
+import { featureTexts } from "../../i18n/features";
 import type { RoomApi } from "../api";
 import type { Room, RoomClient } from "../client";
 import { canGoDirect, isFinished, type Transfer } from "../messages";
