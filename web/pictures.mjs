@@ -5,7 +5,14 @@
 import { copyFile, mkdir } from "node:fs/promises";
 import { fileURLToPath } from "node:url";
 import { logIn, startBrowser } from "./tests/browser.mjs";
-import { withGuestPage, withPage, seedDrive, guestPages, pages } from "./tests/household.mjs";
+import {
+  chooseFirstPassword,
+  withGuestPage,
+  withPage,
+  seedDrive,
+  guestPages,
+  pages,
+} from "./tests/household.mjs";
 import { startServer } from "./tests/server.mjs";
 
 const all = fileURLToPath(new URL("pictures/", import.meta.url));
@@ -37,7 +44,8 @@ async function screenshot(page, name, size) {
 await mkdir(all, { recursive: true });
 const [server, browser] = await Promise.all([startServer(), startBrowser()]);
 try {
-  const { anna, link } = await seedDrive(server, browser);
+  await chooseFirstPassword(server);
+  const { anna, link } = await seedDrive(server, browser.open);
   for (const size of ["desktop", "phone"]) {
     const page = await browser.open(link, { size, hasWorker: false });
     // With a loopback URL, a room would warn that others cannot reach it.

@@ -9,7 +9,6 @@ mod config;
 mod support;
 mod sync;
 mod two_servers;
-mod web;
 mod server {
     mod clients;
     mod crash;

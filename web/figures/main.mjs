@@ -1,6 +1,6 @@
 // Benchmarks the app against copyparty and dufs, where they have a comparable page. `npm run figures` prints
-// a table, and arguments select rows. LARDER_BIN should point to a release build. COPYPARTY_BIN and DUFS_BIN
-// locate the other servers if they are not in PATH. Requires curl and 10 GiB of disk space.
+// a table, and arguments select rows. LARDER_TEST_BINARY should point to a release build. COPYPARTY_BIN and
+// DUFS_BIN locate the other servers if they are not in PATH. Requires curl and 10 GiB of disk space.
 
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
@@ -37,7 +37,6 @@ try {
   /** Returns a blank page with empty caches, logged in as Anna. */
   const newPage = async () => {
     const page = await browser.open("about:blank");
-    page.setDefaultTimeout(120_000);
     await page.context().addCookies(cookies);
     return page;
   };

@@ -1,14 +1,15 @@
 // Benchmarks rooms between two browsers on separate hosts. `npm run figures:rooms` prints a table. Arguments
-// select rows and their sizes in MB, such as `speed=500 direct-memory=10000`. LARDER_BIN should point to a
-// release build. Requires root, nftables, and free disk space of twice the largest size.
+// select rows and their sizes in MB, such as `speed=500 direct-memory=10000`. LARDER_TEST_BINARY should point
+// to a release build. Requires root, nftables, and free disk space of twice the largest size.
 
 import { mkdtemp, rm, stat, truncate } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { logIn } from "../tests/browser.mjs";
+import { button } from "../tests/locators.mjs";
 import { addAnna, startBrowserAt, startNetwork } from "../tests/network.mjs";
 import { writeRandom } from "../tests/random.mjs";
-import { button, offer } from "../tests/rooms.mjs";
+import { offer } from "../tests/rooms.mjs";
 import { startServerAt } from "../tests/server.mjs";
 import { connectBare } from "./bare-channel.mjs";
 

@@ -1,14 +1,20 @@
 // Opens the app in Chromium, and records what no page may do: throw errors, violate the content security
 // policy, or contact other hosts.
 
-import assert from "node:assert/strict";
-import { readFile } from "node:fs/promises";
-import { fileURLToPath } from "node:url";
-import { chromium } from "playwright-core";
+import { chromium } from "@playwright/test";
+import { findProgram } from "./prerequisites.mjs";
+import { isScaledUp } from "./server.mjs";
 
-const axe = await readFile(fileURLToPath(import.meta.resolve("axe-core/axe.min.js")), "utf8");
+/** The time limit for one step of a test. It only catches hangs, so it is ample even for a busy machine. */
+export const TIMEOUT_MS = isScaledUp ? 600_000 : 120_000;
+
 /** The headless shell is also Playwright's default. It needs half the CPU time of the full browser. */
-export const chromiumPath = process.env.CHROMIUM ?? "/usr/bin/chromium-headless-shell";
+export const chromiumPath = process.env.CHROMIUM ?? findProgram("chromium-headless-shell");
+export const launchOptions = {
+  executablePath: chromiumPath,
+  // Non-local host names, for which browsers withhold some features and headers over plain HTTP.
+  args: ["--host-resolver-rules=MAP drive.test 127.0.0.1, MAP box 127.0.0.1"],
+};
 export const sizes = { desktop: { width: 1280, height: 800 }, phone: { width: 390, height: 844 } };
 
 /** With JITTER=300, each response is delayed by a random 0 to 300 ms, which exposes races. */
@@ -22,38 +28,33 @@ function addJitter(maxDelay) {
   history.back = () => void randomDelay().then(back);
 }
 
+/** Starts a browser for a script. Tests use the `open` fixture instead. */
 export async function startBrowser() {
-  const browser = await chromium.launch({
-    executablePath: chromiumPath,
-    // Non-local host names, for which browsers withhold some features and headers over plain HTTP.
-    args: ["--host-resolver-rules=MAP drive.test 127.0.0.1, MAP box 127.0.0.1"],
+  const browser = await chromium.launch(launchOptions);
+  return { open: (url, options) => openSession(browser, url, options), close: () => browser.close() };
+}
+
+/** Opens a page in a new session. `size` is `desktop` or `phone`, and `scheme` `light` or `dark`. */
+export async function openSession(browser, url, options = {}) {
+  const { size = "desktop", scheme = "light", hasWorker = true, ...contextOptions } = options;
+  const context = await browser.newContext({
+    viewport: sizes[size],
+    colorScheme: scheme,
+    hasTouch: size === "phone",
+    locale: "en-GB",
+    reducedMotion: "reduce",
+    ...contextOptions,
   });
-  return {
-    close: () => browser.close(),
-    /** Closes all pages. An open page would react to the changes of later tests, and slow them down. */
-    closePages: () => Promise.all(browser.contexts().map((context) => context.close())),
-    /** Opens a page in a new session. `size` is `desktop` or `phone`, and `scheme` `light` or `dark`. */
-    async open(url, { size = "desktop", scheme = "light", hasWorker = true, ...contextOptions } = {}) {
-      const context = await browser.newContext({
-        viewport: sizes[size],
-        colorScheme: scheme,
-        hasTouch: size === "phone",
-        locale: "en-GB",
-        reducedMotion: "reduce",
-        ...contextOptions,
-      });
-      // Playwright does not guarantee that routes intercept requests from a page with a service worker.
-      if (!hasWorker) await context.addInitScript(() => delete Navigator.prototype.serviceWorker);
-      if (jitter) await context.addInitScript(addJitter, jitter);
-      return openPage(context, url);
-    },
-  };
+  // Playwright does not guarantee that routes intercept requests from a page with a service worker.
+  if (!hasWorker) await context.addInitScript(() => delete Navigator.prototype.serviceWorker);
+  if (jitter) await context.addInitScript(addJitter, jitter);
+  return openPage(context, url);
 }
 
 /** Opens a page that records its errors in `page.faults`. */
 export async function openPage(context, url) {
+  context.setDefaultTimeout(TIMEOUT_MS);
   const page = await context.newPage();
-  page.setDefaultTimeout(30_000);
   page.faults = [];
   page.on("pageerror", (error) => page.faults.push(String(error.stack)));
   page.on("console", (message) => message.type() === "error" && page.faults.push(message.text()));
@@ -72,6 +73,14 @@ export async function openPage(context, url) {
  */
 export function routeFirst(page, pattern, handle, times = 1) {
   return page.route(pattern, (route) => (times-- > 0 ? handle(route) : route.fallback()));
+}
+
+/** Holds back the requests that match `pattern`, until the returned function is called. */
+export async function holdRequests(page, pattern) {
+  let release;
+  const released = new Promise((resolve) => (release = resolve));
+  await page.route(pattern, (route) => released.then(() => route.fallback()));
+  return release;
 }
 
 /** Logs in as `{ user, password }`. */
@@ -104,26 +113,4 @@ export async function dropOn(page, path) {
   for (const type of ["dragEnter", "dragOver", "drop"]) {
     await cdp.send("Input.dispatchDragEvent", { type, x: 600, y: 500, data });
   }
-}
-
-/** Asserts that the page recorded no errors, policy violations or external requests. */
-export function assertNoFaults(page) {
-  assert.deepEqual(page.faults, []);
-}
-
-/** Runs axe-core's checks of contrast, names, roles and sizes, or only the given `rules`. */
-export async function assertAccessible(page, rules) {
-  // Inject through the debugger, because the content security policy blocks external scripts.
-  const cdp = await page.context().newCDPSession(page);
-  const known = await cdp.send("Runtime.evaluate", { expression: `"axe" in window` });
-  const options = JSON.stringify({ resultTypes: ["violations"], runOnly: rules });
-  const library = known.result.value ? "" : axe;
-  const expression = `${library}; axe.run(${options}).then(({ violations }) =>
-    violations.map(({ id, nodes }) => id + ": " + nodes.map((node) => node.html).join(" ")))`;
-  const { result } = await cdp.send("Runtime.evaluate", {
-    expression,
-    awaitPromise: true,
-    returnByValue: true,
-  });
-  assert.deepEqual(result.value, []);
 }

@@ -1,71 +1,87 @@
 // The deleted files page: one click restores everything that one person deleted.
 
-import assert from "node:assert/strict";
-import { after, afterEach, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
-import { startServer } from "./server.mjs";
+import { expect } from "@playwright/test";
+import { expectAccessible, expectNoFaults } from "./assertions.mjs";
+import { closeWithEscape } from "./browser.mjs";
+import { test as base } from "./fixtures.mjs";
 
-let server, browser, anna, ben;
-before(async () => {
-  [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  [anna, ben] = [await server.addUser("anna"), await server.addUser("ben", "owner")];
+const test = base.extend({
+  openDeleted: ({ openAs }, use) =>
+    use(async (user, options) => {
+      const page = await openAs(user, "/deleted", options);
+      await expect(page.getByRole("heading", { level: 1, name: "Deleted files" })).toBeVisible();
+      return page;
+    }),
+});
+
+test.use({ roles: { ben: "owner" } });
+
+test.beforeEach(async ({ server, ben }) => {
   await server.send("POST", "/api/projects", { by: ben, body: { name: "Rowing club" } });
 });
-afterEach(() => browser.closePages());
-after(() => Promise.all([server?.stop(), browser?.close()]));
 
 /** Adds files as admin, and deletes them all as `by`. */
-async function deleteAll(by, paths) {
+async function deleteAll(server, by, paths) {
   for (const path of paths) await server.put(path);
   const deltas = paths.map((path) => ({ op: "delete", path }));
   await server.send("POST", "/api/projects/home/changes", { by, body: { deltas } });
 }
 
-async function openDeleted(user, options) {
-  const page = await browser.open(`${server.url}/deleted`, options);
-  await logIn(page, user);
-  await page.getByRole("heading", { level: 1, name: "Deleted files" }).waitFor();
-  return page;
-}
-
-test("one click restores everything a person deleted, and one more undoes that", async () => {
+test("one click restores everything a person deleted, and one more undoes that", async ({
+  server,
+  anna,
+  ben,
+  openDeleted,
+}) => {
   await server.send("MKCOL", "/dav/home/Photos");
   const photos = Array.from({ length: 214 }, (_, at) => `Photos/${1000 + at}.jpg`);
-  await deleteAll(anna, photos);
+  await deleteAll(server, anna, photos);
   await server.send("PUT", "/dav/Rowing%20club/Members.txt", { by: ben, body: "x" });
   await server.send("DELETE", "/dav/Rowing%20club/Members.txt", { by: ben });
   const page = await openDeleted(ben);
   const group = page.getByRole("region", { name: "214 files deleted by anna" });
-  await group.getByText("211 more").waitFor();
-  await page.getByRole("region", { name: "1 file deleted by you" }).getByText("from Rowing club").waitFor();
-  await assertAccessible(page);
+  await expect(group.getByText("211 more")).toBeVisible();
+  await expect(
+    page.getByRole("region", { name: "1 file deleted by you" }).getByText("from Rowing club"),
+  ).toBeVisible();
+  await expectAccessible(page);
 
   await group.getByRole("button", { name: "Undo this" }).click();
-  await page.getByText("Restored 214 items").waitFor();
-  await group.waitFor({ state: "detached" });
-  const present = await server.send("GET", "/api/projects/home/entries?path=Photos");
-  assert.equal((await present.json()).total, 214);
+  await expect(page.getByText("Restored 214 items")).toBeVisible();
+  await expect(group).toHaveCount(0);
+  await expect
+    .poll(async () => (await server.json("/api/projects/home/entries?path=Photos")).total)
+    .toBe(214);
   await page.getByRole("button", { name: "Undo", exact: true }).click();
-  await page.getByText("215 files deleted by you").waitFor();
-  assertNoFaults(page);
+  await expect(page.getByText("215 files deleted by you")).toBeVisible();
+  expectNoFaults(page);
 });
 
-test("a single file can be restored, and an owner can delete another permanently", async () => {
-  await deleteAll(anna, ["Wanted.txt", "Secret.txt"]);
+test("a single file can be restored, and an owner can delete another permanently @gate", async ({
+  server,
+  anna,
+  ben,
+  openDeleted,
+}) => {
+  await deleteAll(server, anna, ["Wanted.txt", "Secret.txt"]);
   const page = await openDeleted(ben, { size: "phone" });
-  await assertAccessible(page);
+  await expectAccessible(page);
   await page.setViewportSize({ width: 1280, height: 800 });
   await page.getByRole("button", { name: "Restore Wanted.txt" }).click();
-  await page.getByText("Restored “Wanted.txt”").waitFor();
+  await expect(page.getByText("Restored “Wanted.txt”")).toBeVisible();
   await page.getByRole("button", { name: "Delete Secret.txt forever" }).click();
   await page.getByRole("dialog").getByRole("button", { name: "Delete forever" }).click();
-  await page.getByText("Permanently deleted “Secret.txt”").waitFor();
-  await page.getByRole("region", { name: /by anna/ }).waitFor({ state: "detached" });
-  assertNoFaults(page);
+  await expect(page.getByText("Permanently deleted “Secret.txt”")).toBeVisible();
+  await expect(page.getByRole("region", { name: /by anna/ })).toHaveCount(0);
+  expectNoFaults(page);
 });
 
-test("only owners can delete permanently, and viewers cannot restore", async () => {
-  await deleteAll(server.admin, ["Old.txt"]);
+test("only owners can delete permanently, and viewers cannot restore", async ({
+  server,
+  anna,
+  openDeleted,
+}) => {
+  await deleteAll(server, server.admin, ["Old.txt"]);
   const viewer = await server.addUser("eva", "viewer");
   for (const [user, buttons] of [
     [anna, ["Undo this", "Restore Old.txt"]],
@@ -73,25 +89,32 @@ test("only owners can delete permanently, and viewers cannot restore", async () 
   ]) {
     const page = await openDeleted(user);
     const group = page.getByRole("region", { name: "1 file deleted by admin" });
-    await group.waitFor();
-    const names = await group
-      .getByRole("button")
-      .evaluateAll((all) => all.map((button) => button.ariaLabel ?? button.innerText.trim()));
-    assert.deepEqual(names, buttons);
+    await expect(group).toBeVisible();
+    await expect(group.getByRole("button")).toHaveCount(buttons.length);
+    for (const [at, name] of buttons.entries())
+      await expect(group.getByRole("button").nth(at)).toHaveAccessibleName(name);
   }
 });
 
-test("deleted files show icons for their types, and the page states the retention period", async () => {
-  await deleteAll(await server.addUser("finn"), ["Plan.PDF", "Costs.xlsx"]);
+test("deleted files show icons for their types, and the page states the retention period", async ({
+  server,
+  anna,
+  openDeleted,
+}) => {
+  await deleteAll(server, await server.addUser("finn"), ["Plan.PDF", "Costs.xlsx"]);
   const page = await openDeleted(anna);
   const group = page.getByRole("region", { name: "2 files deleted by finn" });
-  await group.locator("li", { hasText: "Plan.PDF" }).locator(".kind-pdf").waitFor();
-  await group.locator("li", { hasText: "Costs.xlsx" }).locator(".kind-sheet").waitFor();
-  await page.getByText(/^Kept .*30 days, then permanently deleted$/).waitFor();
-  assertNoFaults(page);
+  await expect(group.locator("li", { hasText: "Plan.PDF" }).locator(".kind-pdf")).toBeVisible();
+  await expect(group.locator("li", { hasText: "Costs.xlsx" }).locator(".kind-sheet")).toBeVisible();
+  await expect(page.getByText(/^Kept .*30 days, then permanently deleted$/)).toBeVisible();
+  expectNoFaults(page);
 });
 
-test("the changes of one device can be previewed and undone by keyboard, and the undo taken back", async () => {
+test("the changes of one device can be previewed and undone by keyboard, and the undo taken back @gate", async ({
+  server,
+  anna,
+  openDeleted,
+}) => {
   const gus = await server.addUser("gus");
   const made = await server.send("POST", "/api/tokens", {
     by: gus,
@@ -99,7 +122,6 @@ test("the changes of one device can be previewed and undone by keyboard, and the
   });
   const laptop = { user: "gus", password: (await made.json()).token };
   const put = (path, body, by) => server.send("PUT", `/dav/home/${path}`, { body, by });
-  const read = async (path) => (await server.send("GET", `/dav/home/${path}`)).text();
   for (const path of ["beach.jpg", "list.txt"]) await put(path, "good", gus);
   for (const path of ["beach.jpg", "list.txt", "ransom.txt"]) await put(path, "encrypted", laptop);
   await server.change([{ op: "rename", path: "beach.jpg", to: "beach.jpg.locked" }], laptop);
@@ -111,27 +133,31 @@ test("the changes of one device can be previewed and undone by keyboard, and the
   await page.getByLabel("Person").selectOption("gus");
   await page.getByLabel("Device").selectOption("laptop");
   await button("Preview").press("Enter");
-  await page.getByText("This undoes 2 changes (1 overwritten, 1 new)").waitFor();
-  await page.getByText("beach.jpg.locked → beach.jpg").waitFor();
-  await assertAccessible(page);
-  assert.equal(await read("ransom.txt"), "encrypted");
+  await expect(page.getByText("This undoes 2 changes (1 overwritten, 1 new)")).toBeVisible();
+  await expect(page.getByText("beach.jpg.locked → beach.jpg")).toBeVisible();
+  await expectAccessible(page);
+  await expect.poll(() => server.text("ransom.txt")).toBe("encrypted");
 
   await button("Undo 2 changes").press("Enter");
-  await page.locator(":focus", { hasText: "Undid 2 changes" }).waitFor();
-  const skipped = await page.getByRole("list", { name: "1 item skipped" }).innerText();
-  assert.match(skipped, /^list\.txt\s+It has newer changes/);
-  assert.deepEqual([await read("beach.jpg"), await read("list.txt")], ["good", "rewritten"]);
-  await assert.rejects(read("ransom.txt"), /: 404 /);
+  await expect(page.locator(":focus", { hasText: "Undid 2 changes" })).toBeVisible();
+  const skipped = page.getByRole("list", { name: "1 item skipped" });
+  await expect(skipped).toHaveText(/^list\.txt\s+It has newer changes/, { useInnerText: true });
+  await expect.poll(() => server.text("beach.jpg")).toBe("good");
+  await expect.poll(() => server.text("list.txt")).toBe("rewritten");
+  await expect.poll(() => server.text("ransom.txt")).toBeUndefined();
 
   await button("Take this back").press("Enter");
-  await page.getByText("Took back 2 changes").waitFor();
-  assert.equal(await read("beach.jpg.locked"), "encrypted");
+  await expect(page.getByText("Took back 2 changes")).toBeVisible();
+  await expect.poll(() => server.text("beach.jpg.locked")).toBe("encrypted");
   await closeWithEscape(page);
-  await page.locator(":focus", { hasText: "Undo changes" }).waitFor();
-  assertNoFaults(page);
+  await expect(page.locator(":focus", { hasText: "Undo changes" })).toBeVisible();
+  expectNoFaults(page);
 });
 
-test("a group lists the newest file first and temporary files last, and restores the newest", async () => {
+test("a group lists the newest file first and temporary files last, and restores the newest", async ({
+  server,
+  openDeleted,
+}) => {
   const by = await server.addUser("ida");
   const files = [
     ["notes.txt", "old and long"],
@@ -146,8 +172,12 @@ test("a group lists the newest file first and temporary files last, and restores
   const page = await openDeleted(by);
   const group = page.getByRole("region", { name: "4 files deleted by you" });
   await group.getByText("1 more").click();
-  assert.match(await group.getByRole("list").innerText(), /^notes\.txt.*3 B.*12 B.*\.swp.*4913/s);
+  await expect(group.getByRole("list")).toHaveText(/^notes\.txt.*3 B.*12 B.*\.swp.*4913/s, {
+    useInnerText: true,
+  });
   await group.getByRole("button", { name: "Undo this" }).click();
-  await page.getByText("Restored 3 items").waitFor();
-  assert.equal(await (await server.send("GET", "/dav/private/notes.txt", { by })).text(), "new");
+  await expect(page.getByText("Restored 3 items")).toBeVisible();
+  await expect
+    .poll(async () => (await server.send("GET", "/dav/private/notes.txt", { by })).text())
+    .toBe("new");
 });

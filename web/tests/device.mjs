@@ -1,17 +1,12 @@
-// Runs real devices for a test file. Each logs in with its own home directory.
+// Runs real devices. Each logs in with its own home directory.
 
-import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdir, mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 import { firstLines, binary } from "./server.mjs";
-
-/** How long to wait for an expected state. */
-const TIMEOUT_MS = 60_000;
 
 /** Logs in a device called `name` as `{ user, password }`. */
 export async function startDevice(server, { user, password }, name) {
@@ -31,14 +26,16 @@ export async function startDevice(server, { user, password }, name) {
     path: (...names) => join(folder, ...names),
     /** Runs a command and returns its output. */
     ask: async (...words) => JSON.parse((await start("--json", ...words)).stdout),
-    /** Starts a long-running command, and waits until it is ready. */
-    async begin(...words) {
+    /** Starts a long-running command, and returns its process. */
+    spawn(...words) {
       running = spawn(binary, words, { env });
-      await firstLines(running, /\n/);
+      return running;
     },
+    /** Starts a long-running command, and waits until it is ready. */
+    begin: (...words) => firstLines(device.spawn(...words), /\n/),
     /** Stops the long-running command. */
     async end() {
-      if (running?.exitCode !== null) return;
+      if (running?.exitCode !== null || running.signalCode) return;
       running.kill();
       await once(running, "exit");
     },
@@ -48,15 +45,4 @@ export async function startDevice(server, { user, password }, name) {
     },
   };
   return device;
-}
-
-/** Polls until `read` returns `expected`. */
-export async function until(read, expected) {
-  for (const end = Date.now() + TIMEOUT_MS; ; await setTimeout(100)) {
-    try {
-      return assert.deepEqual(await read(), expected);
-    } catch (error) {
-      if (Date.now() > end) throw error;
-    }
-  }
 }

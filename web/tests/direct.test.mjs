@@ -1,77 +1,87 @@
 // Two browsers on one home network transfer files over a data channel, while the server is remote. The byte
 // counters of the link to the server show which path the data takes.
 
-import assert from "node:assert/strict";
-import { mkdtemp, rm } from "node:fs/promises";
-import { tmpdir } from "node:os";
-import { join } from "node:path";
-import { after, afterEach, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn, routeFirst } from "./browser.mjs";
-import { until } from "./device.mjs";
+import { spawnSync } from "node:child_process";
+import { basename, join } from "node:path";
+import { expect } from "@playwright/test";
+import { expectAccessible, expectNoFaults, expectText } from "./assertions.mjs";
+import { logIn, routeFirst } from "./browser.mjs";
+import { test as base } from "./fixtures.mjs";
+import { button } from "./locators.mjs";
 import { addAnna, startBrowserAt, startNetwork } from "./network.mjs";
+import { requirePrograms, requireThat } from "./prerequisites.mjs";
 import { writeRandom } from "./random.mjs";
-import { button, hashOf, offer } from "./rooms.mjs";
+import { hashOf, offer } from "./rooms.mjs";
 import { isScaledUp, startServerAt } from "./server.mjs";
 
 const MIB = 1 << 20;
 const direct = "It does not go through the server";
 const relayed = "The server’s operator could read it";
 
-let network, server, annas, bens, folder, film, clip, note;
-let opened = [];
+const test = base.extend({
+  network: async ({}, use) => {
+    const network = await startNetwork();
+    await use(network);
+    network.stop();
+  },
 
-before(async () => {
-  network = await startNetwork();
-  [server, annas, bens] = await Promise.all([
-    startServerAt(network.far),
-    startBrowserAt(network.anna),
-    startBrowserAt(network.ben),
-  ]);
-  folder = await mkdtemp(join(tmpdir(), "larder-direct-"));
-  const make = async (name, size) => ({ path: await writeRandom(join(folder, name), size), size });
-  film = await make("Film.bin", (isScaledUp ? 300 : 64) * MIB);
-  clip = await make("Clip.bin", 20 * MIB + 1);
-  note = await make("Note.bin", 2 * MIB - 1);
-  await logIn(await open(annas, server.url), addAnna(network.far, server));
+  server: async ({ network }, use) => {
+    const server = await startServerAt(network.far);
+    await use(server);
+    await server.stop();
+  },
+
+  browsers: async ({ network }, use) => {
+    const [anna, ben] = await Promise.all([network.anna, network.ben].map(startBrowserAt));
+    await use({ anna, ben });
+    await Promise.all([anna.close(), ben.close()]);
+  },
+
+  film: randomFile("Film.bin", (isScaledUp ? 300 : 64) * MIB),
+  clip: randomFile("Clip.bin", 20 * MIB + 1),
+  note: randomFile("Note.bin", 2 * MIB - 1),
+
+  /**
+   * Anna offers a file, and Ben sees it. `moved` returns the traffic since then, in multiples of the file size.
+   */
+  setUpOffer: ({ server, network, browsers }, use) =>
+    use(async (file) => {
+      const anna = await browsers.anna.open(server.url);
+      await logIn(anna, addAnna(network.far, server));
+      await anna.getByRole("link", { name: "Rooms" }).click();
+      const ben = await browsers.ben.open(await offer(anna, file.path));
+      await expect(button(ben, "Download")).toBeVisible();
+      // The service worker fetches the app over the same link.
+      for (const page of [anna, ben]) await page.evaluate(() => navigator.serviceWorker.ready.then(() => {}));
+
+      const start = network.counters();
+      const moved = (counter) => (network.counters()[counter] - start[counter]) / file.size;
+      return { anna, ben, moved };
+    }),
 });
-afterEach(() => Promise.all(opened.splice(0).map((page) => page.close())));
-after(async () => {
-  await Promise.all([annas?.close(), bens?.close(), server?.stop(), rm(folder, { recursive: true })]);
-  network.stop();
+
+test.beforeAll(() => {
+  requirePrograms("ip", "nft", "curl");
+  requireThat(
+    spawnSync("unshare", ["--net", "true"]).status === 0,
+    "this user cannot create network namespaces",
+  );
 });
 
-async function open(browser, url) {
-  const page = await browser.open(url);
-  page.setDefaultTimeout(150_000);
-  opened.push(page);
-  return page;
-}
-
-const shows = (page, text) => page.getByText(text).first().waitFor();
-
-/**
- * Anna offers a file, and Ben sees it. `moved` returns the traffic since then, in multiples of the file size.
- */
-async function setUpOffer(file) {
-  const anna = await open(annas, `${server.url}/rooms`);
-  const ben = await open(bens, await offer(anna, file.path));
-  await button(ben, "Download").waitFor();
-  // The service worker fetches the app over the same link.
-  await ben.evaluate(() => navigator.serviceWorker.ready.then(() => {}));
-  const start = network.counters();
-  const moved = (counter) => (network.counters()[counter] - start[counter]) / file.size;
-  return { anna, ben, moved };
+/** Returns a fixture that provides the path and size of a local file. */
+function randomFile(name, size) {
+  return async ({ folder }, use) => use({ path: await writeRandom(join(folder, name), size), size });
 }
 
 /** Clicks a button and verifies the resulting download. Returns its URL. */
-async function assertArrives(page, name, file) {
+async function expectArrives(page, name, file) {
   const [download] = await Promise.all([page.waitForEvent("download"), button(page, name).first().click()]);
-  return assertSameFile(download, file);
+  return expectSameFile(download, file);
 }
 
-async function assertSameFile(download, { path }) {
-  assert.equal(join(folder, download.suggestedFilename()), path);
-  assert.equal(await hashOf(await download.path()), await hashOf(path));
+async function expectSameFile(download, { path }) {
+  expect(download.suggestedFilename()).toBe(basename(path));
+  expect(await hashOf(await download.path())).toBe(await hashOf(path));
   await download.delete();
   return download.url();
 }
@@ -113,79 +123,93 @@ function parts(page) {
   });
 }
 
-const waitForPartialFiles = (page, isRight) => until(async () => isRight(await parts(page)), true);
-
-async function pauseReloadResume({ anna, ben, moved }) {
-  await receivePartially(ben, film, { pauses: true });
-  await shows(anna, "Paused");
-  await ben.reload();
-  await shows(ben, "Paused");
-  await shows(ben, "Keep this page open");
-  await assertAccessible(ben);
-  assert.ok((await parts(ben)).some((size) => size >= 0.4 * film.size && size < 0.5 * film.size));
-  assert.match(await assertArrives(ben, "Resume", film), /^blob:/);
-  await Promise.all([shows(anna, "Delivered"), shows(ben, "In your downloads")]);
-  // Restarting from the beginning would give 1.4. The margin allows for packet headers.
-  assert.ok(moved("ben") < 1.15 + (12 * MIB) / film.size, `Ben got ${moved("ben")}`);
-  // This is the server's response to the parts that were in flight at the pause.
-  anna.faults = anna.faults.filter((fault) => !fault.includes("409"));
-  [anna, ben].forEach(assertNoFaults);
+async function expectParts(page, isRight) {
+  await expect(async () => {
+    const sizes = await parts(page);
+    expect(isRight(sizes), `the partial files have these sizes: ${sizes}`).toBe(true);
+  }).toPass();
 }
 
-test("a file transfers over a data channel, with a pause and a reload at 40%", async () => {
+async function pauseReloadResume({ anna, ben, moved }, film) {
+  await receivePartially(ben, film, { pauses: true });
+  await expectText(anna, "Paused");
+  await ben.reload();
+  await expectText(ben, "Paused");
+  await expectText(ben, "Keep this page open");
+  await expectAccessible(ben);
+  await expectParts(ben, (sizes) => sizes.some((size) => size >= 0.4 * film.size && size < 0.5 * film.size));
+  expect(await expectArrives(ben, "Resume", film)).toMatch(/^blob:/);
+  await Promise.all([expectText(anna, "Delivered"), expectText(ben, "In your downloads")]);
+  // Restarting from the beginning would give 1.4. The margin allows for packet headers.
+  expect(moved("ben")).toBeLessThan(1.15 + (12 * MIB) / film.size);
+  // This is the server's response to the parts that were in flight at the pause.
+  expectNoFaults(anna, { except: /409/ });
+  expectNoFaults(ben);
+}
+
+test("a file transfers over a data channel, with a pause and a reload at 40%", async ({
+  film,
+  setUpOffer,
+}) => {
   const room = await setUpOffer(film);
-  await pauseReloadResume(room);
-  assert.ok(room.moved("line") < 0.05, `the line had ${room.moved("line")}`);
-  for (const page of [room.anna, room.ben]) await shows(page, direct);
+  await pauseReloadResume(room, film);
+  expect(room.moved("line")).toBeLessThan(0.05);
+  for (const page of [room.anna, room.ben]) await expectText(page, direct);
 });
 
-test("a file falls back to the relay if the network isolates its hosts", async (t) => {
-  t.after(network.separate());
+test("a file falls back to the relay if the network isolates its hosts", async ({
+  network,
+  film,
+  setUpOffer,
+}) => {
+  network.separate();
   const room = await setUpOffer(film);
-  await pauseReloadResume(room);
-  assert.ok(room.moved("line") > 1);
-  for (const page of [room.anna, room.ben]) await shows(page, relayed);
+  await pauseReloadResume(room, film);
+  expect(room.moved("line")).toBeGreaterThan(1);
+  for (const page of [room.anna, room.ben]) await expectText(page, relayed);
 });
 
-test("the relay resumes where a broken channel stopped", async (t) => {
+test("the relay resumes where a broken channel stopped", async ({ network, clip, setUpOffer }) => {
   const { anna, ben, moved } = await setUpOffer(clip);
   await receivePartially(ben, clip);
-  t.after(network.separate());
+  network.separate();
   const [download] = await Promise.all([ben.waitForEvent("download"), ben.evaluate("goOn()")]);
-  await assertSameFile(download, clip);
-  assert.ok(moved("line") > 0.3 && moved("line") < 0.8, `the line had ${moved("line")}`);
-  for (const page of [anna, ben]) await shows(page, relayed);
-  [anna, ben].forEach(assertNoFaults);
+  await expectSameFile(download, clip);
+  expect(moved("line")).toBeGreaterThan(0.3);
+  expect(moved("line")).toBeLessThan(0.8);
+  for (const page of [anna, ben]) await expectText(page, relayed);
+  expectNoFaults(anna);
+  expectNoFaults(ben);
 });
 
-test("a partial file survives a relay rejection and a lost receipt", async () => {
+test("a partial file survives a relay rejection and a lost receipt", async ({ clip, note, setUpOffer }) => {
   const { anna, ben } = await setUpOffer(note);
   const refuse = (route) => route.fulfill({ status: 429, json: {} });
   // Without a channel, each round takes a second.
   await ben.evaluate(() => (RTCPeerConnection.prototype.setLocalDescription = () => Promise.reject(0)));
   await routeFirst(ben, "**/content", refuse, 7);
-  await assertArrives(ben, "Download", note);
+  await expectArrives(ben, "Download", note);
   await ben.reload();
   await offer(anna, clip.path);
   await routeFirst(ben, "**/progress", refuse);
-  await assertArrives(ben, "Download", clip);
-  await anna.getByText("Delivered").nth(1).waitFor();
+  await expectArrives(ben, "Download", clip);
+  await expect(anna.getByText("Delivered").nth(1)).toBeVisible();
 });
 
-if (isScaledUp)
-  test("a paused transfer survives a sender that is offline for minutes", async () => {
-    const { anna, ben, moved } = await setUpOffer(clip);
-    await receivePartially(ben, clip, { pauses: true });
-    await ben.evaluate("goOn()");
-    await anna.route("**/join", (route) => route.abort());
-    await anna.evaluate(() => dispatchEvent(new Event("offline")));
-    await shows(ben, "the sender has left");
-    await shows(ben, "Waiting for anna");
-    const [download] = await Promise.all([ben.waitForEvent("download"), anna.unroute("**/join")]);
-    await assertSameFile(download, clip);
-    await shows(anna, "Delivered");
-    assert.ok(moved("ben") < 1.4, `Ben got ${moved("ben")}`);
-  });
+test("a paused transfer survives a sender that is offline for minutes", async ({ clip, setUpOffer }) => {
+  test.skip(!isScaledUp, "only the soak tier waits for the server's timeout");
+  const { anna, ben, moved } = await setUpOffer(clip);
+  await receivePartially(ben, clip, { pauses: true });
+  await ben.evaluate("goOn()");
+  await anna.route("**/join", (route) => route.abort());
+  await anna.evaluate(() => dispatchEvent(new Event("offline")));
+  await expectText(ben, "the sender has left");
+  await expectText(ben, "Waiting for anna");
+  const [download] = await Promise.all([ben.waitForEvent("download"), anna.unroute("**/join")]);
+  await expectSameFile(download, clip);
+  await expectText(anna, "Delivered");
+  expect(moved("ben")).toBeLessThan(1.4);
+});
 
 /**
  * Runs in the browser. Tampers as a malicious server could, except with the transfer `spared`. The browser
@@ -204,7 +228,10 @@ function changeDescriptions(spared) {
   });
 }
 
-test("no channel opens if the server tampers with either session description", async () => {
+test("no channel opens if the server tampers with either session description", async ({
+  note,
+  setUpOffer,
+}) => {
   const { anna, ben, moved } = await setUpOffer(note);
   await offer(anna, note.path);
   const downloads = [];
@@ -215,9 +242,9 @@ test("no channel opens if the server tampers with either session description", a
   ]);
   await Promise.all([anna.evaluate(changeDescriptions, first), button(ben, "Download").click()]);
   await both;
-  for (const download of downloads) await assertSameFile(download, note);
-  assert.ok(moved("line") > 2, `the line had ${moved("line")}`);
-  for (const page of [anna, ben]) assert.equal(await page.getByText(relayed).count(), 2);
+  for (const download of downloads) await expectSameFile(download, note);
+  expect(moved("line")).toBeGreaterThan(2);
+  for (const page of [anna, ben]) await expect(page.getByText(relayed)).toHaveCount(2);
 });
 
 /** Runs in the sender's page. Flips one bit in each of the next channels. */
@@ -230,36 +257,40 @@ function damage(channels) {
   };
 }
 
-test("a file with a flipped bit is sent again, and never saved", async () => {
+test("a file with a flipped bit is sent again, and never saved", async ({ note, setUpOffer }) => {
   const { anna, ben, moved } = await setUpOffer(note);
   await anna.evaluate(damage, 1);
-  await assertArrives(ben, "Download", note);
-  assert.ok(moved("ben") > 2);
+  await expectArrives(ben, "Download", note);
+  expect(moved("ben")).toBeGreaterThan(2);
   const kept = await parts(ben);
   await anna.evaluate(damage, 2);
   await offer(anna, note.path);
   ben.on("download", () => ben.faults.push("it was saved"));
   await button(ben, "Download").click();
-  for (const page of [anna, ben]) await shows(page, "differs from what was sent");
-  assert.ok((await parts(ben)).length <= kept.length);
-  assertNoFaults(ben);
+  for (const page of [anna, ben]) await expectText(page, "differs from what was sent");
+  await expect.poll(async () => (await parts(ben)).length).toBeLessThanOrEqual(kept.length);
+  expectNoFaults(ben);
 });
 
-test("a file whose sender left without sending a hash is saved and marked as unchecked", async (t) => {
-  t.after(network.separate());
+test("a file whose sender left without sending a hash is saved and marked as unchecked", async ({
+  network,
+  note,
+  setUpOffer,
+}) => {
+  network.separate();
   const { anna, ben } = await setUpOffer(note);
   await anna.route("**/offer", (route) => route.abort());
   const receipts = [];
   ben.on("request", (one) => one.url().endsWith("/progress") && receipts.push(one.postData()));
   await button(ben, "Download").click();
-  await shows(ben, "Checking …");
+  await expectText(ben, "Checking …");
   const [download] = await Promise.all([ben.waitForEvent("download"), anna.close()]);
-  await assertSameFile(download, note);
-  await shows(ben, "was saved but not verified");
-  assert.deepEqual(receipts, []);
+  await expectSameFile(download, note);
+  await expectText(ben, "was saved but not verified");
+  expect(receipts).toEqual([]);
 });
 
-test("a sender closes a channel that sends invalid or oversized requests", async () => {
+test("a sender closes a channel that sends invalid or oversized requests", async ({ note, setUpOffer }) => {
   const { anna, ben } = await setUpOffer(note);
   const wrong = [
     ["{"],
@@ -282,49 +313,59 @@ test("a sender closes a channel that sends invalid or oversized requests", async
       };
       window.refused = false;
     }, requests);
-    await assertArrives(ben, "Download", note);
-    assert.ok(await ben.evaluate("refused"), requests[0]);
+    await expectArrives(ben, "Download", note);
+    await expect.poll(() => ben.evaluate("refused"), requests[0]).toBe(true);
   }
-  assertNoFaults(anna);
+  expectNoFaults(anna);
 });
 
-test("a browser without enough storage falls back to an ordinary download", async (t) => {
+test("a browser without enough storage falls back to an ordinary download", async ({
+  server,
+  browsers,
+  clip,
+  note,
+  setUpOffer,
+}) => {
   const { anna, ben } = await setUpOffer(clip);
-  const cdp = await bens.context.newCDPSession(bens.context.pages()[0]);
+  const { context } = browsers.ben;
+  const cdp = await context.newCDPSession(context.pages()[0]);
   const setQuota = (quotaSize) =>
     cdp.send("Storage.overrideQuotaForOrigin", { origin: server.url, quotaSize });
-  t.after(() => setQuota());
   await receivePartially(ben, clip);
   await setQuota(1);
   const [download] = await Promise.all([ben.waitForEvent("download"), ben.evaluate("goOn()")]);
-  await shows(ben, "Browser storage is full");
-  assert.match(await assertSameFile(download, clip), /\/content$/);
-  assert.ok((await parts(ben)).every((size) => size < 0.3 * clip.size || size >= clip.size));
+  await expectText(ben, "Browser storage is full");
+  expect(await expectSameFile(download, clip)).toMatch(/\/content$/);
+  await expectParts(ben, (sizes) => sizes.every((size) => size < 0.3 * clip.size || size >= clip.size));
 
   await ben.evaluate(
     () => (navigator.storage.estimate = async () => ({ quota: 3_000_000, usage: 1_000_000 })),
   );
   await setQuota();
   await offer(anna, note.path);
-  assert.match(await assertArrives(ben, "Download", note), /\/content$/);
+  expect(await expectArrives(ben, "Download", note)).toMatch(/\/content$/);
 });
 
-// This test must be last, because the clock stays changed.
-test("a partial file is removed when it is canceled, saved or stale", async () => {
+test("a partial file is removed when it is canceled, saved or stale", async ({
+  server,
+  clip,
+  note,
+  setUpOffer,
+}) => {
   const isUnfinished = (size) => size > 0.3 * clip.size && size < clip.size;
   const { anna, ben } = await setUpOffer(clip);
   await receivePartially(ben, clip);
-  assert.ok((await parts(ben)).some(isUnfinished));
+  await expectParts(ben, (sizes) => sizes.some(isUnfinished));
   await button(anna, "Cancel").click();
   await ben.evaluate("goOn()");
-  await waitForPartialFiles(ben, (sizes) => !sizes.some(isUnfinished));
+  await expectParts(ben, (sizes) => !sizes.some(isUnfinished));
 
   await offer(anna, note.path);
-  await shows(ben, "Note.bin");
-  await assertArrives(ben, "Download", note);
+  await expectText(ben, "Note.bin");
+  await expectArrives(ben, "Download", note);
   // A canceled offer can be accepted again.
   await receivePartially(ben, clip, { pauses: true });
-  assert.ok((await parts(ben)).includes(note.size));
+  await expect.poll(() => parts(ben)).toContain(note.size);
   // Any page of the app triggers the cleanup.
   for (const [minutes, left] of [
     [5, 1],
@@ -332,6 +373,6 @@ test("a partial file is removed when it is canceled, saved or stale", async () =
   ]) {
     await ben.clock.setSystemTime(Date.now() + minutes * 60_000);
     await ben.goto(server.url);
-    await waitForPartialFiles(ben, (sizes) => sizes.length === left && sizes.every(isUnfinished));
+    await expectParts(ben, (sizes) => sizes.length === left && sizes.every(isUnfinished));
   }
 });

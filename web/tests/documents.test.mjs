@@ -1,13 +1,11 @@
 // Markdown, code, PDF and office files in the viewer.
 
-import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
-import { after, afterEach, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn, routeFirst, startBrowser } from "./browser.mjs";
+import { expect } from "@playwright/test";
+import { expectAccessible, expectNoFaults } from "./assertions.mjs";
+import { holdRequests } from "./browser.mjs";
+import { test } from "./fixtures.mjs";
 import { pdf } from "./pdf.mjs";
-import { startServer } from "./server.mjs";
-
-let server, browser, anna;
 
 const guide = `# Rowing & you
 
@@ -30,9 +28,7 @@ fn main() { println!("<b>"); }
 ## The end
 `;
 
-before(async () => {
-  [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  anna = await server.addUser("anna");
+test.beforeEach(async ({ server }) => {
   for (const folder of ["Club", "Club/pictures"]) await server.send("MKCOL", `/dav/home/${folder}`);
   await server.put("Club/guide.md", guide);
   const boat = `<svg xmlns="http://www.w3.org/2000/svg" width="120" height="40">
@@ -42,107 +38,119 @@ before(async () => {
   await server.put("book.pdf", pdf(Array.from({ length: 30 }, (_, at) => `Chapter ${at + 1}.`)));
   await server.put("damaged.pdf", "not a document");
 });
-afterEach(() => browser.closePages());
-after(() => Promise.all([browser?.close(), server?.stop()]));
 
-async function open(address, options) {
-  const page = await browser.open(`${server.url}/p/home${address}`, options);
-  await logIn(page, anna);
-  return page;
-}
-
-test("Markdown shows only images from the drive, and links to its files", async () => {
-  const page = await open("/Club?open=guide.md");
+test("Markdown shows only images from the drive, and links to its files", async ({ anna, openAs }) => {
+  const page = await openAs(anna, "/p/home/Club?open=guide.md");
   const text = page.getByRole("article");
-  await text.getByRole("heading", { name: "Rowing & you" }).waitFor();
-  await text.getByText("a < b & more. <kbd>Tags</kbd> stay text.").waitFor();
-  await text.getByRole("cell", { name: "Monday" }).waitFor();
-  await text.getByText("☑ Oars").waitFor();
+  await expect(text.getByRole("heading", { name: "Rowing & you" })).toBeVisible();
+  await expect(text.getByText("a < b & more. <kbd>Tags</kbd> stay text.")).toBeVisible();
+  await expect(text.getByRole("cell", { name: "Monday" })).toBeVisible();
+  await expect(text.getByText("☑ Oars")).toBeVisible();
   const boat = text.getByRole("img");
-  assert.equal(await boat.evaluate((shown) => shown.decode().then(() => shown.naturalWidth)), 120);
+  await expect(boat).toHaveJSProperty("naturalWidth", 120);
   const elsewhere = text.getByRole("link", { name: "From elsewhere" });
-  assert.equal(await elsewhere.getAttribute("href"), "https://example.org/track.png");
-  assert.equal(await text.locator(".hljs-string").textContent(), '"<b>"');
-  await assertAccessible(page);
+  await expect(elsewhere).toHaveAttribute("href", "https://example.org/track.png");
+  await expect(text.locator(".hljs-string")).toHaveText('"<b>"');
+  await expectAccessible(page);
 
   await page.getByRole("button", { name: "Edit" }).click();
   await page.getByRole("textbox").press("Control+End");
   await page.keyboard.type("## Thanks");
   await page.getByRole("button", { name: "Edit" }).click();
-  await text.getByRole("heading", { name: "Thanks" }).waitFor();
+  await expect(text.getByRole("heading", { name: "Thanks" })).toBeVisible();
 
   await text.getByRole("link", { name: "the code" }).click();
-  await page.getByRole("dialog", { name: "main.rs" }).locator(".hljs-keyword", { hasText: "fn" }).waitFor();
-  await assertAccessible(page);
-  assertNoFaults(page);
+  await expect(
+    page.getByRole("dialog", { name: "main.rs" }).locator(".hljs-keyword", { hasText: "fn" }),
+  ).toBeVisible();
+  await expectAccessible(page);
+  expectNoFaults(page);
 });
 
 for (const size of ["desktop", "phone"]) {
-  test(`a PDF renders page by page on a ${size}`, async () => {
-    const page = await open("?open=book.pdf", { size });
+  test(`a PDF renders page by page on a ${size}`, async ({ anna, openAs }) => {
+    const page = await openAs(anna, "/p/home?open=book.pdf", { size });
     const [first, last] = [1, 30].map((at) => page.getByRole("group", { name: `Page ${at} of 30` }));
-    await first.getByText("Chapter 1.").waitFor();
+    await expect(first.getByText("Chapter 1.")).toBeVisible();
     const corner = (canvas) => [...canvas.getContext("2d").getImageData(9, canvas.height - 9, 1, 1).data];
-    const [red, , blue] = await first.locator("canvas").evaluate(corner);
-    assert.ok(red < 9 && blue > 246, "the scan is decoded");
-    await assertAccessible(page);
+    await expect(async () => {
+      const [red, , blue] = await first.locator("canvas").evaluate(corner);
+      expect(red).toBeLessThan(9);
+      expect(blue).toBeGreaterThan(246);
+    }, "the scan is decoded").toPass();
+    await expectAccessible(page);
     await last.scrollIntoViewIfNeeded();
-    await last.getByText("Chapter 30.").waitFor();
-    await first.locator("canvas").waitFor({ state: "detached" });
-    assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), page.viewportSize().width);
+    await expect(last.getByText("Chapter 30.")).toBeVisible();
+    await expect(first.locator("canvas")).toHaveCount(0);
+    await expect
+      .poll(() => page.evaluate(() => document.documentElement.scrollWidth))
+      .toBe(page.viewportSize().width);
 
     await page.keyboard.press("ArrowRight");
-    await page.getByRole("dialog", { name: "damaged.pdf" }).getByText("No preview available.").waitFor();
-    assertNoFaults(page);
+    await expect(
+      page.getByRole("dialog", { name: "damaged.pdf" }).getByText("No preview available."),
+    ).toBeVisible();
+    expectNoFaults(page);
   });
 
-  test(`a PDF has page numbers, zoom and search on a ${size}`, async () => {
-    const page = await open("?open=book.pdf", { size });
+  test(`a PDF has page numbers, zoom and search on a ${size}`, async ({ anna, openAs }) => {
+    const page = await openAs(anna, "/p/home?open=book.pdf", { size });
     const sheet = (at) => page.getByRole("group", { name: `Page ${at} of 30` });
     const number = page.getByRole("textbox", { name: "Page" });
     await number.fill("12");
     await number.press("Enter");
-    await sheet(12).getByText("Chapter 12.").waitFor();
+    await expect(sheet(12).getByText("Chapter 12.")).toBeVisible();
     const { width, y } = await sheet(12).boundingBox();
     await page.getByRole("button", { name: "Zoom in" }).click();
-    const zoomed = await sheet(12).boundingBox();
-    assert.ok(Math.abs(zoomed.width - 1.25 * width) < 1 && Math.abs(zoomed.y - y) < 2);
-    assert.equal(await number.inputValue(), "12");
+    await expect(async () => {
+      const zoomed = await sheet(12).boundingBox();
+      expect(Math.abs(zoomed.width - 1.25 * width)).toBeLessThan(1);
+      expect(Math.abs(zoomed.y - y)).toBeLessThan(2);
+    }).toPass();
+    await expect(number).toHaveValue("12");
 
     await page.keyboard.press("Control+f");
     await page.keyboard.type("chapter 3");
-    await page.getByText("1 / 2").waitFor();
-    await sheet(3).locator("mark.current").waitFor();
+    await expect(page.getByText("1 / 2")).toBeVisible();
+    await expect(sheet(3).locator("mark.current")).toBeVisible();
     await page.keyboard.press("Enter");
-    await sheet(30).locator("mark.current").waitFor();
-    await page.waitForFunction((field) => field.value === "30", await number.elementHandle());
-    await assertAccessible(page);
+    await expect(sheet(30).locator("mark.current")).toBeVisible();
+    await expect(number).toHaveValue("30");
+    await expectAccessible(page);
     await page.keyboard.type(" (");
-    await page.getByText("No matches").waitFor();
+    await expect(page.getByText("No matches")).toBeVisible();
     await page.keyboard.press("Escape");
-    await page.getByText("No matches").waitFor({ state: "detached" });
-    assert.match(page.url(), /open=book/);
-    assertNoFaults(page);
+    await expect(page.getByText("No matches")).toHaveCount(0);
+    await expect(page).toHaveURL(/open=book/);
+    expectNoFaults(page);
   });
 }
 
-test("a PDF shows a spinner while it loads, and prints one sheet per page", async () => {
+test("a PDF shows a spinner while it loads, and prints one sheet per page", async ({
+  server,
+  anna,
+  openAs,
+}) => {
   await server.put("Club/flyer.pdf", pdf(["One", "Two", "Three"]));
-  const page = await open("/Club", { hasWorker: false });
-  const spinner = page.getByRole("progressbar", { name: "Loading" });
-  await routeFirst(page, "**/files/Club/flyer.pdf", (route) =>
-    spinner.waitFor().then(() => route.continue()),
-  );
+  const page = await openAs(anna, "/p/home/Club", { hasWorker: false });
+  const release = await holdRequests(page, "**/files/Club/flyer.pdf");
   await page.getByRole("link", { name: "flyer.pdf" }).click();
+  await expect(page.getByRole("progressbar", { name: "Loading" })).toBeVisible();
+  release();
+
   await page.evaluate(() => void (window.print = () => (window.hasPrinted = true)));
   await page.getByRole("button", { name: "Print" }).click();
   await page.waitForFunction(() => window.hasPrinted);
   const printed = (await page.pdf()).toString("latin1");
-  assert.equal(printed.match(/\/Type \/Page\b/g).length, 3);
-  assertNoFaults(page);
+  expect(printed.match(/\/Type \/Page\b/g)).toHaveLength(3);
+  expectNoFaults(page);
 });
 
-test("office documents show their text and tables, unless they inflate beyond the limit", async () => {
+test("office documents show their text and tables, unless they inflate beyond the limit", async ({
+  server,
+  anna,
+  openAs,
+}) => {
   const rules = ["Club rules", "Grüße <b>to all", "Oars", "8"];
   const trips = ["trips", "Day", "Note", "Out", "Back", "2026-03-14", "", "12.5", "12.5"];
   // LibreOffice wrote these files.
@@ -157,17 +165,19 @@ test("office documents show their text and tables, unless they inflate beyond th
   await server.send("MKCOL", "/dav/home/Office");
   for (const name of ["bomb.odt", ...Object.keys(expected)])
     await server.put(`Office/${name}`, await readFile(new URL(`office/${name}`, import.meta.url)));
-  const page = await open("/Office?open=bomb.odt");
-  await page.getByText("No preview available.").waitFor();
+  const page = await openAs(anna, "/p/home/Office?open=bomb.odt");
+  await expect(page.getByText("No preview available.")).toBeVisible();
   for (const [name, texts] of Object.entries(expected)) {
     await page.keyboard.press("ArrowRight");
     const preview = page.getByRole("article", { name });
-    await preview.waitFor();
-    assert.deepEqual(await preview.locator("p, td").allTextContents(), texts, name);
+    await expect(preview).toBeVisible();
+    await expect(preview.locator("p, td"), name).toHaveText(texts);
   }
-  await page.getByText("This preview shows only the text").waitFor();
-  const paper = await page.getByRole("article").evaluate((shown) => getComputedStyle(shown).backgroundColor);
-  assert.equal(paper, "rgb(255, 255, 255)", "documents follow the light theme");
-  await assertAccessible(page);
-  assertNoFaults(page);
+  await expect(page.getByText("This preview shows only the text")).toBeVisible();
+  await expect(page.getByRole("article"), "documents follow the light theme").toHaveCSS(
+    "background-color",
+    "rgb(255, 255, 255)",
+  );
+  await expectAccessible(page);
+  expectNoFaults(page);
 });

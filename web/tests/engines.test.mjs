@@ -2,42 +2,61 @@
 
 import { execFileSync } from "node:child_process";
 import { randomBytes } from "node:crypto";
-import { mkdtemp, readFile, rm, writeFile } from "node:fs/promises";
-import { tmpdir } from "node:os";
+import { mkdtemp, readFile, writeFile } from "node:fs/promises";
 import { join } from "node:path";
-import { after, before, test } from "node:test";
+import { expect } from "@playwright/test";
+import { test as base } from "./fixtures.mjs";
 import { pdf } from "./pdf.mjs";
-import { startServer } from "./server.mjs";
-import { ENTER, engines, until, withBrowser } from "./webdriver.mjs";
+import { requirePrograms } from "./prerequisites.mjs";
+import { ENTER, engines, withBrowser } from "./webdriver.mjs";
 
 const FILES = ["a.jpg", "b.webm", "c.pdf"];
+const PROGRAMS = { Firefox: ["firefox-esr", "geckodriver"], WebKit: ["WebKitWebDriver", "xvfb-run"] };
 
-let server, anna, folder;
-const local = (name) => join(folder, name);
+const test = base.extend({
+  /** Uploads files with the picker, and waits until the server has them in the folder `target`. */
+  upload: ({ server, folder }, use) =>
+    use(async (browser, names, target) => {
+      await browser.click("Add files");
+      await browser.pick(names.map((name) => join(folder, name)));
+      for (const name of names) {
+        const content = await readFile(join(folder, name));
+        await expect
+          .poll(async () => (await server.bytes(`${target}/${name}`))?.equals(content), name)
+          .toBe(true);
+      }
+    }),
 
-before(async () => {
-  server = await startServer();
-  anna = await server.addUser("anna");
-  folder = await mkdtemp(join(tmpdir(), "larder-engines-"));
+  /** Fills a new folder as a member, and returns a link to it. */
+  shareFolder: ({ server, anna, upload }, use) =>
+    use(async (browser, name) => {
+      await browser.open(`${server.url}/p/home`);
+      await browser.type("input", anna.user);
+      await browser.type("input[type=password]", anna.password + ENTER);
+      await browser.click("Add");
+      await browser.click("New folder");
+      await browser.type("dialog[open] input", name + ENTER);
+      await browser.click(name);
+      await browser.waitFor((wanted) => document.querySelector("main h1").innerText.includes(wanted), name);
+      await upload(browser, FILES, name);
+      await browser.run(delayLinkList);
+      await browser.click("Share");
+      await browser.clickSelector("dialog[open] [role=switch]");
+      const path = await browser.waitFor(() => document.body.innerText.match(/\/s\/\S{43}/)[0]);
+      await browser.click("Close");
+      return server.url + path;
+    }),
+});
+
+test.beforeEach(async ({ folder }) => {
+  requirePrograms("ffmpeg");
+  const local = (name) => join(folder, name);
   const source = ["-v", "error", "-f", "lavfi", "-i", "testsrc=size=320x240:rate=5:duration=1"];
   execFileSync("ffmpeg", [...source, "-frames:v", "1", local("a.jpg"), "-c:v", "libvpx", local("b.webm")]);
   await writeFile(local("c.pdf"), pdf(["The tenant shall pay"]));
   // Large enough to be uploaded in several parts.
   await writeFile(local("large.bin"), randomBytes(12 << 20));
 });
-after(() => Promise.all([server?.stop(), rm(folder, { recursive: true, force: true, maxRetries: 10 })]));
-
-/** Uploads files with the picker, and waits until the server has them in the folder `target`. */
-async function upload(browser, names, target) {
-  await browser.click("Add files");
-  await browser.pick(names.map(local));
-  for (const name of names) {
-    await until(`the upload of ${name}`, async () => {
-      const stored = await server.send("GET", `/dav/home/${target}/${name}`);
-      return Buffer.from(await stored.arrayBuffer()).equals(await readFile(local(name)));
-    });
-  }
-}
 
 /**
  * Opens a file in the gallery. Tiles move as their thumbnails arrive, and WebDriver clicks at a position
@@ -80,28 +99,10 @@ function delayLinkList() {
   };
 }
 
-/** Fills a new folder as a member, and returns a link to it. */
-async function shareFolder(browser, name) {
-  await browser.open(`${server.url}/p/home`);
-  await browser.type("input", anna.user);
-  await browser.type("input[type=password]", anna.password + ENTER);
-  await browser.click("Add");
-  await browser.click("New folder");
-  await browser.type("dialog[open] input", name + ENTER);
-  await browser.click(name);
-  await browser.waitFor((wanted) => document.querySelector("main h1").innerText.includes(wanted), name);
-  await upload(browser, FILES, name);
-  await browser.run(delayLinkList);
-  await browser.click("Share");
-  await browser.clickSelector("dialog[open] [role=switch]");
-  const path = await browser.waitFor(() => document.body.innerText.match(/\/s\/\S{43}/)[0]);
-  await browser.click("Close");
-  return server.url + path;
-}
-
 for (const engine of Object.keys(engines)) {
-  test(`members and guests exchange files in ${engine}`, async () => {
-    const home = await mkdtemp(local(engine));
+  test(`members and guests exchange files in ${engine}`, async ({ server, folder, upload, shareFolder }) => {
+    requirePrograms(...PROGRAMS[engine]);
+    const home = await mkdtemp(join(folder, engine));
     await withBrowser(engine, home, async (browser) => {
       const link = await shareFolder(browser, engine);
       await viewFiles(browser);
@@ -112,8 +113,8 @@ for (const engine of Object.keys(engines)) {
       await viewFiles(browser);
       await openTile(browser, "a.jpg");
       await browser.click("Download");
-      const photo = await readFile(local("a.jpg"));
-      await until("the download", async () => photo.equals(await readFile(join(home, "a.jpg"))));
+      const photo = await readFile(join(folder, "a.jpg"));
+      await expect(async () => expect(await readFile(join(home, "a.jpg"))).toEqual(photo)).toPass();
 
       const body = { path: engine, kind: "upload" };
       const inbox = await (await server.send("POST", "/api/projects/home/shares", { body })).json();

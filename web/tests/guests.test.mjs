@@ -1,56 +1,57 @@
 // Share links and invitations, as people without an account use them.
 
-import assert from "node:assert/strict";
 import { createHash, randomBytes } from "node:crypto";
 import { once } from "node:events";
 import { readFile, readdir, writeFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
 import { join } from "node:path";
-import { after, afterEach, before, test } from "node:test";
-import { assertNoFaults, closeWithEscape, logIn, routeFirst, sizes, startBrowser } from "./browser.mjs";
-import { addAsGuest, seedDrive } from "./household.mjs";
-import { nameAt, startServer } from "./server.mjs";
+import { expect } from "@playwright/test";
+import { expectNoFaults } from "./assertions.mjs";
+import { closeWithEscape, logIn, routeFirst, sizes } from "./browser.mjs";
+import { householdTest } from "./fixtures.mjs";
+import { addAsGuest } from "./household.mjs";
+import { button, link } from "./locators.mjs";
+import { nameAt } from "./server.mjs";
 
-let server, browser, anna;
-before(async () => {
-  [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  ({ anna } = await seedDrive(server, browser));
+const test = householdTest.extend({
+  /** Creates a share link or an invitation as Anna, and returns its URL. */
+  create: ({ server, anna }, use) =>
+    use(async (collection, body) => {
+      const created = await server.send("POST", `/api/projects/${collection}`, { by: anna, body });
+      return new URL((await created.json()).link, server.url).href;
+    }),
+
+  openLink: ({ open, create }, use) =>
+    use(async (body, options) => open(await create("home/shares", body), options)),
+
+  namesIn: ({ server, anna }, use) =>
+    use(async (project, path) => {
+      const listing = await server.json(`/api/projects/${project}/entries?path=${path}`, anna);
+      return listing.items.map((item) => item.name);
+    }),
+});
+
+test.beforeEach(async ({ server }) => {
   await server.send("PATCH", "/api/users/anna", { body: { display_name: "Anna Berg" } });
 });
-afterEach(() => browser.closePages());
-after(() => Promise.all([server?.stop(), browser?.close()]));
 
-async function create(collection, body) {
-  const created = await server.send("POST", `/api/projects/${collection}`, { by: anna, body });
-  return new URL((await created.json()).link, server.url).href;
-}
-const openLink = async (body, options) => browser.open(await create("home/shares", body), options);
-const button = (page, name) => page.getByRole("button", { name, exact: true });
-const link = (page, name) => page.getByRole("link", { name, exact: true });
-const read = async (path) => Buffer.from(await (await server.send("GET", `/dav/home/${path}`)).arrayBuffer());
 const file = (name, size) => ({ name, mimeType: "text/plain", buffer: Buffer.alloc(size) });
-
-async function namesIn(project, path) {
-  const listing = await server.send("GET", `/api/projects/${project}/entries?path=${path}`, { by: anna });
-  return (await listing.json()).items.map((item) => item.name);
-}
 
 async function download(page, locator) {
   const [started] = await Promise.all([page.waitForEvent("download"), locator.click()]);
   return readFile(await started.path());
 }
 
-test("a guest browses photos, and downloads one or several", async () => {
+test("a guest browses photos, and downloads one or several @gate", async ({ server, openLink }) => {
   const page = await openLink({ path: "Renovation" });
-  await page.getByText("Anna Berg shares this with you").waitFor();
+  await expect(page.getByText("Anna Berg shares this with you")).toBeVisible();
   await link(page, "Site photos").click();
   await page.getByRole("option").first().click();
-  await page.getByRole("dialog", { name: "IMG_2054.jpg" }).waitFor();
+  await expect(page.getByRole("dialog", { name: "IMG_2054.jpg" })).toBeVisible();
   await button(page, "Next").click();
   const viewer = page.getByRole("dialog", { name: "IMG_2053.jpg" });
-  assert.deepEqual(
-    await download(page, button(viewer, "Download")),
-    await read("Renovation/Site photos/IMG_2053.jpg"),
+  expect(await download(page, button(viewer, "Download"))).toEqual(
+    await server.bytes("Renovation/Site photos/IMG_2053.jpg"),
   );
   await closeWithEscape(page);
 
@@ -58,14 +59,19 @@ test("a guest browses photos, and downloads one or several", async () => {
   for (const name of ["IMG_2050.jpg", "IMG_2051.jpg"])
     await page.getByRole("option", { name }).click({ modifiers: ["Control"] });
   const zip = await download(page, button(page, "Download"));
-  assert.deepEqual([...new Set(zip.toString("latin1").match(/IMG_\d+/g))], ["IMG_2050", "IMG_2051"]);
+  expect([...new Set(zip.toString("latin1").match(/IMG_\d+/g))]).toEqual(["IMG_2050", "IMG_2051"]);
   await link(page, "Renovation").click();
   await link(page, "Notes.md").click();
-  await page.getByRole("heading", { name: "Kitchen" }).waitFor();
-  assertNoFaults(page);
+  await expect(page.getByRole("heading", { name: "Kitchen" })).toBeVisible();
+  expectNoFaults(page);
 });
 
-test("members and guests learn that a preview failed because of the server", async () => {
+test("members and guests learn that a preview failed because of the server", async ({
+  server,
+  anna,
+  openAs,
+  openLink,
+}) => {
   const names = ["film.mp4", "letter.txt", "photo.jpg", "scan.pdf", "song.mp3"];
   // The content has several chunks, and only the last one will be damaged.
   const content = createHash("shake256", { outputLength: 1 << 20 }).digest();
@@ -81,28 +87,30 @@ test("members and guests learn that a preview failed because of the server", asy
     bytes[bytes.indexOf(content.subarray(-16)) + 15] ^= 1;
     await writeFile(segment, bytes);
   });
-  const member = await browser.open(`${server.url}/p/home/Damaged`);
-  await logIn(member, anna);
+  const member = await openAs(anna, "/p/home/Damaged");
   for (const page of [member, await openLink({ path: "Damaged" })]) {
     for (const name of names) {
       await link(page, name).click();
-      await page.getByRole("dialog", { name }).getByText("damaged on the server").waitFor();
+      await expect(page.getByRole("dialog", { name }).getByText("damaged on the server")).toBeVisible();
       await closeWithEscape(page);
     }
   }
-  await server.send("DELETE", "/dav/home/Damaged");
 });
 
-test("a guest's URL opens a file that is far down the list", async () => {
+test("a guest's URL opens a file that is far down the list", async ({ server, open, create }) => {
   const add = (_, index) => ({ op: "add", path: `Many/${nameAt(index)}`, content: "eA==", parents: true });
   await server.change(Array.from({ length: 150 }, add));
-  const page = await browser.open(`${await create("home/shares", { path: "Many" })}?open=${nameAt(140)}`);
-  await page.getByText("141 of 150").waitFor();
-  assertNoFaults(page);
+  const page = await open(`${await create("home/shares", { path: "Many" })}?open=${nameAt(140)}`);
+  await expect(page.getByText("141 of 150")).toBeVisible();
+  expectNoFaults(page);
 });
 
-test("a video behind a password plays, on a page in the browser's language", async () => {
-  const studio = await browser.open("about:blank");
+test("a video behind a password plays, on a page in the browser's language", async ({
+  server,
+  open,
+  openLink,
+}) => {
+  const studio = await open("about:blank");
   const video = await studio.evaluate(async () => {
     const canvas = document.createElement("canvas");
     const context = canvas.getContext("2d");
@@ -121,38 +129,44 @@ test("a video behind a password plays, on a page in the browser's language", asy
   const page = await openLink({ path: "tour.webm", password: "open sesame" }, { locale: "de-DE" });
   await page.getByLabel("Passwort").fill("wrong");
   await button(page, "Öffnen").click();
-  await page.getByText("Das Passwort ist falsch.").waitFor();
+  await expect(page.getByText("Das Passwort ist falsch.")).toBeVisible();
   await page.getByLabel("Passwort").fill("open sesame");
   await button(page, "Öffnen").click();
   await page.waitForFunction(() => document.querySelector("video")?.videoWidth > 0);
-  assert.deepEqual([...(await download(page, link(page, "Herunterladen")))], video);
+  expect([...(await download(page, link(page, "Herunterladen")))]).toEqual(video);
 });
 
-test("an upload passes a 10 MB limit, and survives a reload and a lost response", async () => {
+test("an upload passes a 10 MB limit, and survives a reload and a lost response", async ({
+  server,
+  folder,
+  open,
+  create,
+  namesIn,
+}) => {
   await server.send("MKCOL", "/dav/home/Inbox");
   const content = randomBytes(20e6);
-  const paths = ["note.txt", "wedding.bin"].map((name) => join(server.data, "..", name));
+  const paths = ["note.txt", "wedding.bin"].map((name) => join(folder, name));
   await Promise.all([writeFile(paths[0], "hello"), writeFile(paths[1], content)]);
-  const proxy = await startProxy();
+  const proxy = await startProxy(server);
   const { pathname } = new URL(await create("home/shares", { path: "Inbox", kind: "upload" }));
-  const page = await browser.open(proxy.url + pathname);
+  const page = await open(proxy.url + pathname);
   await addAsGuest(page, paths);
   await proxy.stalled;
-  await page.getByRole("progressbar", { name: "wedding.bin" }).waitFor();
-  await page.getByText("Arrived").waitFor();
+  await expect(page.getByRole("progressbar", { name: "wedding.bin" })).toBeVisible();
+  await expect(page.getByText("Arrived")).toBeVisible();
   await page.reload();
   await addAsGuest(page, paths);
   const firstResult = await page.waitForFunction(
     () => document.body.innerText.match(/\d files? arrived/)?.[0],
   );
-  assert.equal(await firstResult.jsonValue(), "2 files arrived");
-  assert.deepEqual(proxy.offsets, [0, 8 << 20, 8 << 20, 16 << 20]);
-  assert.deepEqual(await namesIn("home", "Inbox"), ["note.txt", "wedding.bin"]);
-  assert.ok(content.equals(await read("Inbox/wedding.bin")));
+  expect(await firstResult.jsonValue()).toBe("2 files arrived");
+  expect(proxy.offsets).toEqual([0, 8 << 20, 8 << 20, 16 << 20]);
+  await expect.poll(() => namesIn("home", "Inbox")).toEqual(["note.txt", "wedding.bin"]);
+  await expect.poll(async () => content.equals(await server.bytes("Inbox/wedding.bin"))).toBe(true);
 });
 
 /** Starts a proxy with a 10 MB limit. It stalls the second large request, and loses the fourth response. */
-async function startProxy() {
+async function startProxy(server) {
   const offsets = [];
   const proxy = createServer((incoming, outgoing) => {
     const { method, headers, url } = incoming;
@@ -167,7 +181,11 @@ async function startProxy() {
   return { url: `http://127.0.0.1:${proxy.address().port}`, offsets, stalled: once(proxy, "stalled") };
 }
 
-test("an upload does not start over if the request for its offset fails", async () => {
+test("an upload does not start over if the request for its offset fails", async ({
+  server,
+  openLink,
+  namesIn,
+}) => {
   await server.send("MKCOL", "/dav/home/Resumed");
   const page = await openLink({ path: "Resumed", kind: "upload" }, { hasWorker: false });
   // The responses to the PATCH and to the HEAD after it are lost.
@@ -176,60 +194,78 @@ test("an upload does not start over if the request for its offset fails", async 
   let created = 0;
   page.on("request", (sent) => (created += Number(sent.method() === "POST")));
   await addAsGuest(page, [file("a.txt", 10)]);
-  await page.getByText("1 file arrived").waitFor();
-  assert.deepEqual([created, await namesIn("home", "Resumed")], [1, ["a.txt"]]);
+  await expect(page.getByText("1 file arrived")).toBeVisible();
+  expect(created).toBe(1);
+  await expect.poll(() => namesIn("home", "Resumed")).toEqual(["a.txt"]);
 });
 
-test("a file that is added again during its upload is sent once", async () => {
+test("a file that is added again during its upload is sent once", async ({
+  server,
+  folder,
+  openLink,
+  namesIn,
+}) => {
   await server.send("MKCOL", "/dav/home/Twice");
-  const path = join(server.data, "..", "twice.txt");
+  const path = join(folder, "twice.txt");
   await writeFile(path, "hello");
   const page = await openLink({ path: "Twice", kind: "upload" });
   await addAsGuest(page, [path, path]);
-  await page.getByText("files arrived").waitFor();
-  assert.deepEqual(await namesIn("home", "Twice"), ["twice.txt"]);
+  await expect(page.getByText("files arrived")).toBeVisible();
+  await expect.poll(() => namesIn("home", "Twice")).toEqual(["twice.txt"]);
 });
 
-test("an upload that has lost its connection says so, and fits a phone", async () => {
+test("an upload that has lost its connection says so, and fits a phone", async ({ server, openLink }) => {
   const path = "Photos and videos of the summer party at the lake";
   await server.send("MKCOL", `/dav/home/${path}`);
   const page = await openLink({ path, kind: "upload" }, { viewport: sizes.phone, hasWorker: false });
   await page.route(/\/(tus|healthz)$/, (route) => route.abort());
   await addAsGuest(page, [file("a.txt", 10)]);
   const isClipped = (element) => element.scrollWidth > element.clientWidth;
-  assert.equal(await page.locator(".panel").getByText("No connection.").evaluate(isClipped), false);
-  assert.equal(await page.locator(".panel").evaluate(isClipped), false);
+  await expect.poll(() => page.locator(".panel").getByText("No connection.").evaluate(isClipped)).toBe(false);
+  await expect.poll(() => page.locator(".panel").evaluate(isClipped)).toBe(false);
   await page.unrouteAll();
-  await page.getByText("1 file arrived").waitFor();
+  await expect(page.getByText("1 file arrived")).toBeVisible();
 });
 
-test("a guest learns which files did not fit, and can try them again", async () => {
+test("a guest learns which files did not fit, and can try them again @gate", async ({
+  server,
+  anna,
+  open,
+  create,
+  namesIn,
+}) => {
   const setQuota = (quota) =>
     server.send("PATCH", "/api/projects/Rowing club", { by: anna, body: { quota } });
   await setQuota(1000);
-  const page = await browser.open(await create("Rowing club/shares", { path: "", kind: "upload" }));
+  const page = await open(await create("Rowing club/shares", { path: "", kind: "upload" }));
   await addAsGuest(page, [file("a.txt", 10), file("b.txt", 2000), file("c.txt", 0)]);
-  await page.getByText("2 files arrived, 1 did not").waitFor();
-  await page.getByRole("listitem").filter({ hasText: "b.txt" }).getByText("Let Anna Berg know.").waitFor();
-  assert.deepEqual(await namesIn("Rowing club", ""), ["a.txt", "c.txt"]);
+  await expect(page.getByText("2 files arrived, 1 did not")).toBeVisible();
+  await expect(
+    page.getByRole("listitem").filter({ hasText: "b.txt" }).getByText("Let Anna Berg know."),
+  ).toBeVisible();
+  await expect.poll(() => namesIn("Rowing club", "")).toEqual(["a.txt", "c.txt"]);
   await setQuota(9000);
   await button(page, "Try again").click();
-  await page.getByText("3 files arrived").waitFor();
+  await expect(page.getByText("3 files arrived")).toBeVisible();
 });
 
-test("a browser without scripts gets the plain page", async () => {
+test("a browser without scripts gets the plain page", async ({ openLink }) => {
   const page = await openLink({ path: "Renovation/Plans", kind: "both" }, { javaScriptEnabled: false });
   await page.getByLabel("Add files").setInputFiles(file("plain.txt", 1));
   await button(page, "Send").click();
-  await page.getByRole("table").getByRole("link", { name: "plain.txt" }).waitFor();
+  await expect(page.getByRole("table").getByRole("link", { name: "plain.txt" })).toBeVisible();
 });
 
-test("an invitation suggests a login name, and keeps its fields after an error", async () => {
-  const page = await browser.open(await create("Our photos/invites", {}));
+test("an invitation suggests a login name, and keeps its fields after an error", async ({
+  server,
+  open,
+  create,
+}) => {
+  const page = await open(await create("Our photos/invites", {}));
   await page.context().addCookies([{ name: "larder", value: "A".repeat(43), url: server.url }]);
-  await page.getByRole("heading", { name: "Anna Berg invites you to Our photos" }).waitFor();
+  await expect(page.getByRole("heading", { name: "Anna Berg invites you to Our photos" })).toBeVisible();
   await page.getByLabel("Your name").fill("Oma Erna");
-  assert.equal(await page.getByLabel("Login name").inputValue(), "oma.erna");
+  await expect(page.getByLabel("Login name")).toHaveValue("oma.erna");
   await page.getByLabel("Choose a password").fill("a long password");
   for (const [login, result] of [
     ["Oma Erna", "no spaces"],
@@ -238,7 +274,7 @@ test("an invitation suggests a login name, and keeps its fields after an error",
   ]) {
     await page.getByLabel("Login name").fill(login);
     await button(page, "Sign up and join").click();
-    await page.getByText(result).waitFor();
+    await expect(page.getByText(result)).toBeVisible();
   }
 
   await page.goto(await create("Rowing club/invites", {}));
@@ -246,5 +282,5 @@ test("an invitation suggests a login name, and keeps its fields after an error",
   await button(page, "I already have an account").click();
   await logIn(page, { user: "erna", password: "a long password" });
   await button(page, "Join as Oma Erna").click();
-  await page.getByText("Welcome to Rowing club.").waitFor();
+  await expect(page.getByText("Welcome to Rowing club.")).toBeVisible();
 });

@@ -1,12 +1,10 @@
 // Names and content that try to run scripts, contact another host, or pass as something else.
 
-import assert from "node:assert/strict";
-import { after, afterEach, before, test } from "node:test";
-import { assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
+import { expect } from "@playwright/test";
+import { expectNoFaults } from "./assertions.mjs";
+import { closeWithEscape, logIn } from "./browser.mjs";
+import { test as base } from "./fixtures.mjs";
 import { pdf } from "./pdf.mjs";
-import { startServer } from "./server.mjs";
-
-let server, browser, anna;
 
 /** Each contains `xss`, and if it ran would leave a dialog, a request, or an element with that class. */
 const corpus = [
@@ -44,13 +42,28 @@ const contents = {
   }),
 };
 
-const put = (path, body = "x") => server.send("PUT", `/dav/home/${path}`, { body });
-const read = async (path) => (await server.send("GET", `/dav/home/${path}`)).text();
 const folder = encodeURIComponent(corpus[0]);
 
-before(async () => {
-  [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  anna = await server.addUser("anna");
+const test = base.extend({
+  /** Opens a page on which an `alert` counts as a fault. With `null` as the user, it does not log in. */
+  openWatched: ({ anna, open }, use) =>
+    use(async (address, user = anna) => {
+      const page = await open(address);
+      page.on("dialog", (dialog) => (page.faults.push(`dialog: ${dialog.message()}`), dialog.dismiss()));
+      if (user) await logIn(page, user);
+      return page;
+    }),
+
+  linkTo: ({ server, anna }, use) =>
+    use(async (path) => {
+      const body = { path, kind: "both" };
+      const made = await server.send("POST", "/api/projects/home/shares", { body, by: anna });
+      return `/s/${(await made.json()).token}/`;
+    }),
+});
+
+test.beforeEach(async ({ server }) => {
+  const put = (path, body = "x") => server.send("PUT", `/dav/home/${path}`, { body });
   for (const name of [folder, "Files", "Odd", "Odd/%FF"]) await server.send("MKCOL", `/dav/home/${name}`);
   for (const name of corpus) await put(`${folder}/${encodeURIComponent(name)}`);
   for (const [name, content] of Object.entries(contents)) await put(`Files/${name}`, content);
@@ -58,72 +71,64 @@ before(async () => {
     await put(`Odd/${name}`, name);
   }
 });
-afterEach(() => browser.closePages());
-after(() => Promise.all([browser?.close(), server?.stop()]));
 
-async function open(address, user = anna) {
-  const page = await browser.open(server.url + address);
-  page.on("dialog", (dialog) => (page.faults.push(`dialog: ${dialog.message()}`), dialog.dismiss()));
-  if (user) await logIn(page, user);
-  return page;
+async function expectHarmless(server, page) {
+  await expect(page.locator(".xss, [onerror], [onload], [onfocus], iframe, base")).toHaveCount(0);
+  const links = () => page.locator("a[href]").evaluateAll((all) => all.map((link) => link.href));
+  const isForeign = (link) => !link.startsWith(`${server.url}/`) && link !== "https://x.test/a";
+  await expect.poll(async () => (await links()).filter(isForeign)).toEqual([]);
+  expectNoFaults(page);
 }
 
-async function assertHarmless(page) {
-  assert.equal(await page.locator(".xss, [onerror], [onload], [onfocus], iframe, base").count(), 0);
-  const links = await page.locator("a[href]").evaluateAll((all) => all.map((link) => link.href));
-  assert.deepEqual(
-    links.filter((link) => !link.startsWith(`${server.url}/`) && link !== "https://x.test/a"),
-    [],
-  );
-  assertNoFaults(page);
+async function expectListed(server, page, place = page) {
+  for (const name of corpus)
+    await expect(place.getByText(name).filter({ visible: true }).first()).toBeVisible();
+  await expectHarmless(server, page);
 }
 
-async function assertListed(page, place = page) {
-  for (const name of corpus) await place.getByText(name).filter({ visible: true }).first().waitFor();
-  await assertHarmless(page);
-}
-
-async function linkTo(path) {
-  const body = { path, kind: "both" };
-  const made = await server.send("POST", "/api/projects/home/shares", { body, by: anna });
-  return `/s/${(await made.json()).token}/`;
-}
-
-test("names render as text in lists, the viewer, details, search, links and deleted files", async () => {
-  const page = await open(`/p/home/${folder}`);
-  await assertListed(page, page.getByRole("grid"));
+test("names render as text in lists, the viewer, details, search, links and deleted files", async ({
+  server,
+  openWatched,
+  linkTo,
+}) => {
+  const page = await openWatched(`/p/home/${folder}`);
+  await expectListed(server, page, page.getByRole("grid"));
   await page.getByRole("button", { name: "Details", exact: true }).click();
   for (const name of corpus) {
     await page.getByRole("grid").getByRole("link", { name, exact: true }).click();
-    await page.getByRole("dialog").getByRole("heading", { name }).waitFor();
-    await page.getByRole("textbox", { name }).waitFor();
-    await assertHarmless(page);
+    await expect(page.getByRole("dialog").getByRole("heading", { name })).toBeVisible();
+    await expect(page.getByRole("textbox", { name })).toBeVisible();
+    await expectHarmless(server, page);
     await closeWithEscape(page);
   }
   await page.keyboard.press("/");
   await page.getByRole("combobox").fill("xss");
-  await page.getByRole("option").nth(5).waitFor();
-  await assertHarmless(page);
+  await expect(page.getByRole("option").nth(5)).toBeVisible();
+  await expectHarmless(server, page);
   await page.goto(`${server.url}/search?q=xss`);
-  await assertListed(page);
+  await expectListed(server, page);
 
-  await assertListed(await open(await linkTo(corpus[0]), null));
+  await expectListed(server, await openWatched(await linkTo(corpus[0]), null));
   await page.goto(`${server.url}/links`);
-  await page.getByText(corpus[0]).waitFor();
-  await assertHarmless(page);
+  await expect(page.getByText(corpus[0])).toBeVisible();
+  await expectHarmless(server, page);
   await page.goto(`${server.url}/dav/home/${folder}/`);
-  await assertListed(page);
+  await expectListed(server, page);
 
   for (const name of corpus.slice(0, 3)) {
     await server.send("DELETE", `/dav/home/${folder}/${encodeURIComponent(name)}`);
   }
   await page.goto(`${server.url}/deleted`);
-  for (const name of corpus.slice(0, 3)) await page.getByText(name).first().waitFor();
-  await assertHarmless(page);
+  for (const name of corpus.slice(0, 3)) await expect(page.getByText(name).first()).toBeVisible();
+  await expectHarmless(server, page);
 });
 
-test("file content executes neither in the viewer nor at its own URL", async () => {
-  const page = await open("/p/home/Files");
+test("file content executes neither in the viewer nor at its own URL @gate", async ({
+  server,
+  openWatched,
+  linkTo,
+}) => {
+  const page = await openWatched("/p/home/Files");
   for (const [name, shown] of Object.entries({
     "a.txt": "textarea",
     "a.html": ".hljs-tag",
@@ -133,15 +138,14 @@ test("file content executes neither in the viewer nor at its own URL", async () 
     "a.pdf": ".pdf span",
   })) {
     await page.getByRole("grid").getByRole("link", { name }).click();
-    await page.getByRole("dialog").locator(shown).first().waitFor();
+    await expect(page.getByRole("dialog").locator(shown).first()).toBeVisible();
     if (name === "a.pdf") await page.getByRole("group", { name: "Page 1" }).click();
-    await assertHarmless(page);
+    await expectHarmless(server, page);
     await closeWithEscape(page);
   }
   // Even a bug in the app could not load a user's file as a script.
   const address = "/api/projects/home/files/Files/a.txt";
-  await assert.rejects(
-    page.evaluate((script) => void new Worker(script), address),
+  await expect(page.evaluate((script) => void new Worker(script), address)).rejects.toThrow(
     /TrustedScriptURL/,
   );
 
@@ -152,26 +156,28 @@ test("file content executes neither in the viewer nor at its own URL", async () 
       tab.on("dialog", (dialog) => (dialogs.push(dialog.message()), dialog.dismiss()));
       // The file is either downloaded or shown in an opaque origin.
       const isShown = await tab.goto(server.url + start + name).then(Boolean, (error) => {
-        assert.match(error.message, /Download is starting|ERR_ABORTED/);
+        expect(error.message).toMatch(/Download is starting|ERR_ABORTED/);
       });
-      if (isShown && name !== "a.pdf") assert.equal(await tab.evaluate(() => origin), "null", start + name);
-      assert.deepEqual(dialogs, []);
+      if (isShown && name !== "a.pdf")
+        await expect.poll(() => tab.evaluate(() => origin), start + name).toBe("null");
+      expect(dialogs).toEqual([]);
       await tab.close();
     }
   }
 });
 
-test("unusual names are shown literally, and survive a rename, a move and an edit", async () => {
-  const page = await open("/p/home/Odd");
+test("unusual names are shown literally, and survive a rename, a move and an edit", async ({
+  server,
+  openWatched,
+  linkTo,
+}) => {
+  const page = await openWatched("/p/home/Odd");
   const shown = ["a\ufffdtxt.exe", "caf\ufffdE8.txt", "caf\ufffdE9.txt", "two␊lines.txt", "\ufffdFF"];
   const row = (name) => page.getByRole("row").filter({ hasText: name });
-  await row(shown[0]).waitFor();
-  assert.deepEqual(await page.getByRole("grid").getByRole("link").allTextContents(), [
-    shown[4],
-    ...shown.slice(0, 4),
-  ]);
-  const shared = await open(await linkTo("Odd"), null);
-  for (const name of [shown[0], shown[3]]) await shared.getByRole("link", { name }).waitFor();
+  await expect(row(shown[0])).toBeVisible();
+  await expect(page.getByRole("grid").getByRole("link")).toHaveText([shown[4], ...shown.slice(0, 4)]);
+  const shared = await openWatched(await linkTo("Odd"), null);
+  for (const name of [shown[0], shown[3]]) await expect(shared.getByRole("link", { name })).toBeVisible();
 
   for (const [name, bytes] of [
     [shown[0], "a%E2%80%AEtxt.exe"],
@@ -182,20 +188,20 @@ test("unusual names are shown literally, and survive a rename, a move and an edi
     await page.keyboard.press("F2");
     await page.getByLabel("New name").press("Home");
     await page.keyboard.type("b\n");
-    await page.getByText(`Renamed to “b${name}”`).waitFor();
+    await expect(page.getByText(`Renamed to “b${name}”`)).toBeVisible();
     await row(`b${name}`).locator(".num").first().click();
     await page.keyboard.press("m");
     await page.getByRole("dialog").getByRole("list").getByRole("button", { name: shown[4] }).click();
     await page.getByRole("button", { name: "Move here" }).click();
-    await row(name).waitFor({ state: "detached" });
-    assert.equal(await read(`Odd/%FF/b${bytes}`), bytes);
+    await expect(row(name)).toHaveCount(0);
+    await expect.poll(() => server.text(`Odd/%FF/b${bytes}`)).toBe(bytes);
   }
 
   await page.getByRole("grid").getByRole("link", { name: shown[4] }).click();
   await page.getByRole("link", { name: `b${shown[2]}` }).click();
   await page.getByRole("textbox").fill("typed");
-  await page.getByText("Saved", { exact: true }).waitFor();
-  assert.equal(await read("Odd/%FF/bcaf%E9.txt"), "typed");
-  assert.equal(await read("Odd/caf%E8.txt"), "caf%E8.txt");
-  assertNoFaults(page);
+  await expect(page.getByText("Saved", { exact: true })).toBeVisible();
+  await expect.poll(() => server.text("Odd/%FF/bcaf%E9.txt")).toBe("typed");
+  await expect.poll(() => server.text("Odd/caf%E8.txt")).toBe("caf%E8.txt");
+  expectNoFaults(page);
 });

@@ -2,6 +2,7 @@
 // `pictures.mjs` takes screenshots of them.
 
 import { uploadWithShortcut } from "./browser.mjs";
+import { button, link } from "./locators.mjs";
 import { pdf } from "./pdf.mjs";
 import { offer } from "./rooms.mjs";
 
@@ -53,9 +54,8 @@ async function photo(page, number) {
   return Buffer.from(address.split(",")[1], "base64");
 }
 
-/** Populates a new server. Returns Anna, who is an admin and owns `home`, and the URL of a share link. */
-export async function seedDrive(server, browser) {
-  await chooseFirstPassword(server);
+/** Populates a new server. Returns Anna, who is an admin and owns `home`, Ben, and the URL of a share link. */
+export async function seedDrive(server, open) {
   const [anna, ben] = [await server.addUser("anna", "owner"), await server.addUser("ben")];
   await server.send("PATCH", "/api/users/anna", { body: { server_role: "admin" } });
   const post = async (path, body) => (await server.send("POST", `/api/${path}`, { by: anna, body })).json();
@@ -71,7 +71,7 @@ export async function seedDrive(server, browser) {
   for (const name of ["Our photos", "Rowing club"]) await post("projects", { name });
   for (const [name, kilobytes, age] of documents) await put(name, Buffer.alloc(kilobytes * 1000, name), age);
   await put("Plans/Ground floor.pdf", pdf(["Kitchen and hall", "Living room"]), 22);
-  const studio = await browser.open("about:blank");
+  const studio = await open("about:blank");
   for (let number = 1; number <= 14; number++) {
     await put(`Site photos/IMG_${2040 + number}.jpg`, await photo(studio, number), number < 8 ? 9 : 2);
   }
@@ -84,8 +84,8 @@ export async function seedDrive(server, browser) {
   await post("devices", { name: "Anna's laptop" });
   const budget = await server.send("GET", "/api/projects/home/files/Renovation/Budget.xlsx?meta");
   await server.send("PUT", `/api/projects/home/stars/${(await budget.json()).id}`, { by: anna });
-  const { link } = await post("projects/home/shares", { path: "Renovation/Site photos" });
-  return { anna, link: new URL(link, server.url).href };
+  const share = await post("projects/home/shares", { path: "Renovation/Site photos" });
+  return { anna, ben, link: new URL(share.link, server.url).href };
 }
 
 /** Completes the first run, during which admins see only the password form. */
@@ -106,8 +106,6 @@ export function visit(page, address) {
 }
 
 const folder = "/p/home/Renovation";
-const link = (page, name) => page.getByRole("link", { name, exact: true });
-const button = (page, name) => page.getByRole("button", { name, exact: true });
 const text = (page, words) => page.getByText(words).filter({ visible: true }).first();
 
 /** Opens a file's menu, and optionally chooses a command. */

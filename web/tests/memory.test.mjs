@@ -1,19 +1,13 @@
 // The app stays open for days, so no page may leak memory after the user leaves it.
 
-import assert from "node:assert/strict";
-import { test } from "node:test";
-import { assertNoFaults, logIn, startBrowser } from "./browser.mjs";
-import { until } from "./device.mjs";
-import { seedDrive } from "./household.mjs";
-import { startServer } from "./server.mjs";
+import { expect } from "@playwright/test";
+import { expectNoFaults } from "./assertions.mjs";
+import { TIMEOUT_MS } from "./browser.mjs";
+import { householdTest as test } from "./fixtures.mjs";
 
-test("hundreds of navigations leak no memory", async (t) => {
-  const [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  t.after(() => Promise.all([browser.close(), server.stop()]));
-  const { anna } = await seedDrive(server, browser);
-  const page = await browser.open(server.url);
-  await logIn(page, anna);
-  await page.getByRole("link", { name: "Renovation" }).waitFor();
+test("hundreds of navigations leak no memory", async ({ anna, openAs }) => {
+  const page = await openAs(anna);
+  await expect(page.getByRole("link", { name: "Renovation" })).toBeVisible();
   const cdp = await page.context().newCDPSession(page);
   const stops = [
     ["/p/home/Renovation/Plans", ".file-row a"],
@@ -31,9 +25,9 @@ test("hundreds of navigations leak no memory", async (t) => {
   async function visitAll(rounds) {
     // Navigate from inside the page, because Playwright retains the elements it has inspected.
     await page.evaluate(
-      async ([stops, rounds]) => {
+      async ([stops, rounds, timeout]) => {
         for (const [address, selector] of Array(rounds).fill(stops).flat()) {
-          const end = Date.now() + 30_000;
+          const end = Date.now() + timeout;
           history.replaceState(null, "", address);
           dispatchEvent(new PopStateEvent("popstate"));
           while (!document.querySelector(selector)) {
@@ -42,7 +36,7 @@ test("hundreds of navigations leak no memory", async (t) => {
           }
         }
       },
-      [stops, rounds],
+      [stops, rounds, TIMEOUT_MS],
     );
   }
   async function measure() {
@@ -53,14 +47,15 @@ test("hundreds of navigations leak no memory", async (t) => {
   const early = await measure();
   await visitAll(25);
   // An open request or a timer holds on to one of the last pages for a moment. A leak holds on forever.
-  await until(async () => {
+  await expect(async () => {
     const late = await measure();
     const growth = (counter) => late[counter] - early[counter];
     const both = JSON.stringify({ early, late });
     // A leaked page would add over 50 nodes in each of the 25 rounds.
-    assert.ok(growth("nodes") < 1000 && growth("jsEventListeners") < 25, both);
+    expect(growth("nodes"), both).toBeLessThan(1000);
+    expect(growth("jsEventListeners"), both).toBeLessThan(25);
     // Compiled code and the browser's resource list grow for a while.
-    assert.ok(growth("usedSize") < 2_000_000, both);
-  });
-  assertNoFaults(page);
+    expect(growth("usedSize"), both).toBeLessThan(2_000_000);
+  }).toPass();
+  expectNoFaults(page);
 });

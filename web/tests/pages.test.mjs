@@ -1,80 +1,81 @@
 // Checks for every page: it is accessible, offers only permitted actions, and cannot be framed.
 
-import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
-import { after, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
-import { withGuestPage, withPage, seedDrive, guestPages, pages, visit } from "./household.mjs";
-import { startServer } from "./server.mjs";
+import { expect } from "@playwright/test";
+import { expectAccessible, expectNoFaults } from "./assertions.mjs";
+import { logIn } from "./browser.mjs";
+import { householdTest as test } from "./fixtures.mjs";
+import { guestPages, pages, visit, withGuestPage, withPage } from "./household.mjs";
+import { link } from "./locators.mjs";
 
-let server, browser, anna, link;
-before(async () => {
-  [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  ({ anna, link } = await seedDrive(server, browser));
-});
-after(() => Promise.all([browser?.close(), server?.stop()]));
+async function expectNoOverflow(boxes) {
+  const overflowing = (all) =>
+    all.filter((box) => box.scrollWidth > box.clientWidth).map((box) => box.className);
+  await expect.poll(() => boxes.evaluateAll(overflowing)).toEqual([]);
+}
 
-const named = (page, name) => page.getByRole("link", { name, exact: true });
-
-async function assertAccessibleInBothSchemes(page) {
+async function expectAccessibleInBothSchemes(page) {
   await page.emulateMedia({ colorScheme: "light" });
-  await assertAccessible(page);
+  await expectAccessible(page);
   await page.emulateMedia({ colorScheme: "dark" });
-  await assertAccessible(page, ["color-contrast", "link-in-text-block"]);
+  await expectAccessible(page, ["color-contrast", "link-in-text-block"]);
 }
 
 for (const size of ["desktop", "phone"])
-  test(`each page is accessible, and fits the screen: ${size}`, async () => {
-    const page = await browser.open(server.url, { size });
-    await page.getByLabel("Password").waitFor();
-    await assertAccessibleInBothSchemes(page);
+  test(`each page is accessible, and fits the screen: ${size}`, async ({ anna, open }) => {
+    const page = await open("/", { size });
+    await expect(page.getByLabel("Password")).toBeVisible();
+    await expectAccessibleInBothSchemes(page);
     await logIn(page, anna);
-    const faults = [];
     for (const [name, one] of Object.entries(pages)) {
-      await withPage(page, one, async () => {
-        await assertAccessibleInBothSchemes(page).catch((error) => faults.push(`${name}: ${error.actual}`));
-        const tooWide = (all) => all.some((box) => box.scrollWidth > box.clientWidth);
-        if (await page.locator(".main, .body, .list, dialog").evaluateAll(tooWide))
-          faults.push(`${name} is too wide`);
-      });
+      await test.step(name, () =>
+        withPage(page, one, async () => {
+          await expectAccessibleInBothSchemes(page);
+          await expectNoOverflow(page.locator(".main, .body, .list, dialog"));
+        }),
+      );
     }
-    assert.deepEqual(faults, []);
-    assertNoFaults(page);
-    await page.close();
+    expectNoFaults(page);
   });
 
 for (const size of ["desktop", "phone"])
-  test(`each guest page is accessible, and fits the screen: ${size}`, async () => {
-    const page = await browser.open(link, { size });
-    const faults = [];
+  test(`each guest page is accessible, and fits the screen: ${size}`, async ({
+    server,
+    household,
+    anna,
+    open,
+  }) => {
+    const page = await open(household.link, { size });
     for (const [name, one] of Object.entries(guestPages)) {
-      await withGuestPage(page, server, anna, one, async () => {
-        await assertAccessibleInBothSchemes(page).catch((error) => faults.push(`${name}: ${error.actual}`));
-        const tooWide = (all) => all.some((box) => box.scrollWidth > box.clientWidth);
-        if (await page.locator("main, .list").evaluateAll(tooWide)) faults.push(`${name} is too wide`);
-      });
+      await test.step(name, () =>
+        withGuestPage(page, server, anna, one, async () => {
+          await expectAccessibleInBothSchemes(page);
+          await expectNoOverflow(page.locator("main, .list"));
+        }),
+      );
     }
     // Several of these pages exist to show a rejected request.
-    faults.push(...page.faults.filter((fault) => !/status of (40[134]|507)/.test(fault)));
-    assert.deepEqual(faults, []);
-    await page.close();
+    expectNoFaults(page, { except: /status of (40[134]|507)/ });
   });
 
-test("a share link shows photos, unless that would use up its downloads", async () => {
-  const page = await browser.open(link);
+test("a share link shows photos, unless that would use up its downloads", async ({
+  server,
+  household,
+  open,
+}) => {
+  const page = await open(household.link);
   await page.waitForFunction(() => [...document.images].filter((one) => one.naturalWidth).length === 14);
   const body = { path: "Renovation/Site photos", downloads: 1 };
   const limited = await (await server.send("POST", "/api/projects/home/shares", { body })).json();
   await page.goto(new URL(limited.link, server.url).href);
-  await named(page, "IMG_2041.jpg").waitFor();
-  assert.equal(await page.locator("img").count(), 0);
-  assertNoFaults(page);
-  await page.close();
+  await expect(link(page, "IMG_2041.jpg")).toBeVisible();
+  await expect(page.locator("img")).toHaveCount(0);
+  expectNoFaults(page);
 });
 
-test("no page offers a viewer a way to make changes", async () => {
-  const page = await browser.open(server.url);
+test("no page offers a viewer a way to make changes", async ({ server, open }) => {
+  const page = await open("/");
   const carla = await server.addUser("carla", "viewer");
   // She owns her private project, and could undo changes there.
   await server.send("DELETE", "/api/projects/private", { by: carla });
@@ -89,15 +90,15 @@ test("no page offers a viewer a way to make changes", async () => {
   const offered = page
     .getByRole("button", { name: changes })
     .or(page.getByRole("menuitem", { name: changes }));
-  const assertNone = async () => assert.deepEqual(await offered.allInnerTexts(), []);
+  const expectNone = () => expect(offered).toHaveCount(0);
   for (const name of ["details", "photos", "viewer", "look-back", "deleted"]) {
-    await withPage(page, pages[name], assertNone);
+    await withPage(page, pages[name], expectNone);
   }
   for (const at of ["/p/home/Renovation", "/search?q=budget"]) {
     await visit(page, at);
     await page.getByRole("button", { name: "More for Budget.xlsx" }).click();
-    await page.getByRole("menuitem", { name: "Download" }).waitFor();
-    await assertNone();
+    await expect(page.getByRole("menuitem", { name: "Download" })).toBeVisible();
+    await expectNone();
     const keys = ["Delete", "F2", "m", "n", "s", "u"];
     for (const key of [
       "Escape",
@@ -111,30 +112,25 @@ test("no page offers a viewer a way to make changes", async () => {
     ]) {
       await page.keyboard.press(key);
     }
-    await assertNone();
-    assert.equal(await page.locator("dialog, input").count(), 0);
+    await expectNone();
+    await expect(page.locator("dialog, input")).toHaveCount(0);
   }
   await visit(page, "/p/home/Renovation");
   await page.getByRole("row", { name: "Budget.xlsx" }).dragTo(page.getByRole("row", { name: "Plans" }));
-  await named(page, "Plans").click();
-  await named(page, "Ground floor.pdf").waitFor();
-  assert.deepEqual(sent, []);
-  assertNoFaults(page);
-  await page.close();
+  await link(page, "Plans").click();
+  await expect(link(page, "Ground floor.pdf")).toBeVisible();
+  expect(sent).toEqual([]);
+  expectNoFaults(page);
 });
 
-test("other sites cannot embed a page in a frame", async (t) => {
-  const framed = [`${server.url}/`, `${server.url}/p/home`, `${server.url}/api/docs`, link];
+test("other sites cannot embed a page in a frame", async ({ server, household, open }) => {
+  const framed = [`${server.url}/`, `${server.url}/p/home`, `${server.url}/api/docs`, household.link];
   const html = framed.map((address) => `<iframe src="${address}"></iframe>`).join("");
   const site = createServer((_, answer) => answer.writeHead(200, { "Content-Type": "text/html" }).end(html));
-  await once(site.listen(0, "127.0.0.1"), "listening");
-  const page = await browser.open(`http://127.0.0.1:${site.address().port}/`);
-  t.after(async () => (await page.context().close(), site.close()));
-  const shown = await Promise.all(
-    page
-      .mainFrame()
-      .childFrames()
-      .map((frame) => frame.evaluate(() => location.protocol)),
-  );
-  assert.deepEqual(shown, Array(framed.length).fill("chrome-error:"));
+  await once(site.unref().listen(0, "127.0.0.1"), "listening");
+  const page = await open(`http://127.0.0.1:${site.address().port}/`);
+  const frames = page.mainFrame().childFrames();
+  const protocols = () => Promise.all(frames.map((frame) => frame.evaluate(() => location.protocol)));
+  await expect.poll(protocols).toEqual(Array(framed.length).fill("chrome-error:"));
+  site.close();
 });

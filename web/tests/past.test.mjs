@@ -1,140 +1,158 @@
 // Browsing a folder's history, and restoring what others have changed or deleted.
 
-import assert from "node:assert/strict";
-import { after, afterEach, before, test } from "node:test";
-import { setTimeout } from "node:timers/promises";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
+import { expect } from "@playwright/test";
+import { expectAccessible, expectNoFaults } from "./assertions.mjs";
+import { test as base } from "./fixtures.mjs";
 import { visit } from "./household.mjs";
-import { startServer } from "./server.mjs";
+import { row } from "./locators.mjs";
 
-let server, browser, anna, ben;
-before(async () => {
-  [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  [anna, ben] = [await server.addUser("anna"), await server.addUser("ben", "owner")];
+const test = base.extend({
+  /** Creates a folder as anna. Then ben changes one file, deletes another and adds a third. */
+  makeFolder: ({ server, anna, ben }, use) =>
+    use(async (name) => {
+      const put = (path, body, by) => server.send("PUT", `/dav/home/${encodeURI(path)}`, { body, by });
+      await server.send("MKCOL", `/dav/home/${encodeURI(name)}`, { by: anna });
+      await server.send("MKCOL", `/dav/home/${encodeURI(name)}/Quotes`, { by: anna });
+      for (const file of ["Plan.txt", "Letter.txt", "Same.txt", "Quotes/Tiles.txt"])
+        await put(`${name}/${file}`, `${file} by anna`, anna);
+      await put(`${name}/Plan.txt`, "ben's plan", ben);
+      for (const gone of ["Letter.txt", "Quotes"])
+        await server.send("DELETE", `/dav/home/${encodeURI(name)}/${gone}`, { by: ben });
+      await put(`${name}/New.txt`, "new", ben);
+    }),
+
+  openFolder: ({ openAs }, use) =>
+    use(async (name, user, options) => {
+      const page = await openAs(user, `/p/home/${encodeURI(name)}`, options);
+      await expect(row(page, "New.txt")).toBeVisible();
+      return page;
+    }),
 });
-afterEach(() => browser.closePages());
-after(() => Promise.all([server?.stop(), browser?.close()]));
 
-const put = (path, body, by) => server.send("PUT", `/dav/home/${encodeURI(path)}`, { body, by });
-const row = (page, name) =>
-  page.getByRole("row").filter({ has: page.getByRole("link", { name, exact: true }) });
+test.use({ roles: { ben: "owner" } });
 
-/** Creates a folder as anna. Then ben changes one file, deletes another and adds a third. */
-async function makeFolder(name) {
-  await server.send("MKCOL", `/dav/home/${encodeURI(name)}`, { by: anna });
-  await server.send("MKCOL", `/dav/home/${encodeURI(name)}/Quotes`, { by: anna });
-  for (const file of ["Plan.txt", "Letter.txt", "Same.txt", "Quotes/Tiles.txt"])
-    await put(`${name}/${file}`, `${file} by anna`, anna);
-  await put(`${name}/Plan.txt`, "ben's plan", ben);
-  for (const gone of ["Letter.txt", "Quotes"])
-    await server.send("DELETE", `/dav/home/${encodeURI(name)}/${gone}`, { by: ben });
-  await put(`${name}/New.txt`, "new", ben);
+/** Returns a time after all earlier changes and before all later ones. The server's clock is finer than ours. */
+async function markTime() {
+  const time = Date.now() + 1;
+  await expect.poll(Date.now, { intervals: [1] }).toBeGreaterThan(time);
+  return new Date(time).toISOString();
 }
 
-async function openFolder(name, user, options) {
-  const page = await browser.open(`${server.url}/p/home/${encodeURI(name)}`, options);
-  await logIn(page, user);
-  await row(page, "New.txt").waitFor();
-  return page;
-}
-
-const read = async (path) => (await server.send("GET", `/dav/home/${encodeURI(path)}`)).text();
-
-test("a folder's past state can be viewed and restored, and the restore undone", async () => {
+test("a folder's past state can be viewed and restored, and the restore undone @gate", async ({
+  server,
+  anna,
+  makeFolder,
+  openFolder,
+}) => {
   await makeFolder("Renovation");
   const page = await openFolder("Renovation", anna);
   await page.getByRole("button", { name: "History" }).click();
-  await row(page, "Letter.txt").getByText("Deleted since").first().waitFor();
-  await row(page, "Plan.txt").getByText("Older version").first().waitFor();
-  await row(page, "Same.txt").getByText("Same as now").first().waitFor();
-  const heading = await page.getByRole("columnheader", { name: "Compared with now" }).boundingBox();
-  const cell = await row(page, "Same.txt").getByText("Same as now").first().boundingBox();
-  assert.ok(Math.abs(cell.x - heading.x) < 1, "it stands below its heading");
-  assert.equal(await row(page, "New.txt").count(), 0);
-  await assertAccessible(page);
+  await expect(row(page, "Letter.txt").getByText("Deleted since").first()).toBeVisible();
+  await expect(row(page, "Plan.txt").getByText("Older version").first()).toBeVisible();
+  await expect(row(page, "Same.txt").getByText("Same as now").first()).toBeVisible();
+  await expect(async () => {
+    const heading = await page.getByRole("columnheader", { name: "Compared with now" }).boundingBox();
+    const cell = await row(page, "Same.txt").getByText("Same as now").first().boundingBox();
+    expect(Math.abs(cell.x - heading.x), "it stands below its heading").toBeLessThan(1);
+  }).toPass();
+  await expect(row(page, "New.txt")).toHaveCount(0);
+  await expectAccessible(page);
 
   const opened = page.waitForEvent("popup");
   await page.getByRole("link", { name: "Plan.txt" }).click();
-  assert.match(await (await opened).locator("body").innerText(), /Plan\.txt by anna/);
+  await expect((await opened).locator("body")).toHaveText(/Plan\.txt by anna/, { useInnerText: true });
 
   await page.getByRole("link", { name: "Quotes" }).click();
-  await row(page, "Tiles.txt").waitFor();
+  await expect(row(page, "Tiles.txt")).toBeVisible();
   await page.goBack();
-  await row(page, "Letter.txt").waitFor();
+  await expect(row(page, "Letter.txt")).toBeVisible();
   await page.getByRole("button", { name: "Restore all of this" }).click();
-  await page.getByText("3 items restored, 1 reverted").waitFor();
-  await row(page, "New.txt").waitFor();
-  await row(page, "Quotes").waitFor();
-  assert.equal(await read("Renovation/Plan.txt"), "Plan.txt by anna");
-  assert.equal(await read("Renovation/Quotes/Tiles.txt"), "Quotes/Tiles.txt by anna");
+  await expect(page.getByText("3 items restored, 1 reverted")).toBeVisible();
+  await expect(row(page, "New.txt")).toBeVisible();
+  await expect(row(page, "Quotes")).toBeVisible();
+  await expect.poll(() => server.text("Renovation/Plan.txt")).toBe("Plan.txt by anna");
+  await expect.poll(() => server.text("Renovation/Quotes/Tiles.txt")).toBe("Quotes/Tiles.txt by anna");
 
   await page.getByRole("button", { name: "Undo" }).click();
-  await row(page, "Letter.txt").waitFor({ state: "detached" });
-  await row(page, "Quotes").waitFor({ state: "detached" });
-  assert.equal(await read("Renovation/Plan.txt"), "ben's plan");
-  assertNoFaults(page);
+  await expect(row(page, "Letter.txt")).toHaveCount(0);
+  await expect(row(page, "Quotes")).toHaveCount(0);
+  await expect.poll(() => server.text("Renovation/Plan.txt")).toBe("ben's plan");
+  expectNoFaults(page);
 });
 
-test("restoring a whole project brings back renamed files, and lists what it had to skip", async () => {
+test("restoring a whole project brings back renamed files, and lists what it had to skip", async ({
+  server,
+  ben,
+  openAs,
+}) => {
   const dav = (method, path, options) => server.send(method, `/dav/Office/${path}`, { by: ben, ...options });
   await server.send("POST", "/api/projects", { by: ben, body: { name: "Office" } });
   for (const name of ["a.txt", "b.txt", "c.txt"]) await dav("PUT", name, { body: "good" });
-  await setTimeout(2);
-  const at = new Date().toISOString();
+  const at = await markTime();
   for (const name of ["a.txt", "b.txt"]) {
     await dav("PUT", name, { body: "encrypted" });
     await dav("MOVE", name, { headers: { Destination: `/dav/Office/${name}.locked` } });
   }
   await dav("DELETE", "c.txt");
   await dav("MKCOL", "c.txt");
-  const page = await browser.open(`${server.url}/p/Office?at=${at}`);
-  await logIn(page, ben);
+  const page = await openAs(ben, `/p/Office?at=${at}`);
   await page.getByRole("button", { name: "Restore all of this" }).click();
   const dialog = page.getByRole("dialog", { name: "Not everything was restored" });
-  await dialog.getByText("2 items restored, 0 reverted").waitFor();
-  const skipped = await dialog.getByRole("list", { name: "1 item skipped" }).innerText();
-  assert.match(skipped, /^c\.txt\s+Another file or folder has this path now$/);
-  for (const name of ["a.txt", "b.txt"]) assert.equal(await (await dav("GET", name)).text(), "good");
+  await expect(dialog.getByText("2 items restored, 0 reverted")).toBeVisible();
+  const skipped = dialog.getByRole("list", { name: "1 item skipped" });
+  await expect(skipped).toHaveText(/^c\.txt\s+Another file or folder has this path now$/, {
+    useInnerText: true,
+  });
+  for (const name of ["a.txt", "b.txt"])
+    await expect.poll(async () => (await dav("GET", name)).text()).toBe("good");
 
   await dialog.getByRole("button", { name: "Take this back" }).click();
-  await page.getByText("Undone", { exact: true }).waitFor();
-  await assert.rejects(dav("GET", "a.txt"), /: 404 /);
-  assertNoFaults(page);
+  await expect(page.getByText("Undone", { exact: true })).toBeVisible();
+  await expect(dav("GET", "a.txt")).rejects.toThrow(/: 404 /);
+  expectNoFaults(page);
 });
 
-test("a single past file can be restored by keyboard", async () => {
+test("a single past file can be restored by keyboard", async ({ anna, makeFolder, openFolder }) => {
   await makeFolder("Desk");
   const page = await openFolder("Desk", anna);
   await row(page, "New.txt").click({ position: { x: 300, y: 10 } });
   await page.keyboard.press("h");
-  await row(page, "Letter.txt").waitFor();
+  await expect(row(page, "Letter.txt")).toBeVisible();
   await page.keyboard.press("ArrowRight");
-  await row(page, "New.txt").waitFor();
+  await expect(row(page, "New.txt")).toBeVisible();
   await page.getByRole("button", { name: "History" }).click();
   await row(page, "Letter.txt").click({ button: "right" });
   await page.getByRole("menuitem", { name: "Restore" }).click();
-  await page.getByText("1 item restored, 0 reverted").waitFor();
-  await row(page, "Letter.txt").getByText("Same as now").first().waitFor();
+  await expect(page.getByText("1 item restored, 0 reverted")).toBeVisible();
+  await expect(row(page, "Letter.txt").getByText("Same as now").first()).toBeVisible();
   await page.keyboard.press("Escape");
-  await row(page, "Letter.txt").waitFor();
-  assert.equal(await row(page, "Quotes").count(), 0);
-  assertNoFaults(page);
+  await expect(row(page, "Letter.txt")).toBeVisible();
+  await expect(row(page, "Quotes")).toHaveCount(0);
+  expectNoFaults(page);
 });
 
-test("on a phone, a past folder can be copied next to the current one", async () => {
+test("on a phone, a past folder can be copied next to the current one", async ({
+  anna,
+  makeFolder,
+  openFolder,
+}) => {
   await makeFolder("Garden");
   const page = await openFolder("Garden", anna, { size: "phone", scheme: "dark" });
   await page.getByRole("button", { name: "History" }).click();
-  await row(page, "Letter.txt").waitFor();
-  await assertAccessible(page);
+  await expect(row(page, "Letter.txt")).toBeVisible();
+  await expectAccessible(page);
   await page.getByRole("button", { name: "Copy to a new folder" }).click();
-  await page.getByRole("heading", { level: 1, name: /^Garden 2\d{3}-/ }).waitFor();
-  await row(page, "Letter.txt").waitFor();
-  assert.equal(await row(page, "New.txt").count(), 0);
-  assertNoFaults(page);
+  await expect(page.getByRole("heading", { level: 1, name: /^Garden 2\d{3}-/ })).toBeVisible();
+  await expect(row(page, "Letter.txt")).toBeVisible();
+  await expect(row(page, "New.txt")).toHaveCount(0);
+  expectNoFaults(page);
 });
 
-test("each of 20 moments shows the names, sizes and content of that time", async () => {
+test("each of 20 moments shows the names, sizes and content of that time", async ({
+  server,
+  anna,
+  openAs,
+}) => {
   await server.send("MKCOL", "/dav/home/Diary");
   const files = new Map();
   const copies = [];
@@ -150,13 +168,9 @@ test("each of 20 moments shows the names, sizes and content of that time", async
       files.set(name, `step ${step}`.padEnd(10 + step, "."));
       await server.put(`Diary/${name}`, files.get(name));
     }
-    // The server's clock has a higher resolution.
-    await setTimeout(2);
-    copies.push([new Date().toISOString(), new Map(files)]);
-    await setTimeout(2);
+    copies.push([await markTime(), new Map(files)]);
   }
-  const page = await browser.open(server.url);
-  await logIn(page, anna);
+  const page = await openAs(anna);
   for (const [at, copy] of copies.toReversed()) {
     await visit(page, `/p/home/Diary?at=${at}`);
     await page.waitForFunction(
@@ -170,8 +184,8 @@ test("each of 20 moments shows the names, sizes and content of that time", async
     );
     for (const [name, content] of copy) {
       const then = await page.request.get(`${server.url}/api/projects/home/files/Diary/${name}?at=${at}`);
-      assert.equal(await then.text(), content);
+      expect(await then.text()).toBe(content);
     }
   }
-  assertNoFaults(page);
+  expectNoFaults(page);
 });

@@ -1,39 +1,39 @@
 // Phones: logging in with a QR code, installing the app, sharing photos to it, and going offline. The server
 // is behind a proxy, at a subpath.
 
-import assert from "node:assert/strict";
 import { once } from "node:events";
-import { mkdtemp, rm, utimes, writeFile } from "node:fs/promises";
+import { utimes, writeFile } from "node:fs/promises";
 import { createServer, request } from "node:http";
-import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { after, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
-import { startServer } from "./server.mjs";
+import { expect } from "@playwright/test";
+import { expectAccessible, expectNoFaults, expectUploadPanel, recordUploadPanel } from "./assertions.mjs";
+import { closeWithEscape } from "./browser.mjs";
+import { test as base } from "./fixtures.mjs";
 
-let server, browser, proxy, folder, anna;
 const phone = { size: "phone" };
 
-before(async () => {
-  [server, browser, folder] = await Promise.all([
-    startServer("--trusted-proxy", "127.0.0.1"),
-    startBrowser(),
-    mkdtemp(join(tmpdir(), "larder-phone-")),
-  ]);
-  proxy = await startProxy();
-  anna = await server.addUser("anna");
+const test = base.extend({
+  reverseProxy: async ({ server }, use) => {
+    const reverseProxy = await startProxy(server);
+    await use(reverseProxy);
+    reverseProxy.stop();
+  },
+
+  /** Opens the files page on a phone, once the service worker is active. */
+  install: ({ reverseProxy, anna, openAs }, use) =>
+    use(async () => {
+      const page = await openAs(anna, reverseProxy.at("localhost"), phone);
+      await page.waitForFunction(() => navigator.serviceWorker.controller);
+      return page;
+    }),
 });
-after(async () => {
-  await browser?.close();
-  proxy?.stop();
-  await server?.stop();
-  await rm(folder, { recursive: true, force: true });
-});
+
+test.use({ serverArgs: ["--trusted-proxy", "127.0.0.1"] });
 
 /**
  * Forwards requests under `/files`. With `isUpgraded`, the app's files have new names, as after an upgrade.
  */
-async function startProxy() {
+async function startProxy(server) {
   const sockets = new Set();
   const own = { isDown: false, isUpgraded: false, asked: [] };
   const forward = (from, more) => {
@@ -79,15 +79,6 @@ async function startProxy() {
   return own;
 }
 
-/** Opens the files page on a phone, once the service worker is active. */
-async function install() {
-  const page = await browser.open(proxy.at("localhost"), phone);
-  page.setDefaultTimeout(60_000);
-  await logIn(page, anna);
-  await page.waitForFunction(() => navigator.serviceWorker.controller);
-  return page;
-}
-
 /** Returns the keys of everything that a page has stored, grouped by type of storage. */
 function storedBy(page) {
   return page.evaluate(async () => {
@@ -109,62 +100,66 @@ function photo(time) {
   return Buffer.concat(parts.map((part) => Buffer.from(part)));
 }
 
-async function timeOf(path) {
-  const entry = await (await server.send("GET", `/api/projects/home/files/${path}?meta`)).json();
+async function timeOf(server, path) {
+  const entry = await server.json(`/api/projects/home/files/${path}?meta`);
   return new Date(entry.modified_at).toISOString();
 }
 
-test("a login link works for one phone, and the page detects its use", async () => {
-  const page = await browser.open(proxy.at("drive.test"));
-  await logIn(page, anna);
+test("a login link works for one phone, and the page detects its use", async ({
+  server,
+  reverseProxy,
+  anna,
+  open,
+  openAs,
+}) => {
+  const page = await openAs(anna, reverseProxy.at("drive.test"));
   await page.getByRole("button", { name: "Account: anna" }).click();
   await page.getByRole("menuitem", { name: "Add a phone" }).click();
   await page.getByRole("button", { name: "Show a code" }).click();
-  await page.getByRole("img", { name: "In the browser" }).waitFor();
-  assert.equal(await page.getByText("only works on this computer").count(), 0);
-  await assertAccessible(page);
+  await expect(page.getByRole("img", { name: "In the browser" })).toBeVisible();
+  await expect(page.getByText("only works on this computer")).toHaveCount(0);
+  await expectAccessible(page);
   const link = await page.locator("code").innerText();
 
   // A link preview may even run the page's scripts.
-  const [preview, own] = [await browser.open(link, phone), await browser.open(link, phone)];
-  await preview.getByRole("heading", { name: "Log in as anna" }).waitFor();
-  await assertAccessible(preview);
+  const [preview, own] = [await open(link, phone), await open(link, phone)];
+  await expect(preview.getByRole("heading", { name: "Log in as anna" })).toBeVisible();
+  await expectAccessible(preview);
   await own.getByRole("button", { name: "Open my drive" }).click();
-  await own.getByRole("heading", { name: "Nothing here yet" }).waitFor();
-  await page.getByText("The phone at 192.0.2.7 is logged in.").waitFor();
+  await expect(own.getByRole("heading", { name: "Nothing here yet" })).toBeVisible();
+  await expect(page.getByText("The phone at 192.0.2.7 is logged in.")).toBeVisible();
   await preview.getByRole("button", { name: "Open my drive" }).click();
-  await preview.getByText("This link has expired or was already used.").waitFor();
+  await expect(preview.getByText("This link has expired or was already used.")).toBeVisible();
 
   const secret = link.split("secret=")[1];
-  const audit = await (await server.send("GET", "/api/audit?actor=anna")).text();
-  assert.match(audit, /log-in-link-used.*log-in-link-made/);
-  assert.ok(secret.length > 40 && ![audit, own.url(), ...proxy.asked].some((text) => text.includes(secret)));
-  [page, own].forEach(assertNoFaults);
+  const audit = async () => (await server.send("GET", "/api/audit?actor=anna")).text();
+  await expect.poll(audit).toMatch(/log-in-link-used.*log-in-link-made/);
+  expect(secret.length).toBeGreaterThan(40);
+  for (const text of [await audit(), own.url(), ...reverseProxy.asked]) expect(text).not.toContain(secret);
+  expectNoFaults(page);
+  expectNoFaults(own);
 
   // The phone cannot grant access to others without the password.
-  await own.goto(`${proxy.at("drive.test")}phone`);
+  await own.goto(`${reverseProxy.at("drive.test")}phone`);
   await own.getByRole("button", { name: "Show a code" }).click();
-  await own.getByRole("dialog", { name: "Log in" }).waitFor();
-  await Promise.all([page, own, preview].map((one) => one.context().close()));
+  await expect(own.getByRole("dialog", { name: "Log in" })).toBeVisible();
 });
 
-test("the page warns about a loopback URL, and logs in a Nextcloud app", async () => {
-  const page = await browser.open(`${server.url}/phone`, { scheme: "dark" });
-  await logIn(page, anna);
-  await page.getByText("127.0.0.1 only works on this computer").waitFor();
+test("the page warns about a loopback URL, and logs in a Nextcloud app", async ({ server, anna, openAs }) => {
+  const page = await openAs(anna, "/phone", { scheme: "dark" });
+  await expect(page.getByText("127.0.0.1 only works on this computer")).toBeVisible();
   await page.getByRole("button", { name: "Create app password" }).click();
   const code = page.getByRole("img", { name: "In the Nextcloud app" });
   const [, user, password, address] = /^nc:\/\/login\/user:(.*)&password:(.*)&server:(.*)$/.exec(
     await scan(code),
   );
-  assert.equal(address, server.url);
+  expect(address).toBe(server.url);
   await server.send("PROPFIND", `/remote.php/dav/files/${user}/`, {
     by: { user, password },
     headers: { Depth: "1" },
   });
-  await assertAccessible(page);
-  assertNoFaults(page);
-  await page.context().close();
+  await expectAccessible(page);
+  expectNoFaults(page);
 });
 
 /** Reads a QR code. */
@@ -183,14 +178,13 @@ async function scan(code) {
   return decode(picture);
 }
 
-test("picked and shared photos keep their dates", async () => {
+test("picked and shared photos keep their dates", async ({ server, folder, install }) => {
   await server.send("MKCOL", "/dav/home/Camera");
   const page = await install();
   const cdp = await page.context().newCDPSession(page);
   const { errors, data } = await cdp.send("Page.getAppManifest");
   const { installabilityErrors } = await cdp.send("Page.getInstallabilityErrors");
-  assert.deepEqual(
-    [...errors, ...installabilityErrors.filter(({ errorId }) => errorId !== "in-incognito")],
+  expect([...errors, ...installabilityErrors.filter(({ errorId }) => errorId !== "in-incognito")]).toEqual(
     [],
   );
 
@@ -202,10 +196,11 @@ test("picked and shared photos keep their dates", async () => {
   await page.getByRole("button", { name: "Add", exact: true }).click();
   const chooser = page.waitForEvent("filechooser");
   await page.getByRole("menuitem", { name: "Add files" }).click();
+  await recordUploadPanel(page);
   await (await chooser).setFiles(files);
-  await page.getByText("Added 3 files").first().waitFor();
-  assert.equal(await timeOf("copy.jpg"), "2019-07-14T10:30:05.000Z");
-  assert.equal(await timeOf("old.jpg"), "2020-09-13T12:26:40.000Z");
+  await expectUploadPanel(page, { title: "Added 3 files" });
+  await expect.poll(() => timeOf(server, "copy.jpg")).toBe("2019-07-14T10:30:05.000Z");
+  await expect.poll(() => timeOf(server, "old.jpg")).toBe("2020-09-13T12:26:40.000Z");
 
   // The operating system submits a form, as described in the manifest.
   const share = async ({ action, method, enctype, params }) => {
@@ -223,80 +218,71 @@ test("picked and shared photos keep their dates", async () => {
   await page.locator("#shared").evaluate((input) => input.form.submit());
   const question = page.getByRole("dialog", { name: "Add “copy.jpg”" });
   await question.getByRole("button", { name: "Camera" }).click();
-  await assertAccessible(page);
+  await expectAccessible(page);
   await question.getByRole("button", { name: "Add here" }).click();
-  await page.getByRole("heading", { level: 1, name: "Camera" }).waitFor();
-  await page.getByRole("link", { name: "copy.jpg" }).waitFor();
-  assert.equal(await timeOf("Camera/copy.jpg"), "2019-07-14T10:30:05.000Z");
+  await expect(page.getByRole("heading", { level: 1, name: "Camera" })).toBeVisible();
+  await expect(page.getByRole("link", { name: "copy.jpg" })).toBeVisible();
+  await expect.poll(() => timeOf(server, "Camera/copy.jpg")).toBe("2019-07-14T10:30:05.000Z");
   // These photos contain no image data.
-  page.faults = page.faults.filter((fault) => !fault.includes("Failed to load resource"));
-  assertNoFaults(page);
-  await page.context().close();
+  expectNoFaults(page, { except: /Failed to load resource/ });
 });
 
-test("visited folders stay readable offline until logout", async () => {
+test("visited folders stay readable offline until logout", async ({ server, reverseProxy, install }) => {
   await server.send("MKCOL", "/dav/home/Trip");
   await server.put("Trip/plan.txt", "leave at nine");
   const page = await install();
   await page.getByRole("link", { name: "Trip" }).click();
   await page.getByRole("link", { name: "plan.txt" }).click();
-  assert.equal(await page.getByRole("textbox", { name: "plan.txt" }).inputValue(), "leave at nine");
+  await expect(page.getByRole("textbox", { name: "plan.txt" })).toHaveValue("leave at nine");
   await closeWithEscape(page);
-  const { app, seen } = await storedBy(page);
-  assert.deepEqual(
-    app.filter((path) => !path.startsWith("/files/assets/")),
-    ["/files/"],
-  );
-  assert.deepEqual(
-    seen.filter((path) => !/\/api\/(me|projects|projects\/\w+\/entries)$/.test(path)),
-    [],
-  );
+  await expect(async () => {
+    const { app, seen } = await storedBy(page);
+    expect(app.filter((path) => !path.startsWith("/files/assets/"))).toEqual(["/files/"]);
+    expect(seen.filter((path) => !/\/api\/(me|projects|projects\/\w+\/entries)$/.test(path))).toEqual([]);
+  }).toPass();
 
-  proxy.isDown = true;
-  proxy.cut();
+  reverseProxy.isDown = true;
+  reverseProxy.cut();
   const strip = page.getByText("No connection.");
-  await strip.waitFor();
+  await expect(strip).toBeVisible();
   await page.reload();
-  await strip.waitFor();
-  await page.getByRole("link", { name: "plan.txt" }).waitFor();
+  await expect(strip).toBeVisible();
+  await expect(page.getByRole("link", { name: "plan.txt" })).toBeVisible();
   await page.getByRole("button", { name: "Close" }).click();
   await page.getByRole("button", { name: "More for plan.txt" }).click();
   await page.getByRole("menuitem", { name: "Delete" }).click();
-  await page.getByText("Try again when you’re back online.").waitFor();
-  await assertAccessible(page);
+  await expect(page.getByText("Try again when you’re back online.")).toBeVisible();
+  await expectAccessible(page);
 
   await server.put("Trip/meanwhile.txt");
-  proxy.isDown = false;
-  await page.getByRole("link", { name: "meanwhile.txt" }).waitFor();
-  await page.getByRole("link", { name: "plan.txt" }).waitFor();
-  await strip.waitFor({ state: "detached" });
+  reverseProxy.isDown = false;
+  await expect(page.getByRole("link", { name: "meanwhile.txt" })).toBeVisible();
+  await expect(page.getByRole("link", { name: "plan.txt" })).toBeVisible();
+  await expect(strip).toHaveCount(0);
   await page.getByRole("button", { name: "Account: anna" }).click();
   await page.getByRole("menuitem", { name: "Log out" }).click();
-  await page.getByRole("heading", { name: "Log in" }).waitFor();
-  assert.deepEqual((await storedBy(page)).seen, []);
-  page.faults = page.faults.filter((fault) => !/net::ERR_|WebSocket connection/.test(fault));
-  assertNoFaults(page);
-  await page.context().close();
+  await expect(page.getByRole("heading", { name: "Log in" })).toBeVisible();
+  await expect.poll(async () => (await storedBy(page)).seen).toEqual([]);
+  expectNoFaults(page, { except: /net::ERR_|WebSocket connection/ });
 });
 
-test("after an upgrade, the next navigation loads the new app and removes the old one", async () => {
+test("after an upgrade, the next navigation loads the new app and removes the old one", async ({
+  server,
+  reverseProxy,
+  install,
+}) => {
   await server.send("MKCOL", "/dav/home/Later");
   const page = await install();
-  await page.getByRole("link", { name: "Later" }).waitFor();
-  const looked = page.waitForResponse(proxy.at("localhost"));
-  proxy.isUpgraded = true;
-  proxy.cut();
+  await expect(page.getByRole("link", { name: "Later" })).toBeVisible();
+  const looked = page.waitForResponse(reverseProxy.at("localhost"));
+  reverseProxy.isUpgraded = true;
+  reverseProxy.cut();
   await (await looked).finished();
   await page.getByRole("link", { name: "Later" }).click();
-  await page.locator("script[src$='.next.js']").waitFor({ state: "attached" });
-  await page.getByRole("heading", { level: 1, name: "Later" }).waitFor();
+  await expect(page.locator("script[src$='.next.js']")).toBeAttached();
+  await expect(page.getByRole("heading", { level: 1, name: "Later" })).toBeVisible();
   const scripts = async () => (await storedBy(page)).app.filter((path) => /index-.*js$/.test(path));
   await page.evaluate(async () => void (await (await navigator.serviceWorker.ready).update()));
-  for (const end = Date.now() + 60_000; !/^[^,]*\.next\.js$/.test(await scripts());) {
-    assert.ok(Date.now() < end, String(await scripts()));
-    await page.waitForTimeout(200);
-  }
-  page.faults = page.faults.filter((fault) => !/net::ERR_|WebSocket connection/.test(fault));
-  assertNoFaults(page);
-  await page.context().close();
+  await expect.poll(scripts).toEqual([expect.stringMatching(/\.next\.js$/)]);
+  expectNoFaults(page, { except: /net::ERR_|WebSocket connection/ });
 });

@@ -1,16 +1,20 @@
 // Images in the list, the gallery and the viewer, as well as text files, details and earlier versions.
 
-import assert from "node:assert/strict";
-import { after, afterEach, before, test } from "node:test";
 import { crc32, deflateSync } from "node:zlib";
-import { assertAccessible, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
-import { startServer } from "./server.mjs";
+import { expect } from "@playwright/test";
+import { expectAccessible, expectNoFaults } from "./assertions.mjs";
+import { test as base } from "./fixtures.mjs";
 
-let server, browser, anna;
+const test = base.extend({
+  openTrip: ({ server, anna, openAs }, use) =>
+    use(async (query = "", options) => {
+      const page = await openAs(anna, "/", options);
+      await page.goto(`${server.url}/p/home/Trip${query}`);
+      return page;
+    }),
+});
 
-before(async () => {
-  [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  anna = await server.addUser("anna");
+test.beforeEach(async ({ server }) => {
   await server.send("MKCOL", "/dav/home/Trip");
   for (const [at, colour] of ["#d2402a", "#12624d", "#33568c"].entries()) {
     await server.put(`Trip/${at}.png`, png(1500, at === 1 ? 2000 : 1000, colour));
@@ -18,8 +22,6 @@ before(async () => {
   await server.put("Trip/notes.md", "first");
   await server.put("Trip/notes.md", "second");
 });
-afterEach(() => browser.closePages());
-after(() => Promise.all([browser?.close(), server?.stop()]));
 
 /** Returns a solid-color image. See the PNG specification, third edition. */
 function png(width, height, colour) {
@@ -52,116 +54,111 @@ function silence() {
   return Buffer.concat(parts.map((part) => Buffer.from(part)));
 }
 
-async function openTrip(query = "", options) {
-  const page = await browser.open(server.url, options);
-  await logIn(page, anna);
-  await page.goto(`${server.url}/p/home/Trip${query}`);
-  return page;
-}
-
-const widthOf = (picture) =>
-  picture.evaluate(async (shown) => {
-    await shown.decode();
-    return shown.naturalWidth;
-  });
-
-test("images appear in the list, the gallery and the viewer", async () => {
+test("images appear in the list, the gallery and the viewer", async ({ openTrip }) => {
   const page = await openTrip();
   const first = page.getByRole("row").filter({ hasText: "0.png" });
-  assert.equal(await widthOf(first.locator("img")), 64);
+  await expect(first.locator("img")).toHaveJSProperty("naturalWidth", 64);
   await page.getByRole("grid").press("v");
   const gallery = page.getByRole("listbox", { name: "Files" });
-  assert.equal(await widthOf(gallery.getByRole("option", { name: "1.png" }).locator("img")), 192);
-  assert.equal(await gallery.getByRole("option").count(), 4);
-  await assertAccessible(page);
+  await expect(gallery.getByRole("option", { name: "1.png" }).locator("img")).toHaveJSProperty(
+    "naturalWidth",
+    192,
+  );
+  await expect(gallery.getByRole("option")).toHaveCount(4);
+  await expectAccessible(page);
 
   await gallery.getByRole("option", { name: "2.png" }).click();
   const viewer = page.getByRole("dialog");
-  assert.equal(await widthOf(viewer.getByRole("img", { name: "2.png" })), 1500);
-  await assertAccessible(page);
+  await expect(viewer.getByRole("img", { name: "2.png" })).toHaveJSProperty("naturalWidth", 1500);
+  await expectAccessible(page);
   // Newest first.
   await page.keyboard.press("ArrowRight");
-  await viewer.getByRole("img", { name: "1.png" }).waitFor();
+  await expect(viewer.getByRole("img", { name: "1.png" })).toBeVisible();
   await page.keyboard.press("Delete");
-  await viewer.getByRole("img", { name: "0.png" }).waitFor();
+  await expect(viewer.getByRole("img", { name: "0.png" })).toBeVisible();
   await page.getByRole("button", { name: "Undo" }).click();
   await viewer.getByRole("button", { name: "1.png" }).click();
-  await viewer.getByRole("img", { name: "1.png" }).waitFor();
+  await expect(viewer.getByRole("img", { name: "1.png" })).toBeVisible();
   await page.keyboard.press("Escape");
-  await viewer.waitFor({ state: "detached" });
-  assert.equal(await gallery.getByRole("option", { name: "1.png" }).getAttribute("aria-selected"), "true");
-  assertNoFaults(page);
+  await expect(viewer).toHaveCount(0);
+  await expect(gallery.getByRole("option", { name: "1.png" })).toHaveAttribute("aria-selected", "true");
+  expectNoFaults(page);
 });
 
-test("a URL opens a text file, and an earlier version can be restored", async () => {
+test("a URL opens a text file, and an earlier version can be restored", async ({ openTrip }) => {
   const page = await openTrip("?open=notes.md", { scheme: "dark" });
   const viewer = page.getByRole("dialog", { name: "notes.md" });
-  await viewer.getByText("second").waitFor();
+  await expect(viewer.getByText("second")).toBeVisible();
   await viewer.getByRole("button", { name: "Details", exact: true }).click();
   await viewer.getByRole("button", { name: /^Restore the version/ }).click();
-  await viewer.getByText("first").waitFor();
-  await assertAccessible(page);
+  await expect(viewer.getByText("first")).toBeVisible();
+  await expectAccessible(page);
   await page.getByRole("button", { name: "Undo" }).click();
-  await viewer.getByText("second").waitFor();
+  await expect(viewer.getByText("second")).toBeVisible();
   await viewer.getByRole("button", { name: "Close", exact: true }).click();
-  await page.getByRole("row").filter({ hasText: "notes.md" }).waitFor();
-  assertNoFaults(page);
+  await expect(page.getByRole("row").filter({ hasText: "notes.md" })).toBeVisible();
+  expectNoFaults(page);
 });
 
-test("the open file can be starred and shared", async () => {
+test("the open file can be starred and shared", async ({ openTrip }) => {
   const page = await openTrip("?open=0.png");
   const viewer = page.getByRole("dialog", { name: "0.png", exact: true });
   await viewer.getByRole("button", { name: "Star", pressed: false }).click();
-  await viewer.getByRole("button", { name: "Star", pressed: true }).waitFor();
+  await expect(viewer.getByRole("button", { name: "Star", pressed: true })).toBeVisible();
   await viewer.getByRole("button", { name: "Share" }).click();
   const sharing = page.getByRole("dialog", { name: "Share “0.png”" });
   await sharing.getByRole("switch").click();
-  await sharing.getByRole("button", { name: "Copy link" }).waitFor();
+  await expect(sharing.getByRole("button", { name: "Copy link" })).toBeVisible();
   await sharing.getByRole("button", { name: "Close" }).click();
-  await page.locator("dialog").waitFor({ state: "detached" });
+  await expect(page.locator("dialog")).toHaveCount(0);
   await page.keyboard.press("Escape");
-  await page.getByRole("row", { name: "0.png" }).getByRole("img", { name: "Starred" }).waitFor();
-  assertNoFaults(page);
+  await expect(page.getByRole("row", { name: "0.png" }).getByRole("img", { name: "Starred" })).toBeVisible();
+  expectNoFaults(page);
 });
 
-test("the filmstrip centers portrait images, and the arrows indicate its ends", async () => {
+test("the filmstrip centers portrait images, and the arrows indicate its ends", async ({ openTrip }) => {
   const page = await openTrip("?open=0.png");
-  await page.getByRole("button", { name: "Previous", disabled: true }).waitFor();
-  await page.getByRole("button", { name: "Next", disabled: false }).waitFor();
+  await expect(page.getByRole("button", { name: "Previous", disabled: true })).toBeVisible();
+  await expect(page.getByRole("button", { name: "Next", disabled: false })).toBeVisible();
   const portrait = page.getByRole("dialog").getByRole("button", { name: "1.png" });
-  await widthOf(portrait.locator("img"));
-  assert.deepEqual(await portrait.locator("img").boundingBox(), await portrait.boundingBox());
-  assertNoFaults(page);
+  await expect(portrait.locator("img")).not.toHaveJSProperty("naturalWidth", 0);
+  await expect(async () => {
+    expect(await portrait.locator("img").boundingBox()).toEqual(await portrait.boundingBox());
+  }).toPass();
+  expectNoFaults(page);
 });
 
-test("a video autoplays, and Esc closes it after a click on its controls", async () => {
+test("a video autoplays, and Esc closes it after a click on its controls", async ({
+  server,
+  anna,
+  openAs,
+}) => {
   await server.put("film.webm", silence());
-  const page = await browser.open(server.url);
-  await logIn(page, anna);
+  const page = await openAs(anna);
   await page.getByRole("link", { name: "film.webm" }).click();
   await page.waitForFunction(() => document.querySelector("video")?.currentTime > 0);
   const video = page.locator("video");
+  await expect.poll(async () => (await video.boundingBox()).height, "it fills the page").toBeGreaterThan(600);
   const { height } = await video.boundingBox();
-  assert.ok(height > 600, "it fills the page");
   await video.evaluate((video) => (video.onpause = () => (video.dataset.paused = "")));
   // The browser's own button, for which there is no locator.
   await video.click({ position: { x: 26, y: height - 27 } });
-  await page.locator("video[data-paused]").waitFor();
+  await expect(page.locator("video[data-paused]")).toBeVisible();
   await page.keyboard.press("Escape");
-  await video.waitFor({ state: "detached" });
+  await expect(video).toHaveCount(0);
   // It has no frame to make a thumbnail from.
-  page.faults = page.faults.filter((fault) => !fault.includes("Failed to load resource"));
-  assertNoFaults(page);
+  expectNoFaults(page, { except: /Failed to load resource/ });
 });
 
-test("the gallery and the viewer fit a phone", async () => {
+test("the gallery and the viewer fit a phone", async ({ openTrip }) => {
   const page = await openTrip("?view=wall", { size: "phone" });
   // The rows adapt to the images' aspect ratios once they have loaded.
-  await page.waitForLoadState("networkidle");
+  for (const name of ["0.png", "1.png", "2.png"])
+    await expect(page.getByRole("option", { name }).locator("img")).not.toHaveJSProperty("naturalWidth", 0);
   await page.getByRole("option", { name: "0.png" }).tap();
-  await page.getByRole("dialog").getByRole("img", { name: "0.png" }).waitFor();
-  await assertAccessible(page);
+  await expect(page.getByRole("dialog").getByRole("img", { name: "0.png" })).toBeVisible();
+  await expectAccessible(page);
   const { width } = page.viewportSize();
-  assert.equal(await page.evaluate(() => document.documentElement.scrollWidth), width);
-  assertNoFaults(page);
+  await expect.poll(() => page.evaluate(() => document.documentElement.scrollWidth)).toBe(width);
+  expectNoFaults(page);
 });

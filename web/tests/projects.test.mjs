@@ -1,120 +1,127 @@
 // Sharing a folder with a person, and managing the project that it becomes.
 
-import assert from "node:assert/strict";
-import { after, afterEach, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
-import { chooseFirstPassword } from "./household.mjs";
-import { startServer } from "./server.mjs";
+import { expect } from "@playwright/test";
+import { expectAccessible, expectNoFaults } from "./assertions.mjs";
+import { closeWithEscape } from "./browser.mjs";
+import { test as base } from "./fixtures.mjs";
+import { button, link } from "./locators.mjs";
 
-let server, browser, anna, ben;
-before(async () => {
-  [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  await chooseFirstPassword(server);
-  [anna, ben] = [await server.addUser("anna"), await server.addUser("ben")];
+const test = base.extend({
+  asAnna: ({ server, anna }, use) =>
+    use(async (method, path, body) => (await server.send(method, path, { by: anna, body })).json()),
+});
+
+// `home` has three members in all tests: the admin, Anna and Ben.
+test.beforeEach(async ({ server, anna: _anna, ben }) => {
   await server.send("PATCH", "/api/me", { by: ben, body: { display_name: "Ben Berg" } });
 });
-afterEach(() => browser.closePages());
-after(() => Promise.all([server?.stop(), browser?.close()]));
 
-const button = (page, name) => page.getByRole("button", { name, exact: true });
-const link = (page, name) => page.getByRole("link", { name, exact: true });
-const asAnna = async (method, path, body) => (await server.send(method, path, { by: anna, body })).json();
-
-async function open(user, path) {
-  const page = await browser.open(server.url + path);
-  await logIn(page, user);
-  return page;
-}
-
-test("a person gets one folder of a private project, and its link keeps working", async () => {
+test("a person gets one folder of a private project, and its link keeps working @gate", async ({
+  server,
+  anna,
+  ben,
+  openAs,
+  asAnna,
+}) => {
   await server.send("MKCOL", "/dav/private/Trip", { by: anna });
   await server.send("PUT", "/dav/private/Trip/plan.txt", { by: anna, body: "north" });
   const share = await asAnna("POST", "/api/projects/private/shares", { path: "Trip" });
-  const [page, other] = [await open(anna, "/p/private"), await open(ben, "/")];
+  const [page, other] = [await openAs(anna, "/p/private"), await openAs(ben, "/")];
   await button(page, "More for Trip").click();
   await page.getByRole("menuitem", { name: "Share" }).click();
   await button(page, "Share this folder with a person").click();
-  await page.getByText("will move out of “private”").waitFor();
-  await assertAccessible(page);
+  await expect(page.getByText("will move out of “private”")).toBeVisible();
+  await expectAccessible(page);
 
   await page.getByLabel("User name").fill("bne");
   await button(page.getByRole("dialog"), "Share").click();
-  await page.getByText("Nobody has the user name “bne”").waitFor();
+  await expect(page.getByText("Nobody has the user name “bne”")).toBeVisible();
   await server.send("GET", "/dav/private/Trip/plan.txt", { by: anna });
   await page.getByLabel("User name").fill("Ben");
   await button(page.getByRole("dialog"), "Share").click();
-  await page.getByText("Ben Berg was added").waitFor();
+  await expect(page.getByText("Ben Berg was added")).toBeVisible();
   await closeWithEscape(page);
-  await page.getByRole("heading", { level: 1, name: "Trip" }).waitFor();
+  await expect(page.getByRole("heading", { level: 1, name: "Trip" })).toBeVisible();
 
   await link(other, "Trip").click();
-  await link(other, "plan.txt").waitFor();
-  assert.equal(await (await fetch(new URL(`${share.link}/plan.txt`, server.url))).text(), "north");
+  await expect(link(other, "plan.txt")).toBeVisible();
+  await expect
+    .poll(async () => (await fetch(new URL(`${share.link}/plan.txt`, server.url))).text())
+    .toBe("north");
   await server.send("DELETE", "/dav/Trip/plan.txt", { by: ben });
   await link(page, "Deleted files").click();
-  await page.getByText("deleted by Ben Berg").waitFor();
-  [page, other].forEach(assertNoFaults);
+  await expect(page.getByText("deleted by Ben Berg")).toBeVisible();
+  expectNoFaults(page);
+  expectNoFaults(other);
 });
 
-test("the project page asks before it changes rights, and renames and deletes", async () => {
+test("the project page asks before it changes rights, and renames and deletes", async ({
+  server,
+  anna,
+  openAs,
+  asAnna,
+}) => {
   const { id } = await asAnna("POST", "/api/projects", { name: "Clbu" });
   const members = `/api/projects/${id}/members`;
   await asAnna("POST", members, { user: "ben", role: "editor" });
   const roles = async () => (await asAnna("GET", members)).items.map(({ role }) => role);
-  const page = await open(anna, "/p/Clbu");
+  const page = await openAs(anna, "/p/Clbu");
   const dialog = page.getByRole("dialog");
   await page.getByRole("link", { name: "2 members" }).click();
   await button(page, "Ben Berg: Can edit").click();
   await page.getByRole("menuitem", { name: "Can view" }).click();
-  await dialog.getByText("Their links will stop working").waitFor();
-  assert.deepEqual(await roles(), ["owner", "editor"]);
+  await expect(dialog.getByText("Their links will stop working")).toBeVisible();
+  await expect.poll(roles).toEqual(["owner", "editor"]);
   await button(dialog, "Change access").click();
   await button(page, "Ben Berg: Can view").click();
   await page.getByRole("menuitem", { name: "Remove" }).click();
   await button(dialog, "Remove").click();
-  await page.getByText("Removed Ben Berg").waitFor();
-  assert.deepEqual(await roles(), ["owner"]);
+  await expect(page.getByText("Removed Ben Berg")).toBeVisible();
+  await expect.poll(roles).toEqual(["owner"]);
 
   await page.reload();
   await button(page, "Rename").click();
   await dialog.getByRole("textbox").fill("Club");
   await button(dialog, "Save").click();
-  await link(page, "Club").waitFor();
-  await assertAccessible(page);
+  await expect(link(page, "Club")).toBeVisible();
+  await expectAccessible(page);
   await button(page, "Delete").click();
   await button(dialog, "Delete").click();
-  await link(page, "Club").waitFor({ state: "detached" });
+  await expect(link(page, "Club")).toHaveCount(0);
   await page.getByRole("button", { name: "Undo" }).click();
-  await link(page, "Club").waitFor();
-  assertNoFaults(page);
+  await expect(link(page, "Club")).toBeVisible();
+  expectNoFaults(page);
 
-  const admin = await open(server.admin, "/server");
-  await admin.getByText("anna removed Ben Berg (ben) from a project").waitFor();
+  const admin = await openAs(server.admin, "/server");
+  await expect(admin.getByText("anna removed Ben Berg (ben) from a project")).toBeVisible();
 });
 
-test("sharing a folder of home explains the server's mount and a member's existing access", async () => {
+test("sharing a folder of home explains the server's mount and a member's existing access", async ({
+  server,
+  openAs,
+}) => {
   await server.send("MKCOL", "/dav/home/Taxes");
-  const page = await open(server.admin, "/p/home");
-  await link(page, "3 members · Manage").waitFor();
+  const page = await openAs(server.admin, "/p/home");
+  await expect(link(page, "3 members · Manage")).toBeVisible();
   await button(page, "More for Taxes").click();
   await page.getByRole("menuitem", { name: "Share" }).click();
   await button(page, "Share this folder with a person").click();
-  await page.getByText(/~\/Larder.*larder mount http/).waitFor();
+  await expect(page.getByText(/~\/Larder.*larder mount http/)).toBeVisible();
   await page.getByRole("combobox", { name: "Role" }).selectOption("viewer");
   await page.getByLabel("User name").fill("ben");
   await button(page.getByRole("dialog"), "Share").click();
-  await page.getByText("Ben Berg can already edit everything in “home”.").waitFor();
+  await expect(page.getByText("Ben Berg can already edit everything in “home”.")).toBeVisible();
 });
 
-test("only owners are offered to manage a project", async () => {
-  await link(await open(ben, "/p/home"), "3 members").waitFor();
+test("only owners are offered to manage a project", async ({ ben, openAs }) => {
+  await expect(link(await openAs(ben, "/p/home"), "3 members")).toBeVisible();
 });
 
-test("logging out forgets the names of folders", async () => {
-  const page = await open(anna, "/p/home");
+test("logging out forgets the names of folders", async ({ anna, openAs }) => {
+  const page = await openAs(anna, "/p/home");
   await page.evaluate(() => localStorage.setItem("views", '[["home/Taxes","wall"]]'));
   await button(page, "Account: anna").click();
   await Promise.all([page.waitForEvent("load"), page.getByRole("menuitem", { name: "Log out" }).click()]);
-  await page.getByRole("heading", { name: "Log in" }).waitFor();
-  assert.equal(await page.evaluate(() => localStorage.getItem("views")), null);
+  await expect(page.getByRole("heading", { name: "Log in" })).toBeVisible();
+  await expect.poll(() => page.evaluate(() => localStorage.getItem("views"))).toBeNull();
 });

@@ -1,15 +1,25 @@
 // The app at a subpath of a shared host.
 
-import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer, request } from "node:http";
 import { connect } from "node:net";
-import { test } from "node:test";
-import { uploadWithShortcut, assertNoFaults, logIn, startBrowser } from "./browser.mjs";
-import { withPage, seedDrive, pages } from "./household.mjs";
-import { startServer } from "./server.mjs";
+import { expect } from "@playwright/test";
+import { expectNoFaults } from "./assertions.mjs";
+import { uploadWithShortcut } from "./browser.mjs";
+import { householdTest } from "./fixtures.mjs";
+import { pages, withPage } from "./household.mjs";
+import { link } from "./locators.mjs";
 
-const named = (page, name) => page.getByRole("link", { name, exact: true });
+const test = householdTest.extend({
+  reverseProxy: async ({}, use) => {
+    const reverseProxy = await startProxy();
+    await use(reverseProxy);
+    reverseProxy.close();
+  },
+
+  url: ({ reverseProxy }, use) => use(`http://127.0.0.1:${reverseProxy.address().port}/drive`),
+  serverArgs: ({ url }, use) => use(["--public-url", url, "--trusted-proxy", "127.0.0.1"]),
+});
 
 const forwarded = { "X-Forwarded-For": "192.0.2.1", "X-Forwarded-Proto": "http" };
 
@@ -39,34 +49,28 @@ async function startProxy() {
   return proxy;
 }
 
-test("the app works at a subpath behind a proxy", async (t) => {
-  const [proxy, browser] = await Promise.all([startProxy(), startBrowser()]);
-  const url = `http://127.0.0.1:${proxy.address().port}/drive`;
-  const behind = await startServer("--public-url", url, "--trusted-proxy", "127.0.0.1");
-  t.after(() => Promise.all([browser.close(), behind.stop(), proxy.close()]));
-  proxy.port = new URL(behind.url).port;
-  const { anna } = await seedDrive(behind, browser);
-  const page = await browser.open(`${url}/p/home/Renovation`);
-  await logIn(page, anna);
+test("the app works at a subpath behind a proxy", async ({ server, reverseProxy, url, anna, openAs }) => {
+  reverseProxy.port = new URL(server.url).port;
+  const page = await openAs(anna, `${url}/p/home/Renovation`);
   for (const one of Object.values(pages)) await withPage(page, { ...one, at: `/drive${one.at}` }, () => {});
 
-  await named(page, "Rowing club").click();
-  await page.getByText("Nothing here yet").waitFor();
+  await link(page, "Rowing club").click();
+  await expect(page.getByText("Nothing here yet")).toBeVisible();
   // Large enough to be uploaded in parts, at URLs that the server provides.
   await uploadWithShortcut(page, {
     name: "Film.bin",
     mimeType: "text/plain",
     buffer: Buffer.alloc(17 << 20),
   });
-  await named(page, "Film.bin").waitFor();
-  await behind.send("PUT", "/dav/Rowing%20club/Live.txt", { by: anna, body: "x" });
-  await named(page, "Live.txt").waitFor();
+  await expect(link(page, "Film.bin")).toBeVisible();
+  await server.send("PUT", "/dav/Rowing%20club/Live.txt", { by: anna, body: "x" });
+  await expect(link(page, "Live.txt")).toBeVisible();
   await page.reload();
-  await named(page, "Live.txt").waitFor();
+  await expect(link(page, "Live.txt")).toBeVisible();
   await page.keyboard.press("Control+a");
   const download = page.getByRole("button", { name: "Download" });
   const [archive] = await Promise.all([page.waitForEvent("download"), download.click()]);
-  assert.equal(await archive.failure(), null);
-  assert.equal(page.url(), `${url}/p/Rowing%20club`);
-  assertNoFaults(page);
+  expect(await archive.failure()).toBeNull();
+  await expect(page).toHaveURL(`${url}/p/Rowing%20club`);
+  expectNoFaults(page);
 });

@@ -2,8 +2,7 @@
 
 import { createHash } from "node:crypto";
 import { createReadStream } from "node:fs";
-
-export const button = (page, name) => page.getByRole("button", { name, exact: true });
+import { button } from "./locators.mjs";
 
 /** Clicks a button and chooses files or a folder. */
 export async function chooseFilesVia(opener, files) {

@@ -1,5 +1,5 @@
-// Starts a real server with an empty drive for a test file. Set LARDER_BIN to choose the binary. The default
-// is the one from `cargo build`.
+// Starts a real server with an empty drive. Set LARDER_TEST_BINARY to choose the binary. The default is the
+// one from `cargo build`.
 
 import { execFile, spawn } from "node:child_process";
 import { writeFileSync } from "node:fs";
@@ -11,7 +11,7 @@ import { promisify } from "node:util";
 
 const run = promisify(execFile);
 const debugBinary = fileURLToPath(new URL("../../target/debug/larder", import.meta.url));
-export const binary = process.env.LARDER_BIN ?? debugBinary;
+export const binary = process.env.LARDER_TEST_BINARY ?? debugBinary;
 
 /** True in the soak tier, which uses larger files and waits out real timeouts. */
 export const isScaledUp = Number(process.env.LARDER_TEST_SCALE) > 1;
@@ -51,9 +51,23 @@ export async function startServerAt(host, ...options) {
       if (isJson) all["Content-Type"] = "application/json";
       const sent = isJson ? JSON.stringify(body) : body;
       const response = await fetch(url + path, { method, headers: all, body: sent });
-      if (!response.ok) throw new Error(`${method} ${path}: ${response.status} ${await response.text()}`);
-      return response;
+      if (response.ok) return response;
+
+      const error = new Error(`${method} ${path}: ${response.status} ${await response.text()}`);
+      throw Object.assign(error, { status: response.status });
     },
+    json: async (path, by) => (await server.send("GET", path, { by })).json(),
+    /** Returns the content of a file in `home`, or `undefined` if there is none. `path` is part of a URL. */
+    async bytes(path) {
+      try {
+        const response = await server.send("GET", `/dav/home/${path}`);
+        return Buffer.from(await response.arrayBuffer());
+      } catch (error) {
+        if (error.status === 404) return undefined;
+        throw error;
+      }
+    },
+    text: async (path) => (await server.bytes(path))?.toString(),
     put: (path, content = path) => server.send("PUT", `/dav/home/${encodeURI(path)}`, { body: content }),
     /** Adds a user with access to `home`. */
     async addUser(user, role = "editor") {
@@ -109,6 +123,7 @@ export function firstLines(child, ready = /Ready\./) {
     };
     child.stdout.on("data", read);
     child.stderr.on("data", read);
+    child.once("error", reject);
     child.once("exit", (code) => reject(new Error(`the server ended with ${code}: ${text}`)));
   });
 }

@@ -1,35 +1,39 @@
 // Share links, invitations and stars, from the perspective of both sender and recipient.
 
-import assert from "node:assert/strict";
 import { readFile } from "node:fs/promises";
-import { after, afterEach, before, test } from "node:test";
-import { assertAccessible, assertNoFaults, closeWithEscape, logIn, startBrowser } from "./browser.mjs";
-import { until } from "./device.mjs";
+import { expect } from "@playwright/test";
+import { expectAccessible, expectNoFaults } from "./assertions.mjs";
+import { closeWithEscape } from "./browser.mjs";
+import { test as base } from "./fixtures.mjs";
 import { addAsGuest } from "./household.mjs";
-import { startServer } from "./server.mjs";
 
-let server, browser, anna;
-before(async () => {
-  [server, browser] = await Promise.all([startServer(), startBrowser()]);
-  anna = await server.addUser("anna", "owner");
+const test = base.extend({
+  /** Opens `home` as a user. */
+  openHome: ({ openAs }, use) =>
+    use(async (user, options) => {
+      const page = await openAs(user, "/", {
+        permissions: ["clipboard-read", "clipboard-write"],
+        ...options,
+      });
+      await expect(page.getByRole("link", { name: "Site photos" })).toBeVisible();
+      return page;
+    }),
+});
+
+test.use({ roles: { anna: "owner" } });
+
+test.beforeEach(async ({ server }) => {
   await server.send("MKCOL", "/dav/home/Site%20photos");
   await server.put("Site photos/front.txt", "the front door");
 });
-afterEach(() => browser.closePages());
-after(() => Promise.all([server?.stop(), browser?.close()]));
-
-/** Opens `home` as a user. */
-async function openHome(user, options) {
-  const page = await browser.open(server.url, options);
-  await page.context().grantPermissions(["clipboard-read", "clipboard-write"]);
-  await logIn(page, user);
-  await page.getByRole("link", { name: "Site photos" }).waitFor();
-  return page;
-}
 
 const copied = (page) => page.evaluate(() => navigator.clipboard.readText());
 
-test("a link can be created with one click, restricted and revoked", async () => {
+test("a link can be created with one click, restricted and revoked @gate", async ({
+  anna,
+  open,
+  openHome,
+}) => {
   const page = await openHome(anna);
   await page
     .getByRole("button", { name: "Select Site photos" })
@@ -38,46 +42,43 @@ test("a link can be created with one click, restricted and revoked", async () =>
   await page.keyboard.press("s");
   const dialog = page.getByRole("dialog", { name: "Share “Site photos”" });
   await dialog.getByRole("switch").click();
-  await dialog.getByText("Link copied. It expires on").waitFor();
+  await expect(dialog.getByText("Link copied. It expires on")).toBeVisible();
   const link = await copied(page);
-  assert.match(link, /^http:\/\/127\.0\.0\.1:\d+\/s\/\S{43}$/);
+  expect(link).toMatch(/^http:\/\/127\.0\.0\.1:\d+\/s\/\S{43}$/);
 
-  const guest = await browser.open(link);
-  await guest.getByRole("link", { name: "front.txt" }).waitFor();
-  await assertAccessible(guest);
+  const guest = await open(link);
+  await expect(guest.getByRole("link", { name: "front.txt" })).toBeVisible();
+  await expectAccessible(guest);
   await dialog.getByRole("combobox", { name: "They can" }).selectOption("both");
   const limit = dialog.getByRole("combobox", { name: "Upload limit" });
-  assert.equal(await limit.locator(":checked").textContent(), "10 GiB");
+  await expect(limit.locator(":checked")).toHaveText("10 GiB");
   const changed = page.waitForResponse((response) => response.request().postData()?.includes("upload_bytes"));
   await limit.selectOption("1 GB");
-  assert.equal((await (await changed).json()).upload_bytes, 1_000_000_000);
+  expect((await (await changed).json()).upload_bytes).toBe(1_000_000_000);
   await dialog.getByRole("button", { name: "Add one" }).click();
-  await dialog.getByText("Password copied.").waitFor();
+  await expect(dialog.getByText("Password copied.")).toBeVisible();
   const password = await copied(page);
-  assert.match(password, /^[a-z]+-[a-z]+-\d\d$/);
+  expect(password).toMatch(/^[a-z]+-[a-z]+-\d\d$/);
   await dialog.getByRole("combobox", { name: "Expires" }).selectOption("7");
-  await assertAccessible(page);
+  await expectAccessible(page);
 
   await guest.reload();
   await guest.getByLabel("Password").fill(password);
   await guest.getByRole("button", { name: "Open" }).click();
   const file = { name: "mine.txt", mimeType: "text/plain", buffer: Buffer.from("hello") };
   await addAsGuest(guest, file);
-  await guest.getByRole("link", { name: "mine.txt" }).waitFor();
+  await expect(guest.getByRole("link", { name: "mine.txt" })).toBeVisible();
 
   await page.keyboard.press("Escape");
   await page.getByRole("link", { name: "Links I shared" }).click();
-  await page
-    .getByText("Opened once")
-    .or(page.getByText(/Opened \d+ times/))
-    .waitFor();
+  await expect(page.getByText("Opened once").or(page.getByText(/Opened \d+ times/))).toBeVisible();
   await page.getByRole("button", { name: "Change: Site photos" }).click();
   await dialog.getByRole("switch").click();
-  await dialog.getByText("The link no longer works.").waitFor();
+  await expect(dialog.getByText("The link no longer works.")).toBeVisible();
   const gone = await guest.reload();
-  assert.equal(gone.status(), 404);
-  guest.faults = guest.faults.filter((fault) => !/40[134]/.test(fault));
-  [page, guest].forEach(assertNoFaults);
+  expect(gone.status()).toBe(404);
+  expectNoFaults(page);
+  expectNoFaults(guest, { except: /40[134]/ });
 });
 
 /** Chooses *Send* in a file's menu, and returns the link that was copied. */
@@ -85,35 +86,44 @@ async function send(page, name) {
   await page.getByRole("button", { name: `More for ${name}` }).click();
   await page.getByRole("menuitem", { name: "Send" }).click();
   await page.getByRole("button", { name: "Create link" }).click();
-  await page.getByText("Link copied. It works for one download").waitFor();
-  await page.locator("[aria-label='Copy link']:focus").waitFor();
-  await assertAccessible(page);
+  await expect(page.getByText("Link copied. It works for one download")).toBeVisible();
+  await expect(page.locator("[aria-label='Copy link']:focus")).toBeVisible();
+  await expectAccessible(page);
   await closeWithEscape(page);
   return copied(page);
 }
 
-test("Send creates a link that works for one download, and keeps the file", async () => {
+test("Send creates a link that works for one download, and keeps the file", async ({
+  server,
+  anna,
+  open,
+  openHome,
+}) => {
   await server.put("contract.txt", "signed");
   const page = await openHome(anna);
   const link = await send(page, "contract.txt");
-  const guest = await browser.open(link);
+  const guest = await open(link);
   const started = guest.waitForEvent("download");
   await guest.getByRole("link", { name: "Download" }).click();
-  assert.equal(await readFile(await (await started).path(), "utf8"), "signed");
-  await until(async () => (await fetch(link)).ok, false);
-  assert.equal(await (await server.send("GET", "/dav/home/contract.txt")).text(), "signed");
-  assertNoFaults(page);
+  expect(await readFile(await (await started).path(), "utf8")).toBe("signed");
+  await expect.poll(async () => (await fetch(link)).ok).toBe(false);
+  await expect.poll(() => server.text("contract.txt")).toBe("signed");
+  expectNoFaults(page);
 });
 
-test("a one-time link is listed and revoked separately from the file's ordinary link", async () => {
+test("a one-time link is listed and revoked separately from the file's ordinary link", async ({
+  server,
+  anna,
+  openHome,
+}) => {
   await server.put("offer.txt");
   const page = await openHome(anna);
   const oneTime = await send(page, "offer.txt");
   await page.getByRole("button", { name: "More for offer.txt" }).click();
   await page.getByRole("menuitem", { name: "Share" }).click();
-  await page.getByText("a link with a download limit still works").waitFor();
+  await expect(page.getByText("a link with a download limit still works")).toBeVisible();
   await page.getByRole("switch", { checked: false }).click();
-  await page.getByText("Link copied. It expires on").waitFor();
+  await expect(page.getByText("Link copied. It expires on")).toBeVisible();
   const ordinary = await copied(page);
   await closeWithEscape(page);
 
@@ -121,12 +131,17 @@ test("a one-time link is listed and revoked separately from the file's ordinary 
   const row = page.getByRole("listitem").filter({ hasText: "1 download left" });
   await row.getByRole("button", { name: "Change: offer.txt" }).click();
   await page.getByRole("switch", { checked: true }).click();
-  await page.getByText("The link no longer works.").waitFor();
-  assert.deepEqual([(await fetch(oneTime)).status, (await fetch(ordinary)).status], [404, 200]);
-  assertNoFaults(page);
+  await expect(page.getByText("The link no longer works.")).toBeVisible();
+  expect((await fetch(oneTime)).status).toBe(404);
+  expect((await fetch(ordinary)).status).toBe(200);
+  expectNoFaults(page);
 });
 
-test("the Share button shares the selection, or the folder if nothing is selected", async () => {
+test("the Share button shares the selection, or the folder if nothing is selected", async ({
+  server,
+  anna,
+  openHome,
+}) => {
   await server.put("menu.txt");
   const page = await openHome(anna);
   const share = page.getByRole("button", { name: "Share", exact: true });
@@ -136,65 +151,70 @@ test("the Share button shares the selection, or the folder if nothing is selecte
   await share.click();
   await page.getByRole("dialog", { name: "Share “menu.txt”" }).getByRole("button", { name: "Close" }).click();
   await page.getByRole("checkbox", { name: "Select Site photos" }).click();
-  await page.getByRole("button", { name: "Share", exact: true, disabled: true }).waitFor();
-  assertNoFaults(page);
+  await expect(page.getByRole("button", { name: "Share", exact: true, disabled: true })).toBeVisible();
+  expectNoFaults(page);
 });
 
-test("someone without an account joins a new project through an invitation link", async () => {
+test("someone without an account joins a new project through an invitation link @gate", async ({
+  server,
+  anna,
+  open,
+  openHome,
+}) => {
   const page = await openHome(anna);
   await page.getByRole("button", { name: "New project" }).click();
   await page.getByLabel("Name").fill("Rowing club");
   await page.getByRole("button", { name: "Create project" }).click();
-  await page.getByRole("heading", { level: 1, name: "Rowing club" }).waitFor();
+  await expect(page.getByRole("heading", { level: 1, name: "Rowing club" })).toBeVisible();
   await page.getByRole("button", { name: "Share" }).click();
   await page.getByRole("button", { name: "Invite someone to Rowing club" }).click();
   await page.getByRole("combobox", { name: "Role" }).selectOption("viewer");
-  await assertAccessible(page);
+  await expectAccessible(page);
   await page.getByRole("button", { name: "Copy invitation link" }).click();
-  await page.getByText("Link copied.").waitFor();
+  await expect(page.getByText("Link copied.")).toBeVisible();
 
-  const guest = await browser.open(await copied(page));
-  await guest.getByRole("heading", { name: "anna invites you to Rowing club" }).waitFor();
-  await assertAccessible(guest);
+  const guest = await open(await copied(page));
+  await expect(guest.getByRole("heading", { name: "anna invites you to Rowing club" })).toBeVisible();
+  await expectAccessible(guest);
   await guest.getByLabel("Your name").fill("fay");
   await guest.getByLabel("Choose a password").fill("a long password");
   await guest.getByRole("button", { name: "Sign up and join" }).click();
-  await guest.getByText("Welcome to Rowing club.").waitFor();
-  await guest.getByRole("heading", { level: 1, name: "Rowing club" }).waitFor();
-  assert.equal(await guest.getByRole("button", { name: "Share" }).count(), 0, "a viewer shares nothing");
+  await expect(guest.getByText("Welcome to Rowing club.")).toBeVisible();
+  await expect(guest.getByRole("heading", { level: 1, name: "Rowing club" })).toBeVisible();
+  await expect(guest.getByRole("button", { name: "Share" }), "a viewer shares nothing").toHaveCount(0);
 
   await page.getByLabel("User name").fill("adm");
   await page.getByLabel("User name").fill("admin");
   await page.getByRole("dialog").getByRole("button", { name: "Add" }).click();
-  await page.getByText("admin was added to the project.").waitFor();
+  await expect(page.getByText("admin was added to the project.")).toBeVisible();
   guest.faults = guest.faults.filter((fault) => !fault.includes(server.url));
-  [page, guest].forEach(assertNoFaults);
+  expectNoFaults(page);
+  expectNoFaults(guest);
 });
 
-test("a star follows a renamed file", async () => {
+test("a star follows a renamed file", async ({ server, anna, openHome }) => {
   const page = await openHome(anna);
   await page.getByRole("link", { name: "Site photos" }).click({ button: "right" });
   await page.getByRole("menuitem", { name: "Add star" }).click();
-  await page.getByRole("img", { name: "Starred" }).waitFor();
+  await expect(page.getByRole("img", { name: "Starred" })).toBeVisible();
   await server.send("MOVE", "/dav/home/Site%20photos", {
     headers: { Destination: `${server.url}/dav/home/Photos%20of%20the%20site` },
   });
   await page.getByRole("link", { name: "Starred" }).click();
   await page.getByRole("link", { name: "Photos of the site" }).click();
-  await page.getByRole("link", { name: "front.txt" }).waitFor();
-  assertNoFaults(page);
+  await expect(page.getByRole("link", { name: "front.txt" })).toBeVisible();
+  expectNoFaults(page);
 });
 
-test("the link to a deleted file can be revoked", async () => {
+test("the link to a deleted file can be revoked", async ({ server, openAs }) => {
   const by = await server.addUser("ida");
   await server.put("draft.txt");
   await server.send("POST", "/api/projects/home/shares", { by, body: { path: "draft.txt" } });
   await server.send("DELETE", "/dav/home/draft.txt");
-  const page = await browser.open(`${server.url}/links`);
-  await logIn(page, by);
-  await page.getByText("Deleted item from home").waitFor();
+  const page = await openAs(by, "/links");
+  await expect(page.getByText("Deleted item from home")).toBeVisible();
   await page.getByRole("button", { name: "Revoke" }).click();
-  await page.getByText("No links yet").waitFor();
-  assert.deepEqual((await (await server.send("GET", "/api/shares", { by })).json()).items, []);
-  assertNoFaults(page);
+  await expect(page.getByText("No links yet")).toBeVisible();
+  await expect.poll(async () => (await server.json("/api/shares", by)).items).toEqual([]);
+  expectNoFaults(page);
 });

@@ -4,10 +4,8 @@
 import { spawn } from "node:child_process";
 import { once } from "node:events";
 import { createServer } from "node:net";
-import { setTimeout as sleep } from "node:timers/promises";
-
-const TIMEOUT_MS = 90_000;
-const POLL_INTERVAL_MS = 100;
+import { expect } from "@playwright/test";
+import { TIMEOUT_MS } from "./browser.mjs";
 
 export const ENTER = "\uE007";
 
@@ -33,19 +31,13 @@ export const engines = {
 };
 
 /** Calls `attempt` until it returns a truthy value, and returns that value. Errors count as falsy. */
-export async function until(description, attempt) {
-  const deadline = Date.now() + TIMEOUT_MS;
-  let lastError = "";
-  while (Date.now() < deadline) {
-    try {
-      const value = await attempt();
-      if (value) return value;
-    } catch (error) {
-      lastError = error.message;
-    }
-    await sleep(POLL_INTERVAL_MS);
-  }
-  throw new Error(`timed out waiting for ${description} ${lastError}`);
+async function until(description, attempt) {
+  let value;
+  await expect(async () => {
+    value = await attempt();
+    expect(value, `waiting for ${description}`).toBeTruthy();
+  }).toPass({ intervals: [100] });
+  return value;
 }
 
 async function freePort() {
