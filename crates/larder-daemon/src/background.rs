@@ -36,6 +36,7 @@ pub fn start() -> Result<ExitCode> {
         .stdout(Stdio::piped())
         .spawn()
         .map_err(io_error)?;
+
     let mut output = String::new();
     if let Some(mut stdout) = child.stdout.take() {
         stdout.read_to_string(&mut output).map_err(io_error)?;
@@ -44,13 +45,10 @@ pub fn start() -> Result<ExitCode> {
     if output.lines().any(is_ready_line) {
         return Ok(ExitCode::SUCCESS);
     }
+
     let status = child.wait().map_err(io_error)?;
-    Ok(ExitCode::from(
-        status
-            .code()
-            .and_then(|code| u8::try_from(code).ok())
-            .unwrap_or(1),
-    ))
+    let code = status.code().and_then(|code| u8::try_from(code).ok());
+    Ok(ExitCode::from(code.unwrap_or(1)))
 }
 
 /// Returns true if `line` is the final line that a process prints once it is ready, in text or JSON

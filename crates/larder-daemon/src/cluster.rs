@@ -59,16 +59,13 @@ pub fn run(plan: DaemonPlan, backup: BackupConfig, database: PostgresUrl) -> Res
     // Look this up now: after an upgrade, the kernel no longer has a path for the running binary.
     let binary = std::env::current_exe().map_err(|e| Error::io("locating the larder binary", e))?;
     prepare_directory(&plan.store.data)?;
-    let instance_lock = Arc::new(InstanceLock::acquire(
-        &plan.store.data,
-        &log_deps(&plan.store)?.boot_id,
-    )?);
-    let earliest_takeover = Instant::now()
-        + if is_former_primary() {
-            YIELD_TIME
-        } else {
-            Duration::ZERO
-        };
+    let boot_id = log_deps(&plan.store)?.boot_id;
+    let instance_lock = Arc::new(InstanceLock::acquire(&plan.store.data, &boot_id)?);
+
+    let mut earliest_takeover = Instant::now();
+    if is_former_primary() {
+        earliest_takeover += YIELD_TIME;
+    }
     let backup = BackupConfig {
         is_shared: true,
         ..backup
@@ -80,6 +77,7 @@ pub fn run(plan: DaemonPlan, backup: BackupConfig, database: PostgresUrl) -> Res
         instance_lock: instance_lock.clone(),
         earliest_takeover,
     };
+
     let runtime = run::runtime()?;
     let exit_reason = runtime.block_on(run_standby_then_primary(plan, standby));
     // Threads may still be blocked on the database or the bucket.
@@ -87,6 +85,7 @@ pub fn run(plan: DaemonPlan, backup: BackupConfig, database: PostgresUrl) -> Res
     let ExitReason::LostPrimary(reason) = exit_reason? else {
         return Ok(());
     };
+
     tracing::warn!(reason, "no longer the primary");
     let mut arguments = std::env::args_os();
     let mut command = Command::new(binary);
@@ -112,6 +111,7 @@ async fn run_standby_then_primary(
     let mut signals = Signals::listen()?;
     let instance_lock = standby.instance_lock.clone();
     announce_standby(&plan, &standby)?;
+
     let stop = Stop::new();
     let task_stop = stop.clone();
     let mut promotion = spawn_blocking(move || standby::wait_until_primary(&standby, &task_stop));
@@ -133,6 +133,7 @@ async fn run_standby_then_primary(
     else {
         return Ok(ExitReason::Signal);
     };
+
     let exit_reason = if is_stopped {
         Ok(ExitReason::Signal)
     } else {
@@ -141,17 +142,15 @@ async fn run_standby_then_primary(
     if let Ok(Err(error)) = spawn_blocking(move || primary_lease.release()).await {
         tracing::warn!(%error, "failed to release the drive");
     }
+
     // Check for a pending signal, which the re-executed process would never see.
     let has_signal = timeout(Duration::ZERO, signals.wait_for_stop())
         .await
         .is_ok();
-    exit_reason.map(|exit_reason| {
-        if has_signal {
-            ExitReason::Signal
-        } else {
-            exit_reason
-        }
-    })
+    match exit_reason {
+        Ok(_) if has_signal => Ok(ExitReason::Signal),
+        other => other,
+    }
 }
 
 /// Announces that the standby has started, and reports configuration errors that would otherwise
@@ -160,14 +159,13 @@ fn announce_standby(plan: &DaemonPlan, standby: &StandbyPlan) -> Result<()> {
     plan.check_certificate()?;
     // Not fatal: a floating IP address may be assigned later, and the primary may be running on
     // this machine.
-    if let Some(Err(error)) = plan
-        .http
-        .as_ref()
-        .map(|http| http_server::reserve(http.listen))
+    if let Some(http) = &plan.http
+        && let Err(error) = http_server::reserve(http.listen)
         && error.kind() != ErrorKind::Conflict
     {
         tracing::warn!(%error, "this server cannot listen yet");
     }
+
     standby.instance_lock.set_state("standby");
     sd_notify::ready("standby");
     let line = if plan.json {
@@ -212,6 +210,7 @@ async fn run_as_primary(
         }
         started => started?,
     };
+
     standby::report_state(instance_lock, &format!("primary (epoch {epoch})"));
     let store = daemon.handler.opened().store.clone();
     let exit_reason = tokio::select! {
@@ -219,6 +218,7 @@ async fn run_as_primary(
         reason = replaced => ExitReason::LostPrimary(reason),
         error = flush_tail_periodically(&store) => ExitReason::LostPrimary(error.to_string()),
     };
+
     // Back up as much as possible now. Whatever is left has to be read from the database and backed
     // up by the next primary before it can serve requests, and is lost if the database has been
     // lost. This is safe without the lease, because a newer primary's epoch marker stops the
@@ -232,8 +232,12 @@ async fn run_as_primary(
         store.backup().map(LogBackup::flush)
     };
     let _ = timeout(FINAL_BACKUP_TIMEOUT, spawn_blocking(back_up)).await;
-    if is_primary && let Ok(Err(error)) = timeout(CLOSE_TIMEOUT, daemon.shut_down()).await {
-        tracing::warn!(%error, "failed to close the store");
+
+    if is_primary {
+        let closed = timeout(CLOSE_TIMEOUT, daemon.shut_down()).await;
+        if let Ok(Err(error)) = closed {
+            tracing::warn!(%error, "failed to close the store");
+        }
     }
     Ok(exit_reason)
 }

@@ -93,26 +93,29 @@ pub fn export(
         return Err(Error::exists(format!("{} is not empty", target.display()))
             .with_hint("name a new folder"));
     }
+
     // The export contains the files of all users.
     create_private(target)?;
     progress(&TaskProgress {
         step: "Reading the log".into(),
         ..TaskProgress::default()
     });
+
     let scratch = target.join(SCRATCH_FOLDER);
     let open = || LogStore::open_read_only(&settings.data, &scratch, &log_deps(settings)?);
     let exported = crate::startup::with_progress("Reading the log", open).and_then(|store| {
         let exported = export_projects(&store, target, progress);
-        store.close().and(exported)
+        let closed = store.close();
+        closed.and(exported)
     });
     let removed = fs::remove_dir_all(&scratch);
-    let report = ExportReport {
-        is_device: settings.data.join(ORIGIN_FILE).exists(),
-        ..exported?
-    };
+    let mut report = exported?;
+    report.is_device = settings.data.join(ORIGIN_FILE).exists();
     removed.map_err(|e| Error::io(format!("remove {}", scratch.display()), e))?;
-    let synced = File::open(target).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
-    synced.map_err(|e| Error::io(format!("sync {}", target.display()), e))?;
+
+    File::open(target)
+        .and_then(|folder| Ok(rustix::fs::syncfs(folder)?))
+        .map_err(|e| Error::io(format!("sync {}", target.display()), e))?;
     Ok(report)
 }
 
@@ -128,6 +131,7 @@ fn export_projects(
     };
     let home = Arc::new(KvCatalog::open_for_salvage(store.kv()));
     let projects = Projects::open(home.clone(), store.clone(), store.leases().clone())?;
+
     for (number, name) in project_names(&home, &mut report)? {
         let mut project = ProjectExport {
             catalog: &KvCatalog::open_for_salvage(ProjectKv::new(store.kv(), number)),
@@ -155,6 +159,7 @@ fn project_names(
     for (number, _) in home.other_projects()? {
         names.insert(number, format!("project ({number})"));
     }
+
     let scan = RecordScan {
         table: RecordTable::Projects,
         index: None,
@@ -163,8 +168,10 @@ fn project_names(
     let records = paginate(|last: Option<&(RecordCursor, VersionedRecord)>| {
         home.versioned_records_page(&scan, last.map(|(cursor, _)| cursor), PAGE_SIZE)
     });
+
     for record in records {
-        let Ok(project) = serde_json::from_slice::<ProjectRecord>(&record?.1.value) else {
+        let (_, record) = record?;
+        let Ok(project) = serde_json::from_slice::<ProjectRecord>(&record.value) else {
             continue;
         };
         names.remove(&project.number);
@@ -236,6 +243,7 @@ impl ProjectExport<'_> {
         if !is_current(&node) {
             return Ok(());
         }
+
         let is_first_name = self.seen.insert(id);
         match &node.content {
             NodeContent::File(root) => self.write_file(&node, root, path)?,
@@ -253,7 +261,10 @@ impl ProjectExport<'_> {
                 ));
             }
         }
-        self.report.files += u64::from(!node.is_folder());
+
+        if !node.is_folder() {
+            self.report.files += 1;
+        }
         set_attributes(&node, path);
         Ok(())
     }
@@ -279,16 +290,22 @@ impl ProjectExport<'_> {
             && let Some(id) = self.catalog.first_node_from(NodeId(next))?
         {
             last = id;
-            if !self.seen.contains(&id)
-                && let Some(path) = self.orphan_path(id)?
-            {
-                let path = free_path(folder.join(path), id.0);
-                let created =
-                    fs::create_dir_all(path.parent().unwrap_or(folder)).map_err(write_error);
-                let written = created.and_then(|()| self.write_node(id, &path));
-                self.report.rescued += u64::from(written.is_ok());
-                self.skip_on_error(written, &path)?;
+            if self.seen.contains(&id) {
+                continue;
             }
+            let Some(path) = self.orphan_path(id)? else {
+                continue;
+            };
+
+            let path = free_path(folder.join(path), id.0);
+            let written = match fs::create_dir_all(path.parent().unwrap_or(folder)) {
+                Ok(()) => self.write_node(id, &path),
+                Err(error) => Err(write_error(error)),
+            };
+            if written.is_ok() {
+                self.report.rescued += 1;
+            }
+            self.skip_on_error(written, &path)?;
         }
         Ok(())
     }
@@ -356,6 +373,7 @@ impl ProjectExport<'_> {
             }
             chunk.map_err(|_| Error::corrupt("the content is damaged, missing or offloaded"))
         };
+
         let step = format!(
             "Exporting {}",
             path.file_name().unwrap_or_default().to_string_lossy()
@@ -366,6 +384,7 @@ impl ProjectExport<'_> {
             total: root.size_bytes,
             bytes: true,
         };
+
         let mut cursor = ManifestCursor::new(root)?;
         while let Some(entry) = cursor.locate(progress.done, |page| read(page).map(Some))? {
             let len = entry.located().extent.len_bytes;

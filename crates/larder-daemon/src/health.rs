@@ -131,6 +131,7 @@ impl Health {
             .notifier
             .as_ref()
             .and_then(|notifier| notifier.last_error());
+
         let certificate = self.tls.as_ref().and_then(|tls| tls.validity());
         let now = drive.now();
         // Only warn once renewal is due, because some CAs issue certificates that are valid for
@@ -139,8 +140,10 @@ impl Health {
             validity.time_until_due(now).is_none()
                 && validity.end.secs() - now.secs() < MIN_CERTIFICATE_VALIDITY_S
         });
+
         let backup = BackupResponse::read(&self.opened).unwrap_or_default();
         let is_full = self.opened.backup().is_some() && is_disk_full(self.opened.data());
+
         let checks = [
             (HealthWarning::Replaced, backup.role == Role::Replaced),
             (HealthWarning::RestorePointView, backup.role == Role::View),

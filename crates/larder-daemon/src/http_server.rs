@@ -113,6 +113,7 @@ impl HttpServer {
         let address = listener
             .local_addr()
             .map_err(|e| Error::io("listener address", e))?;
+
         let public_url = http
             .public_url
             .as_ref()
@@ -131,11 +132,13 @@ impl HttpServer {
         };
         let services = metrics.opened.services_with(settings)?;
         let generated_password = services.accounts().ensure_admin(admin_password)?;
+
         let limiter = limiter(http, drive, &services)?;
         let counters = Arc::<HttpCounters>::default();
         let (uid, gid) = actor::ids();
         let random = crate::random::fill;
         let auth = Arc::new(Auth::new(services.clone(), random));
+
         // WebDAV and the API share one budget, because their request bodies use the same memory.
         let budget = MemoryBudget::default();
         let dav = larder_dav::DavSettings {
@@ -143,6 +146,7 @@ impl HttpServer {
             thumbnails: Some(thumbnails(&services, metrics.opened.thumbnails_folder())),
             ..larder_dav::DavSettings::home(uid, gid, random)
         };
+
         let user_limiter = Some(user_limiter(limiter.clone(), services.clone()));
         let health = Arc::new(Health::new(
             metrics.opened.clone(),
@@ -166,16 +170,19 @@ impl HttpServer {
                 ..rest_deps(http, &health, address)
             },
         );
+
         let http_metrics = HttpMetrics::new(&counters, limiter.root(), rest.rooms());
         let metrics = Arc::new(Metrics {
             http: Some(http_metrics),
             ..metrics
         });
-        let page_source = metrics.clone();
-        let page_source = PagesState::new(
+
+        let page_metrics = metrics.clone();
+        let pages_state = PagesState::new(
             auth.clone(),
-            Arc::new(move |usage| page_source.render(usage)),
+            Arc::new(move |usage| page_metrics.render(usage)),
         );
+
         let shares = Shares::new(auth.clone(), dav.clone(), guard.clone());
         let invites = InvitePages {
             auth: auth.clone(),
@@ -183,10 +190,11 @@ impl HttpServer {
             guard: guard.clone(),
         };
         let openid_router = openid_routes(http, &auth, &guard)?;
-        let pages = pages::router(page_source)
+        let pages = pages::router(pages_state)
             .merge(invite_page::router(invites))
             .merge(openid_router);
         let nextcloud_pages = NextcloudPages::new(auth.clone(), api.clone(), guard.clone());
+
         let home = DavService::new(drive.clone(), dav);
         let service = HttpService {
             auth,
@@ -202,6 +210,7 @@ impl HttpServer {
             counters: counters.clone(),
             gate: metrics.opened.lease_gate(),
         };
+
         let renewal = renewal(http, tls.as_ref(), metrics.opened.data());
         Ok(Self {
             address,
@@ -349,15 +358,15 @@ fn listen_error(address: SocketAddr, error: io::Error) -> Error {
         // trying out, so the hint explains how to turn that drive into the service's drive.
         io::ErrorKind::AddrInUse if sd_notify::is_enabled() => (
             ErrorKind::Conflict,
-            "another process is using this port: stop it, or choose another port with --listen. If it is \
-             a drive that you were trying out, `sudo larder up --service` turns it into the service's \
-             drive",
+            "another process is using this port: stop it, or choose another port with --listen. If \
+             it is a drive that you were trying out, `sudo larder up --service` turns it into the \
+             service's drive",
         ),
         io::ErrorKind::AddrInUse if std::path::Path::new(SERVICE_DATA).exists() => (
             ErrorKind::Conflict,
-            "another process is using this port, possibly the Larder service: check with `sudo larder \
-             status`, and access its files with `larder mount ADDRESS`. To run a second drive, choose \
-             another port with --listen",
+            "another process is using this port, possibly the Larder service: check with \
+             `sudo larder status`, and access its files with `larder mount ADDRESS`. To run a \
+             second drive, choose another port with --listen",
         ),
         io::ErrorKind::AddrInUse => (
             ErrorKind::Conflict,

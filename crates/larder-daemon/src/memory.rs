@@ -39,6 +39,7 @@ fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
         .nth(1);
     let total_kib = total.and_then(|total| total.parse::<u64>().ok());
     let mut limits = vec![total_kib.map(|kib| kib << 10)];
+
     for line in read(Path::new("/proc/self/cgroup")).lines() {
         let (mount, group, files) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
             [_, "", group] => ("/sys/fs/cgroup", group, &["memory.max", "memory.high"][..]),
@@ -49,15 +50,12 @@ fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
             ),
             _ => continue,
         };
+
         // The last ancestor is the mount point, where a container sees its own group.
         for ancestor in Path::new(group.trim_start_matches('/')).ancestors() {
             for file in files {
-                limits.push(
-                    read(&Path::new(mount).join(ancestor).join(file))
-                        .trim()
-                        .parse()
-                        .ok(),
-                );
+                let text = read(&Path::new(mount).join(ancestor).join(file));
+                limits.push(text.trim().parse().ok());
             }
         }
     }

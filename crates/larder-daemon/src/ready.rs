@@ -56,9 +56,9 @@ impl Ready {
     pub fn announce(&self, as_json: bool) -> Result<()> {
         // The stdout of a background process is a pipe to its parent, but its stderr is still the
         // terminal.
-        if let Some(url) = self
-            .url_for_others()
-            .filter(|_| !as_json && std::io::stderr().is_terminal())
+        if let Some(url) = self.url_for_others()
+            && !as_json
+            && std::io::stderr().is_terminal()
         {
             let _ = write!(
                 std::io::stderr(),
@@ -66,6 +66,7 @@ impl Ready {
                 qr::render(url)
             );
         }
+
         let lines = if as_json {
             vec![self.json().to_string()]
         } else {
@@ -79,58 +80,66 @@ impl Ready {
         };
         // The reader may close the pipe early, as `head` does. Keep running regardless.
         let _ = std::io::stdout().write_all(format!("{}\n", lines.join("\n")).as_bytes());
-        // If this fails, the next start shows the key again.
-        let _ = self
-            .backup
-            .as_ref()
-            .map(|backup| backup.record.mark_key_shown(&self.data));
+
+        if let Some(backup) = &self.backup {
+            // If this fails, the next start shows the key again.
+            let _ = backup.record.mark_key_shown(&self.data);
+        }
         sd_notify::ready(&self.systemd_status());
-        if let Some(app_url) = self
-            .app_url()
-            .filter(|_| self.generated_password.is_some() && !as_json && is_desktop_session())
+
+        let is_first_start = self.generated_password.is_some();
+        if let Some(app_url) = self.app_url()
+            && is_first_start
+            && !as_json
+            && is_desktop_session()
         {
             open_in_browser(&format!("{app_url}/"));
         }
         if background::is_child() {
-            background::detach_from_parent(&self.data.join("larder.log"))
-        } else {
-            Ok(())
+            background::detach_from_parent(&self.data.join("larder.log"))?;
         }
+        Ok(())
     }
 
     fn summary_lines(&self) -> Vec<String> {
-        let user = |generated_password| {
-            format!(
-                "User     {}, password {generated_password} (shown only once)",
-                larder_services::ADMIN
-            )
-        };
-        [
-            self.app_url().map(|url| format!("Browser  {url}/")),
-            self.generated_password.as_ref().map(user),
-            self.url.as_ref().map(|url| format!("WebDAV   {url}")),
-            self.public_url
-                .as_ref()
-                .map(|url| format!("Public   {url}")),
-            self.fingerprint
-                .as_ref()
-                .map(|hash| format!("TLS      self-signed, {hash}")),
-            self.mount
-                .as_ref()
-                .map(|dir| format!("Mounted  {}", dir.display())),
-            self.published
-                .as_ref()
-                .map(|dir| format!("Folder   {}", dir.display())),
-            self.projects.map(|number| format!("Projects {number}")),
-            self.mount_error
-                .as_ref()
-                .map(|reason| format!("No mount: {reason}. Files are still served over WebDAV.")),
-            Some(format!("Data     {}", self.data.display())),
-        ]
-        .into_iter()
-        .flatten()
-        .chain(self.shown.iter().map(|line| format!("Folder   {line}")))
-        .collect()
+        let mut lines = Vec::new();
+        if let Some(url) = self.app_url() {
+            lines.push(format!("Browser  {url}/"));
+        }
+        if let Some(password) = &self.generated_password {
+            let user = larder_services::ADMIN;
+            lines.push(format!(
+                "User     {user}, password {password} (shown only once)"
+            ));
+        }
+        if let Some(url) = &self.url {
+            lines.push(format!("WebDAV   {url}"));
+        }
+        if let Some(url) = &self.public_url {
+            lines.push(format!("Public   {url}"));
+        }
+        if let Some(hash) = &self.fingerprint {
+            lines.push(format!("TLS      self-signed, {hash}"));
+        }
+
+        if let Some(dir) = &self.mount {
+            lines.push(format!("Mounted  {}", dir.display()));
+        }
+        if let Some(dir) = &self.published {
+            lines.push(format!("Folder   {}", dir.display()));
+        }
+        if let Some(number) = self.projects {
+            lines.push(format!("Projects {number}"));
+        }
+        if let Some(reason) = &self.mount_error {
+            lines.push(format!(
+                "No mount: {reason}. Files are still served over WebDAV."
+            ));
+        }
+
+        lines.push(format!("Data     {}", self.data.display()));
+        lines.extend(self.shown.iter().map(|line| format!("Folder   {line}")));
+        lines
     }
 
     fn backup_lines(&self) -> Vec<String> {
@@ -147,6 +156,7 @@ impl Ready {
                 "         Changes made here are not backed up. Do not connect devices.".to_owned(),
             ];
         }
+
         let mut lines = vec![format!("Backup   {}", record.url)];
         if record.has_new_key {
             lines.push(match self.new_key() {
@@ -179,16 +189,15 @@ impl Ready {
                     .to_owned(),
             ];
         }
-        if self
-            .backup
-            .as_ref()
-            .is_some_and(|backup| backup.record.view.is_some())
+        if let Some(backup) = &self.backup
+            && backup.record.view.is_some()
         {
             let data = self.data.display();
             return vec![format!(
                 "Next     copy out what you need, then stop this server and delete {data}"
             )];
         }
+
         let verb = if self.projects.is_some() {
             "open the folders in"
         } else if self.is_read_only {
@@ -200,34 +209,27 @@ impl Ready {
         } else {
             "copy files to"
         };
-        let mount_suggestion = self
-            .mount
-            .as_ref()
-            .map(|dir| format!("{verb} {}", dir.display()));
-        let browser_suggestion = self
-            .url
-            .as_ref()
-            .map(|_| "open the first URL in a browser".to_string());
-        let suggestions: Vec<String> = [mount_suggestion, browser_suggestion]
-            .into_iter()
-            .flatten()
-            .collect();
-        let mut lines = vec![format!("Next     {}", suggestions.join(", or "))];
+        let mut suggestions = Vec::new();
+        if let Some(dir) = &self.mount {
+            suggestions.push(format!("{verb} {}", dir.display()));
+        }
         if self.url.is_some() {
+            suggestions.push("open the first URL in a browser".to_owned());
+        }
+
+        let mut lines = vec![format!("Next     {}", suggestions.join(", or "))];
+        if let Some(url) = &self.url {
             lines.push(format!(
                 "         add more users with `{} user add NAME`",
                 self.command_prefix
             ));
+            lines.push(format!("         {}", self.remote_access_hint()));
+            if self.public_url.is_none()
+                && let Some(note) = unqualified_name_warning(url)
+            {
+                lines.push(format!("Note     {note}"));
+            }
         }
-        lines.extend(
-            self.remote_access_hint()
-                .map(|hint| format!("         {hint}")),
-        );
-        let url = self.url.as_ref().filter(|_| self.public_url.is_none());
-        lines.extend(
-            url.and_then(|url| unqualified_name_warning(url))
-                .map(|note| format!("Note     {note}")),
-        );
         lines
     }
 
@@ -245,14 +247,14 @@ impl Ready {
     }
 
     /// Returns a hint on how other machines can access the files.
-    fn remote_access_hint(&self) -> Option<String> {
-        self.url.as_ref()?;
+    fn remote_access_hint(&self) -> String {
         let up_command = if self.mount.is_some() || self.mount_error.is_some() {
             "up"
         } else {
             "up --no-mount"
         };
-        Some(match self.url_for_others() {
+
+        match self.url_for_others() {
             Some(url) => format!("on another Linux machine, run `larder mount {url}`"),
             None if !self.is_local_only => {
                 format!(
@@ -261,12 +263,14 @@ impl Ready {
                 )
             }
             None if sd_notify::is_enabled() => {
-                "to allow other machines (over TLS), set `listen = \"0.0.0.0\"` in /etc/larder/larder.toml"
+                "to allow other machines (over TLS), set `listen = \"0.0.0.0\"` in \
+                 /etc/larder/larder.toml"
                     .to_owned()
             }
             // A complete command would have to repeat `--show`.
             None if !self.shown.is_empty() => {
-                "to allow other machines (over TLS), restart with `--listen 0.0.0.0` added".to_owned()
+                "to allow other machines (over TLS), restart with `--listen 0.0.0.0` added"
+                    .to_owned()
             }
             None => {
                 format!(
@@ -274,7 +278,7 @@ impl Ready {
                     self.command_prefix
                 )
             }
-        })
+        }
     }
 
     /// Returns the final line, which announces readiness and says how to stop the process.

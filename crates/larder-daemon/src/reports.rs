@@ -31,15 +31,13 @@ const OS_RELEASE: &str = "/etc/os-release";
 
 /// Responds to the server's requests for reports. Returns immediately if the drive is not a mirror.
 pub async fn run(handler: Arc<RequestHandler>) {
-    let Some(mut requests) = handler
-        .opened()
-        .remote_session()
-        .map(|session| session.http().report_requests())
-    else {
+    let Some(session) = handler.opened().remote_session() else {
         return;
     };
+    let mut requests = session.http().report_requests();
     // The first request may have arrived while the drive was being mounted.
     requests.mark_changed();
+
     let mut wanted = WantedFiles::default();
     loop {
         let interval = wanted.report_interval();
@@ -50,6 +48,7 @@ pub async fn run(handler: Arc<RequestHandler>) {
         let Some(stream_number) = *requests.borrow_and_update() else {
             continue;
         };
+
         let started = Instant::now();
         let handler = handler.clone();
         let round = tokio::task::spawn_blocking(move || {
@@ -69,7 +68,7 @@ fn report_and_execute(
     stream_number: u64,
     fetching: &mut WantedFiles,
 ) -> Result<()> {
-    let Some((session, fetcher)) = opened.remote_session().zip(opened.drive.fetcher()) else {
+    let (Some(session), Some(fetcher)) = (opened.remote_session(), opened.drive.fetcher()) else {
         return Ok(());
     };
     let device = MirroredProject {
@@ -77,13 +76,15 @@ fn report_and_execute(
         session,
         fetcher,
     };
+
     for _ in 0..MAX_ROUNDS {
-        let DeviceCommands { commands, wanted } =
-            session.http().report(&device.report(stream_number)?)?;
+        let report = device.report(stream_number)?;
+        let DeviceCommands { commands, wanted } = session.http().report(&report)?;
         // A published folder reports too, but only a mount keeps fetched files.
         if opened.settings.fetch_pinned {
             fetching.update(&opened.drive, fetcher, session.http(), wanted);
         }
+
         if commands.is_empty() {
             break;
         }
@@ -111,6 +112,7 @@ impl MirroredProject<'_> {
         fetches
             .files
             .retain(|file| !file.progress.state.is_finished());
+
         Ok(DeviceReport {
             number: stream_number,
             system: os_name(&std::fs::read_to_string(OS_RELEASE).unwrap_or_default()).to_owned(),
@@ -136,22 +138,19 @@ impl MirroredProject<'_> {
 
     fn execute(&self, command: DeviceCommand) -> Result<()> {
         let file = command.file.map(NodeId);
-        let path = || {
-            file.map_or_else(
-                || Ok(DrivePath::default()),
-                |file| self.opened.drive.path_of(file),
-            )
+        let path = || match file {
+            Some(file) => self.opened.drive.path_of(file),
+            None => Ok(DrivePath::default()),
         };
         let resolve = |keep| conflicts::resolve(self.opened, &path()?, keep).map(drop);
         let control_transfers = |command| {
-            self.fetcher.command(
-                command,
-                file.map_or(TransferScope::All, TransferScope::Only),
-            )?;
+            let scope = file.map_or(TransferScope::All, TransferScope::Only);
+            self.fetcher.command(command, scope)?;
             // The resumed transfers may include pushes to the server.
             self.session.pusher.retry_now();
             Ok(())
         };
+
         match command.action {
             DeviceAction::Pause => control_transfers(FetchCommand::Pause),
             DeviceAction::Resume => control_transfers(FetchCommand::Resume),

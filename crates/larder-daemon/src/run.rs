@@ -141,68 +141,61 @@ async fn serve(plan: DaemonPlan) -> Result<()> {
 /// Opens the drive, starts all tasks, and announces readiness.
 pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
     let data = plan.store.data.clone();
+
     // Report bad settings or an address in use before creating any files.
     plan.check_certificate()?;
+    let mut socket = None;
     if let Some(http) = &plan.http {
-        shown_folders::check(
-            &http.show,
-            &plan.store,
-            plan.mount.as_ref().map(|mount| mount.dir.clone()),
-        )?;
+        let mount_point = plan.mount.as_ref().map(|mount| mount.dir.clone());
+        shown_folders::check(&http.show, &plan.store, mount_point)?;
+        socket = Some(http_server::reserve(http.listen)?);
     }
-    let source = plan
-        .http
-        .as_ref()
-        .and_then(|http| http.certificate.as_ref());
-    let socket = plan
-        .http
-        .as_ref()
-        .map(|http| http_server::reserve(http.listen))
-        .transpose()?;
+
     let opened = Arc::new(open(plan.store.clone()).await?);
     let mut ready = Ready {
         data: data.clone(),
         command_prefix: plan.command_prefix,
         ..Ready::default()
     };
-    let tls = plan
-        .http
-        .as_ref()
-        .map(|http| http_server::certificate(http, &data))
-        .transpose()?
-        .flatten();
-    if matches!(source, Some(CertificateSource::SelfSigned)) {
-        ready.fingerprint = tls.as_ref().map(Tls::fingerprint);
+
+    let mut tls = None;
+    if let Some(http) = &plan.http {
+        tls = http_server::certificate(http, &data)?;
+        if matches!(http.certificate, Some(CertificateSource::SelfSigned)) {
+            ready.fingerprint = tls.as_ref().map(Tls::fingerprint);
+        }
     }
     back_up_certificate(&opened).await?;
     let tls = tls.map(Arc::new);
+
     let thumbnails = opened
         .remote_session()
         .map(|session| DesktopThumbnails::new(&opened.drive, session.http()));
     let mounts = Mounts::new(rest::handle_mount_request, thumbnails);
-    let requests = mounts.request_metrics().clone();
     let metrics = Metrics {
         opened: opened.clone(),
-        mounts: requests,
+        mounts: mounts.request_metrics().clone(),
         http: None,
         tls: tls.clone(),
     };
+
     let notifier = plan
         .http
         .as_ref()
         .and_then(|http| http.notify.clone())
         .map(Notifier::new);
-    let (http_server, metrics) = match plan.http.as_ref().zip(socket) {
-        Some((http, socket)) => {
+    let (http_server, metrics) = match (&plan.http, socket) {
+        (Some(http), Some(socket)) => {
             let mut http_server =
                 HttpServer::open(http, socket, metrics, plan.admin_password, notifier.clone())?;
-            opened
-                .services()?
+            let services = opened.services()?;
+            services
                 .audit()
                 .record_settings(&audited_settings(&plan.store, http));
             ready.shown = opened
                 .shown_folders
-                .start(&*opened.services()?, &opened.settings, http);
+                .start(&services, &opened.settings, http);
+
             ready.generated_password = http_server.generated_password.take();
             ready.url = Some(http_server.address.dav_url());
             ready.is_local_only = http.listen.ip().is_loopback();
@@ -210,25 +203,29 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
             let metrics = http_server.metrics.clone();
             (Some(http_server), metrics)
         }
-        None => {
+        _ => {
             opened.enable_hosted_content()?;
             (None, Arc::new(metrics))
         }
     };
+
     let publishes = plan.publish.is_some();
-    ready.published = plan.publish.as_ref().map(|settings| settings.dir.clone());
-    plan.publish
-        .map_or(Ok(()), |settings| opened.publish(settings))?;
+    if let Some(settings) = plan.publish {
+        ready.published = Some(settings.dir.clone());
+        opened.publish(settings)?;
+    }
     opened.start_peer_exchange()?;
     if let Some(mount) = &plan.mount {
         create_mount(mount, &opened, &mounts, &mut ready)?;
     }
+
     // Start after creating the certificate and the first user, so that the first restore point
     // includes them.
     opened.start_backup()?;
     ready.backup = opened.backup().map(|(_, backup)| backup.clone());
+
     let is_server = http_server.is_some();
-    let socket = server::listen(&data)?;
+    let control_socket = server::listen(&data)?;
     let deps = DaemonDeps {
         address: http_server.as_ref().map(|http_server| http_server.address),
         public_url: ready.public_url.clone(),
@@ -242,18 +239,26 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
         metrics,
     };
     let handler = Arc::new(RequestHandler::for_daemon(opened, deps));
+
     let task_handler = handler.clone();
-    let recover_mounts = move || match task_handler
-        .mounts()
-        .filter(|_| task_handler.opened().primary_lease().is_none())
-    {
-        Some(mounts) if is_server => {
-            remount_dead_mounts(mounts, &task_handler.opened().drive, &data)
+    let recover_mounts = move || {
+        let opened = task_handler.opened();
+        let is_standalone_server = is_server && opened.primary_lease().is_none();
+        match task_handler.mounts() {
+            Some(mounts) if is_standalone_server => {
+                remount_dead_mounts(mounts, &opened.drive, &data)
+            }
+            _ => warn_about_dead_mounts(&data),
         }
-        _ => warn_about_dead_mounts(&data),
     };
     let _ = tokio::task::spawn_blocking(recover_mounts).await;
-    let tasks = Tasks::start(http_server, socket, handler.clone(), &ready.command_prefix);
+
+    let tasks = Tasks::start(
+        http_server,
+        control_socket,
+        handler.clone(),
+        &ready.command_prefix,
+    );
     ready.announce(plan.json)?;
     Ok(Daemon {
         handler,
@@ -294,7 +299,10 @@ fn create_mount(
     } else {
         Ok(())
     };
-    match created.and_then(|()| mounts.add(&opened.drive, &mount.source, &mount.dir, &options)) {
+    let mounted =
+        created.and_then(|()| mounts.add(&opened.drive, &mount.source, &mount.dir, &options));
+
+    match mounted {
         Ok(()) => {
             ready.mount = Some(mount.dir.clone());
             ready.is_read_only = options.iter().any(|option| option == "ro");
@@ -332,11 +340,13 @@ impl Tasks {
     ) -> Self {
         let (stop, stopped) = watch::channel(false);
         let commands = tokio::spawn(server::run(socket, handler.clone(), stopped.clone()));
-        let counts = http_server
+
+        let counters = http_server
             .as_ref()
             .map(|http_server| &http_server.counters);
-        let mut background = maintenance::start(&handler, counts);
-        if let Some((http_server, notifier)) = http_server.as_ref().zip(handler.notifier())
+        let mut background = maintenance::start(&handler, counters);
+        if let Some(http_server) = &http_server
+            && let Some(notifier) = handler.notifier()
             && let Ok(services) = handler.opened().services()
         {
             let health = http_server.health.clone();
@@ -351,7 +361,9 @@ impl Tasks {
         if let Some(period) = sd_notify::watchdog_period() {
             background.push(tokio::spawn(watchdog(period, handler)));
         }
-        let http = http_server.map(|http_server| {
+
+        let mut http = None;
+        if let Some(http_server) = http_server {
             let HttpServer {
                 listener,
                 tls,
@@ -366,17 +378,21 @@ impl Tasks {
             let accounts = limiter.accounts().clone();
             background.push(tokio::spawn(limiter.run()));
             background.push(tokio::spawn(health.run()));
-            background.extend(renewal.map(|renewal| tokio::spawn(renewal.run())));
-            HttpListener {
+            if let Some(renewal) = renewal {
+                background.push(tokio::spawn(renewal.run()));
+            }
+
+            let listener = HttpListener {
                 listener,
                 tls,
                 http_service: service,
                 client_timeout,
                 accounts,
                 counters,
-            }
-            .spawn(stopped)
-        });
+            };
+            http = Some(listener.spawn(stopped));
+        }
+
         Self {
             stop,
             http,
@@ -399,55 +415,60 @@ impl Tasks {
         if let Some(http) = http {
             finish_requests(http).await;
         }
-        let unmount = move || {
-            // Saving uncommitted changes may need data that only the server has.
-            let (saved_tx, saved_rx) = mpsc::channel();
-            let save = move |handler: &RequestHandler| {
-                let _ = saved_tx.send(handler.mounts().map_or(Ok(()), Mounts::save));
-            };
-            // If the thread cannot be spawned, each mount saves its files when it shuts down.
-            let saving = Worker::spawn("larder-save", &handler, save);
-            if let Ok(Err(error)) = saved_rx.recv_timeout(SAVE_TIMEOUT) {
-                tracing::error!(%error, "cannot save open files");
-            }
-            // Push now, or others will not see these changes until this device mounts the project
-            // again.
-            match handler.push_before_exit() {
-                Ok(UnsentFiles { changes: 0, .. }) => {}
-                Ok(UnsentFiles {
-                    changes,
-                    files,
-                    bytes,
-                }) => {
-                    tracing::warn!(
-                        changes,
-                        files,
-                        bytes,
-                        "some changes were not sent; mount the project again to send them"
-                    );
-                }
-                Err(error) => tracing::error!(%error, "cannot send changes"),
-            }
-            handler.stop();
-            drop(saving);
-            handler.mounts().map_or(Ok(()), Mounts::shut_down)
-        };
-        let unmounted = tokio::task::spawn_blocking(unmount).await;
+
+        let unmounted = tokio::task::spawn_blocking(move || Self::save_and_unmount(handler)).await;
+
         // Wait for commands only after unmounting, because a command may be waiting for a mount to
         // shut down.
         let commands_deadline = commands_deadline.max(Instant::now() + MIN_RESPONSE_TIME);
-        if tokio::time::timeout_at(commands_deadline, &mut commands)
-            .await
-            .is_err()
-        {
+        let finished = tokio::time::timeout_at(commands_deadline, &mut commands).await;
+        if finished.is_err() {
             tracing::warn!("commands aborted at shutdown");
             commands.abort();
         }
+
         for task in background {
             task.abort();
             let _ = task.await;
         }
         unmounted.unwrap_or_else(|_| Err(Error::internal("unmounting failed")))
+    }
+
+    /// Saves open files, pushes unsent changes, and then shuts down the mounts. Blocks.
+    fn save_and_unmount(handler: Arc<RequestHandler>) -> Result<()> {
+        // Saving uncommitted changes may need data that only the server has.
+        let (saved_tx, saved_rx) = mpsc::channel();
+        let save = move |handler: &RequestHandler| {
+            let _ = saved_tx.send(handler.mounts().map_or(Ok(()), Mounts::save));
+        };
+        // If the thread cannot be spawned, each mount saves its files when it shuts down.
+        let saving = Worker::spawn("larder-save", &handler, save);
+        if let Ok(Err(error)) = saved_rx.recv_timeout(SAVE_TIMEOUT) {
+            tracing::error!(%error, "cannot save open files");
+        }
+
+        // Push now, or others will not see these changes until this device mounts the project
+        // again.
+        match handler.push_before_exit() {
+            Ok(UnsentFiles { changes: 0, .. }) => {}
+            Ok(UnsentFiles {
+                changes,
+                files,
+                bytes,
+            }) => {
+                tracing::warn!(
+                    changes,
+                    files,
+                    bytes,
+                    "some changes were not sent; mount the project again to send them"
+                );
+            }
+            Err(error) => tracing::error!(%error, "cannot send changes"),
+        }
+
+        handler.stop();
+        drop(saving);
+        handler.mounts().map_or(Ok(()), Mounts::shut_down)
     }
 }
 

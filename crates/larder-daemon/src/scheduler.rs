@@ -27,10 +27,12 @@ pub async fn run(handler: Arc<RequestHandler>) {
     // Treat the first check as a clock change: the clock or the time zone rules may have changed
     // while the server was down.
     let mut last_check = Timestamp(i64::MAX);
+
     loop {
         ticks.tick().await;
         let previous = std::mem::replace(&mut last_check, handler.drive().clock().now());
         let clock_went_back = previous.0.saturating_sub(last_check.0) > CLOCK_JUMP_THRESHOLD_NS;
+
         let claim = move |services: &Services| {
             if clock_went_back {
                 services.schedules().reschedule_all()?;
@@ -77,12 +79,14 @@ async fn run_task(handler: &Arc<RequestHandler>, run: ClaimedRun) {
         .last_run
         .map_or(schedule.created_at, |last| last.started_at);
     let id = schedule.id;
+
     let stop = StopOnDrop(Stop::new());
     let stop_flag = stop.0.clone();
     let task_handler = handler.clone();
     let mut work = tokio::task::spawn_blocking(move || {
         stop_flag.scope(|| execute(&task_handler, task, since))
     });
+
     let mut heartbeats =
         tokio::time::interval_at(Instant::now() + HEARTBEAT_INTERVAL, HEARTBEAT_INTERVAL);
     let result = loop {
@@ -90,7 +94,8 @@ async fn run_task(handler: &Arc<RequestHandler>, run: ClaimedRun) {
             result = &mut work => break result,
             _ = heartbeats.tick() => {
                 let heartbeat = RunReport { lease: lease.clone(), ..RunReport::default() };
-                if let Err(error) = report(handler, &id, heartbeat).await
+                let reported = report(handler, &id, heartbeat).await;
+                if let Err(error) = reported
                     && error.kind() == ErrorKind::NotFound
                 {
                     // The schedule was disabled or removed, or the task timed out.
@@ -99,6 +104,7 @@ async fn run_task(handler: &Arc<RequestHandler>, run: ClaimedRun) {
             }
         }
     };
+
     let result = result.unwrap_or_else(|_| Err(Error::internal("a scheduled task panicked")));
     let may_retry = result
         .as_ref()
@@ -110,6 +116,7 @@ async fn run_task(handler: &Arc<RequestHandler>, run: ClaimedRun) {
             ..RunOutcome::default()
         }
     });
+
     let final_report = RunReport {
         lease,
         is_finished: true,
@@ -141,6 +148,7 @@ fn execute(handler: &RequestHandler, task: ServerTask, since: Timestamp) -> Resu
             request: BackupRequest::Drill,
         },
     };
+
     let response = handler.execute(request, &|_| {})?;
     let problem = match task {
         ServerTask::Scrub => decode::<ScrubResponse>(&response)?.problem(),

@@ -66,21 +66,27 @@ impl SpaceMeter {
             let shared = self.shared.clone();
             let worker = Worker::spawn("larder-space", &Arc::new(Stop::new()), move |stop| {
                 let measured = stop.scope(measure);
-                let mut state = shared.0.lock();
+
+                let (state, finished) = &*shared;
+                let mut state = state.lock();
                 match measured {
                     Ok(report) => {
-                        (state.latest, state.measured_log_bytes) = (Some(report), Some(log_bytes))
+                        state.latest = Some(report);
+                        state.measured_log_bytes = Some(log_bytes);
                     }
                     Err(_) if stop.is_set() => {}
                     Err(error) => tracing::warn!(%error, "failed to measure the disk usage"),
                 }
+
                 let pause = started.elapsed().saturating_sub(NEGLIGIBLE_DURATION) * PAUSE_FACTOR;
                 state.paused_until = Some(Instant::now() + pause);
                 state.is_running = false;
-                shared.1.notify_all();
+                finished.notify_all();
             })?;
+
             *self.worker.lock() = Some(worker);
-            (state.is_running, state.has_collected) = (true, false);
+            state.is_running = true;
+            state.has_collected = false;
             finished.wait_while_for(&mut state, |state| state.is_running, MAX_WAIT);
         }
         Ok(state.latest.clone())

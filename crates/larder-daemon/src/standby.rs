@@ -77,6 +77,7 @@ pub fn wait_until_primary(plan: &StandbyPlan, stop: &Stop) -> Result<Option<Driv
             }
             Err(error) => return Err(error),
         };
+
         if state != reported {
             report_state(&plan.instance_lock, &state);
             reported = state;
@@ -110,6 +111,7 @@ impl<'a> PrimaryWatch<'a> {
     fn start(plan: &'a StandbyPlan) -> Result<Self> {
         let backup = start::prepare(&plan.store, &plan.backup)?;
         let backup = backup.ok_or_else(|| Error::invalid("--cluster requires --backup"))?;
+
         let deps = log_deps(&plan.store)?;
         let identity = ServerIdentity {
             host: actor::host_name(),
@@ -118,11 +120,13 @@ impl<'a> PrimaryWatch<'a> {
             times: LeaseTimes::default(),
         };
         let candidate = Candidate::new(&plan.database, identity)?;
+
         let should_follow = Arc::<AtomicBool>::default();
         let standby = Standby::new(&plan.store.data, &deps, &backup.deps);
         let enabled = should_follow.clone();
         let run = move |stop: &Stop| follow_backup(standby, &enabled, stop);
         let follower = Worker::spawn("larder-follow", &Arc::default(), run)?;
+
         Ok(Self {
             plan,
             backup,
@@ -144,19 +148,18 @@ impl<'a> PrimaryWatch<'a> {
             self.database_lost_at = None;
             return Ok(Step::Following(primary.host));
         }
+
         if !self.has_seen_primary && Instant::now() < self.plan.earliest_takeover {
             return Ok(Step::NoPrimary);
         }
-        if self.has_seen_primary
-            && primary.host.is_empty()
-            && self
-                .database_lost_at
-                .get_or_insert_with(Instant::now)
-                .elapsed()
-                < LOST_DATABASE_DELAY
-        {
-            return Ok(Step::NoPrimary);
+        let is_database_lost = self.has_seen_primary && primary.host.is_empty();
+        if is_database_lost {
+            let lost_at = self.database_lost_at.get_or_insert_with(Instant::now);
+            if lost_at.elapsed() < LOST_DATABASE_DELAY {
+                return Ok(Step::NoPrimary);
+            }
         }
+
         let url = &self.backup.record.url;
         let standby = Standby::new(&self.plan.store.data, &self.deps, &self.backup.deps);
         let epoch = standby.latest_epoch().map_err(|error| error.context(url))?;
@@ -165,6 +168,7 @@ impl<'a> PrimaryWatch<'a> {
                 "this drive's backup is not at {url}"
             )));
         }
+
         let Some(primary_lease) = self.candidate.take_over(epoch, crate::random::array())? else {
             return Ok(Step::NoPrimary);
         };

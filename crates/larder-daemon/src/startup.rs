@@ -34,21 +34,24 @@ fn report(task: &str, stop: &Stop, finished: &Receiver<()>) {
     let started = Instant::now();
     let mut next_line = Duration::ZERO;
     // The first sample of the current phase.
-    let (mut first, mut first_at) = (Progress::default(), started);
+    let mut first = Progress::default();
+    let mut first_at = started;
+
     while finished.recv_timeout(STATUS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-        let (progress, elapsed) = (stop.progress(), started.elapsed());
+        let progress = stop.progress();
+        let elapsed = started.elapsed();
         if progress.phase != first.phase {
-            (first, first_at) = (progress, Instant::now());
+            first = progress;
+            first_at = Instant::now();
         }
-        let status = match describe(
-            progress,
-            progress.done.saturating_sub(first.done),
-            first_at.elapsed(),
-        ) {
+
+        let steps = progress.done.saturating_sub(first.done);
+        let status = match describe(progress, steps, first_at.elapsed()) {
             Some(status) => status,
             None if elapsed >= UNMEASURED_DELAY => task.to_owned(),
             None => continue,
         };
+
         sd_notify::still_starting(&status);
         if elapsed >= next_line {
             // Only warnings are logged by default, and the drive is unavailable meanwhile.
@@ -62,8 +65,13 @@ fn report(task: &str, stop: &Stop, finished: &Receiver<()>) {
 /// running.
 fn describe(progress: Progress, steps: u64, elapsed: Duration) -> Option<String> {
     let Progress { phase, done, total } = progress;
-    let phase = phase.filter(|_| done < total)?;
-    let estimate = match ((total - done) * elapsed.as_secs()).checked_div(steps * 60) {
+    let phase = phase?;
+    if done >= total {
+        return None;
+    }
+
+    let minutes_left = ((total - done) * elapsed.as_secs()).checked_div(steps * 60);
+    let estimate = match minutes_left {
         None | Some(0) => String::new(),
         Some(minutes @ ..60) => format!(", about {minutes} min left"),
         Some(minutes) => format!(", about {} h {} min left", minutes / 60, minutes % 60),

@@ -61,7 +61,7 @@ impl WantedFiles {
         server: &HttpOrigin,
         wanted: Vec<WantedFile>,
     ) {
-        self.fetches.retain(|id, fetch| {
+        for fetch in self.fetches.values() {
             if let Some(old) = &fetch.applied
                 && !wanted.iter().any(|file| file.file == old.file)
             {
@@ -69,11 +69,13 @@ impl WantedFiles {
                 let _ =
                     fetcher.command(FetchCommand::Cancel, TransferScope::Only(NodeId(old.file)));
             }
-            wanted.iter().any(|file| file.transfer_id == *id)
-        });
+        }
+        self.fetches
+            .retain(|id, _| wanted.iter().any(|file| file.transfer_id == *id));
         if wanted.is_empty() {
             return;
         }
+
         let running = fetcher.report(NodeId::ROOT).files;
         for file in wanted {
             let fetch = self.fetches.entry(file.transfer_id.clone()).or_default();
@@ -83,8 +85,11 @@ impl WantedFiles {
                 self.interval = Duration::ZERO;
                 fetch.apply(drive, fetcher, &file).map(|()| None)
             };
-            let change =
-                result.unwrap_or_else(|error| fetch.failure(&error, drive.clock().monotonic()));
+
+            let change = match result {
+                Ok(change) => change,
+                Err(error) => fetch.failure(&error, drive.clock().monotonic()),
+            };
             let Some(change) = change else { continue };
             match server.report_transfer(&file.transfer_id, &change) {
                 Ok(_) => self.interval = Duration::ZERO,
@@ -123,10 +128,13 @@ impl Fetch {
         if file.paused {
             return Ok(None);
         }
+
         let node = NodeId(file.file);
         let fetch = running.iter().find(|fetch| fetch.node == node);
         let mut change = TransferChange::default();
-        if let Some(fetch) = fetch.filter(|fetch| !fetch.progress.state.is_finished()) {
+        if let Some(fetch) = fetch
+            && !fetch.progress.state.is_finished()
+        {
             if fetch.progress.done.bytes == self.reported_bytes {
                 return Ok(None);
             }

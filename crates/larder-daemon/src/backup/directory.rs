@@ -27,6 +27,7 @@ pub(super) fn attach(
     if let Some(marker) = Directory::find_marker(path)? {
         return Ok(marker);
     }
+
     // A backup that was copied from a bucket has no marker yet.
     if !path.join(MANIFEST_FOLDER).is_dir() {
         if !may_create {
@@ -37,6 +38,7 @@ pub(super) fn attach(
         }
         check_mounted(path)?;
     }
+
     let marker = Directory::create(path, crate::random::array())?;
     if device(path) == data.ancestors().find_map(device) {
         tracing::warn!(path = %path.display(), "the backup is on the same disk as the drive");
@@ -68,19 +70,22 @@ fn check_placement(path: &Path, data: &Path, mount_point: Option<&Path>) -> Resu
 /// Refuses to create `path` if its parent is missing or looks like a mount point without its disk:
 /// empty, and on the same file system as the folder above it.
 fn check_mounted(path: &Path) -> Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.exists()) else {
+    let Some(parent) = path.parent() else {
         return Ok(());
     };
+    if path.exists() {
+        return Ok(());
+    }
+
     let is_empty = std::fs::read_dir(parent).is_ok_and(|mut entries| entries.next().is_none());
-    if !parent.exists() || is_empty && device(parent) == device(&parent.join("..")) {
-        return Err(
-            Error::unavailable(format!("no disk is mounted at {}", parent.display())).with_hint(
-                format!(
-                    "mount the disk or, if the path is right, create {}",
-                    path.display()
-                ),
-            ),
+    let is_unused_mount_point = is_empty && device(parent) == device(&parent.join(".."));
+    if !parent.exists() || is_unused_mount_point {
+        let message = format!("no disk is mounted at {}", parent.display());
+        let hint = format!(
+            "mount the disk or, if the path is right, create {}",
+            path.display()
         );
+        return Err(Error::unavailable(message).with_hint(hint));
     }
     Ok(())
 }

@@ -110,6 +110,7 @@ fn restore_and_check(
         })
     };
     let started = Instant::now();
+
     report_step("Restoring");
     let restored = restore(
         &settings.data,
@@ -122,6 +123,7 @@ fn restore_and_check(
             "the backup has lost a part of the index, so a restore would have to rebuild it";
         return Err(Error::corrupt(message).with_hint("run `larder backup verify`"));
     }
+
     let opened = OpenDrive::open(settings)?;
     let mut response = DrillResponse {
         as_of: rfc3339(restored.as_of),
@@ -129,13 +131,14 @@ fn restore_and_check(
         opened_ms: started.elapsed().as_millis() as u64,
         ..DrillResponse::default()
     };
+
     report_step("Checking");
     let checked = check(&opened, &mut response);
-    checked.and(opened.close())?;
-    Ok(DrillResponse {
-        took_ms: started.elapsed().as_millis() as u64,
-        ..response
-    })
+    let closed = opened.close();
+    checked.and(closed)?;
+
+    response.took_ms = started.elapsed().as_millis() as u64;
+    Ok(response)
 }
 
 fn check(opened: &OpenDrive, response: &mut DrillResponse) -> Result<()> {

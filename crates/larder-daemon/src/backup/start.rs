@@ -33,29 +33,33 @@ pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<Dr
     let Some(url) = url(config, saved.as_ref()) else {
         return Ok(None);
     };
+
     let existing_key = existing_key(data, config, saved.as_ref())?;
     if existing_key.is_none() && has_backup(data) {
         return Err(Error::invalid("the backup key for this drive is missing")
             .with_hint("provide it with --backup-key"));
     }
     let key = existing_key.unwrap_or_else(crate::random::array);
-    let record = BackupRecord {
-        key,
-        ..record(url, data, config, saved.as_ref(), !has_backup(data))?
-    };
+
+    let mut record = record(url, data, config, saved.as_ref(), !has_backup(data))?;
+    record.key = key;
     // An earlier start may have generated the key and then failed before showing it.
-    let has_new_key = config.key.is_none()
-        && (!has_backup(data) || saved.as_ref().is_some_and(|last| last.has_new_key));
-    let backup = BackupRecord {
-        has_new_key,
-        ..record
-    }
-    .connect()?;
+    let was_never_shown = saved.as_ref().is_some_and(|saved| saved.has_new_key);
+    record.has_new_key = config.key.is_none() && (!has_backup(data) || was_never_shown);
+    let backup = record.connect()?;
+
     let is_verified = match &saved {
         Some(saved) if saved.url == backup.record.url => {
-            saved.credentials == backup.record.credentials || test_credentials(&backup)?
+            if saved.credentials == backup.record.credentials {
+                true
+            } else {
+                test_credentials(&backup)?
+            }
         }
-        _ => check_location(store, &backup, config.is_shared).map(|()| true)?,
+        _ => {
+            check_location(store, &backup, config.is_shared)?;
+            true
+        }
     };
     if is_verified && saved.as_ref() != Some(&backup.record) {
         prepare_directory(data)?;
@@ -87,15 +91,16 @@ pub fn restore(
     let saved = BackupRecord::read(data)?;
     let url =
         url(config, saved.as_ref()).ok_or_else(|| Error::invalid("--restore-from needs a URL"))?;
+
     let occupied_error = |what: &str| {
         Error::exists(format!("{} {what}", data.display()))
             .with_hint("choose an empty directory with --data")
     };
     if let Some(saved) = saved {
+        if saved.url != url {
+            return Err(occupied_error("contains a drive with a different backup"));
+        }
         return match saved.view {
-            _ if saved.url != url => {
-                Err(occupied_error("contains a drive with a different backup"))
-            }
             Some(view) if at != Some(&view.asked) => Err(occupied_error(&format!(
                 "shows the drive as it was at {}",
                 time::to_local(&view.as_of)
@@ -104,6 +109,7 @@ pub fn restore(
             _ => Ok(None),
         };
     }
+
     let mode = match at {
         Some(at) => RestoreMode::Inspect {
             at: Some(time::parse(at, Clock::system().now())?),
@@ -112,17 +118,22 @@ pub fn restore(
     };
     let deps = log_deps(store)?;
     let record = record(url, data, config, None, false)?;
-    let key = config.key.map_or_else(prompt_for_key, Ok)?;
+    let key = match config.key {
+        Some(key) => key,
+        None => prompt_for_key()?,
+    };
     let DriveBackup {
         mut record,
         deps: backup,
         ..
     } = BackupRecord { key, ..record }.connect()?;
+
     if at.is_none() {
         let confirm = |question: &str| Ok(config.may_take_over || confirm(question)?);
         check_takeover(data, &deps, &backup, confirm)
             .map_err(|error| error.context(&record.url))?;
     }
+
     prepare_directory(data)?;
     let restore = if config.should_salvage {
         backup::salvage
@@ -146,11 +157,13 @@ pub fn restore(
             .with_hint("use the URL shown by `larder backup status`"),
         _ => error.context(&record.url),
     })?;
+
     record.view = at.map(|at| PointInTimeView {
         asked: at.to_owned(),
         as_of: time::rfc3339(restored.as_of),
     });
-    record.save(data).map(|()| Some(restored))
+    record.save(data)?;
+    Ok(Some(restored))
 }
 
 /// Checks that a restore may take the backup away from the server that made it. The user always has
@@ -164,27 +177,28 @@ fn check_takeover(
     let Some(primary) = backup::current_primary(data, deps, backup)? else {
         return Ok(());
     };
+
     let host = &primary.host;
     if primary.is_in_cluster {
         let message = format!("this backup belongs to a cluster, whose last primary was {host}");
         return Err(Error::invalid(message).with_hint(
-            "start with --backup and --cluster instead, even if the database is new; to only look at the \
-             backup, add `--at 0s`",
+            "start with --backup and --cluster instead, even if the database is new; to only look \
+             at the backup, add `--at 0s`",
         ));
     }
-    let last_upload = primary
-        .last_upload
-        .map(|at| time::to_local(&time::rfc3339(at)));
-    let last_upload = last_upload
-        .map(|at| format!(" (last upload: {at})"))
-        .unwrap_or_default();
+
+    let last_upload = match primary.last_upload {
+        Some(at) => format!(" (last upload: {})", time::to_local(&time::rfc3339(at))),
+        None => String::new(),
+    };
     let consequence = format!(
-        "restoring ends the backups of the server on {host}{last_upload}, and reverts newer edits in mounts \
-         after saving them to a separate folder"
+        "restoring ends the backups of the server on {host}{last_upload}, and reverts newer edits \
+         in mounts after saving them to a separate folder"
     );
-    if confirm(&format!(
-        "To only test the backup, use `--at 0s` instead: {consequence}. Take over? [y/N] "
-    ))? {
+
+    let question =
+        format!("To only test the backup, use `--at 0s` instead: {consequence}. Take over? [y/N] ");
+    if confirm(&question)? {
         return Ok(());
     }
     Err(Error::invalid(consequence).with_hint(
@@ -240,26 +254,20 @@ fn record(
 ) -> Result<BackupRecord> {
     let (credentials, marker) = match (as_directory(&url), saved) {
         (Some(_), Some(saved)) if saved.url == url => (None, saved.marker.clone()),
-        (Some(path), _) => (
-            None,
-            Some(directory::attach(
-                path,
-                data,
-                config.mount_point.as_deref(),
-                is_new,
-            )?),
-        ),
+        (Some(path), _) => {
+            let marker = directory::attach(path, data, config.mount_point.as_deref(), is_new)?;
+            (None, Some(marker))
+        }
         (None, _) => {
             let credentials = config
                 .credentials
                 .clone()
-                .or_else(|| saved?.credentials.clone());
-            (
-                Some(credentials.ok_or_else(|| missing_credentials_error(&url))?),
-                None,
-            )
+                .or_else(|| saved?.credentials.clone())
+                .ok_or_else(|| missing_credentials_error(&url))?;
+            (Some(credentials), None)
         }
     };
+
     let tuning = config
         .tuning
         .or(saved.map(|saved| saved.numbers).unwrap_or_default());
@@ -282,7 +290,8 @@ fn test_credentials(backup: &DriveBackup) -> Result<bool> {
         Ok(_) => Ok(true),
         Err(error) if error.kind() == ErrorKind::Unavailable => Ok(false),
         Err(error) => Err(error.context(&backup.record.url).with_hint(
-            "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or unset them to use the saved credentials",
+            "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or unset them to use the saved \
+             credentials",
         )),
     }
 }
@@ -300,12 +309,13 @@ fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) 
         epoch => epoch.map_err(|error| error.context(url))? > 0,
     };
     if has_drive && is_new {
-        let hint = "choose another location, or restore that drive with `larder up --restore-from` and an \
-             empty --data";
+        let hint = "choose another location, or restore that drive with `larder up --restore-from` \
+                    and an empty --data";
         return Err(Error::exists(format!("{url} already contains a drive")).with_hint(hint));
     }
     if !has_drive && has_backup(&store.data) {
-        let hint = "move the backup's objects there first, or run `larder backup stop` to start a new backup";
+        let hint = "move the backup's objects there first, or run `larder backup stop` to start a \
+                    new backup";
         return Err(
             Error::invalid(format!("this drive has a backup, but not at {url}")).with_hint(hint),
         );

@@ -102,9 +102,11 @@ impl BackupResponse {
             BackupRole::Replaced { host } => (Role::Replaced, Some(host)),
             BackupRole::Detached => (Role::View, None),
         };
+
         let stored_gib = (status.current_bytes + status.retained_bytes) as f64 / f64::from(1 << 30);
         let puts_per_month = MONTH_S / interval_s as f64 * PUTS_PER_INTERVAL;
         let is_billed = as_directory(&record.url).is_none();
+
         Some(Self {
             url: record.url.clone(),
             key_file: opened.data().join(KEY_FILE).display().to_string(),

@@ -15,14 +15,12 @@ pub fn audited_settings(
 ) -> BTreeMap<&'static str, String> {
     let provider = server.provider.as_ref();
     let source = server.certificate.as_ref();
-    let files = source.and_then(|source| match source {
-        CertificateSource::Files(files) => Some(files),
-        CertificateSource::SelfSigned | CertificateSource::Acme(_) => None,
-    });
-    let acme = source.and_then(|source| match source {
-        CertificateSource::Acme(acme) => Some(acme),
-        CertificateSource::SelfSigned | CertificateSource::Files(_) => None,
-    });
+    let (files, acme) = match source {
+        Some(CertificateSource::Files(files)) => (Some(files), None),
+        Some(CertificateSource::Acme(acme)) => (None, Some(acme)),
+        Some(CertificateSource::SelfSigned) | None => (None, None),
+    };
+
     BTreeMap::from([
         ("listen", server.listen.to_string()),
         (

@@ -57,12 +57,13 @@ impl Config {
             self::url,
         )?;
         if url.is_some() && restore_url.is_some() && url != restore_url {
-            let hint = "a restored drive keeps using the backup that it was restored from: remove one of them";
+            let hint = "a restored drive keeps using the backup that it was restored from: remove \
+                        one of them";
             return Err(
                 Error::invalid("--restore-from and --backup name different URLs").with_hint(hint),
             );
         }
-        let local_size = [&options.backup_local_size, &file.backup_local_size];
+
         let tuning = BackupTuning {
             lag_ns: self.parse_setting(
                 "backup-interval",
@@ -79,8 +80,13 @@ impl Config {
                 [&options.drive_size, &file.drive_size],
                 parse_size_limit,
             )?,
-            local_bytes: self.parse_setting("backup-local-size", local_size, parse_size_or_off)?,
+            local_bytes: self.parse_setting(
+                "backup-local-size",
+                [&options.backup_local_size, &file.backup_local_size],
+                parse_size_or_off,
+            )?,
         };
+
         let key = self.backup_key(options)?;
         Ok(BackupConfig {
             url: url.or(restore_url),

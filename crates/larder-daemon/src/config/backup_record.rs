@@ -181,23 +181,17 @@ impl BackupRecord {
     pub fn connect(self) -> Result<DriveBackup> {
         let objects: Arc<dyn ObjectStore> = match (&self.marker, self.credentials.clone()) {
             (Some(marker), _) => Arc::new(Directory::new(Path::new(&self.url), marker)),
-            (
-                None,
-                Some(Credentials {
-                    id,
-                    secret,
-                    session_token,
-                }),
-            ) => Arc::new(S3::new(
-                &self.url.parse::<S3Url>()?,
-                S3Credentials {
-                    id,
-                    secret,
-                    session_token,
-                },
-            )?),
+            (None, Some(credentials)) => {
+                let credentials = S3Credentials {
+                    id: credentials.id,
+                    secret: credentials.secret,
+                    session_token: credentials.session_token,
+                };
+                Arc::new(S3::new(&self.url.parse::<S3Url>()?, credentials)?)
+            }
             (None, None) => return Err(missing_credentials_error(&self.url)),
         };
+
         let defaults = BackupSettings::default();
         let settings = BackupSettings {
             interval_ns: self.numbers.lag_ns.unwrap_or(defaults.interval_ns),
@@ -208,6 +202,7 @@ impl BackupRecord {
             files: TLS_FILES.map(str::to_owned).to_vec(),
             bypass: defaults.bypass,
         };
+
         let clock = Clock::system();
         let deps = BackupDeps {
             objects,
@@ -227,7 +222,8 @@ impl BackupRecord {
 /// Returns the error for a bucket whose credentials are unknown.
 pub(crate) fn missing_credentials_error(url: &str) -> Error {
     Error::invalid(format!("{url} needs credentials")).with_hint(
-        "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; the service reads /etc/larder/environment",
+        "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; the service reads \
+         /etc/larder/environment",
     )
 }
 

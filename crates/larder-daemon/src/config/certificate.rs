@@ -44,21 +44,20 @@ impl Config {
                 self.acme(options)?.map(CertificateSource::Acme),
             ),
         ];
+
         let mut configured = sources
             .into_iter()
             .filter_map(|(key, is_flag, source)| Some((key, is_flag, source?)));
         let Some((first_key, _, source)) = configured.next() else {
             return Ok(None);
         };
-        match configured.next() {
-            None => Ok(Some(source)),
-            Some((second_key, is_flag, _)) => {
-                let origin = self.origin(is_flag, second_key);
-                Err(Error::invalid(format!(
-                    "{origin}: the server already has a certificate from {first_key}"
-                )))
-            }
+        if let Some((second_key, is_flag, _)) = configured.next() {
+            let origin = self.origin(is_flag, second_key);
+            return Err(Error::invalid(format!(
+                "{origin}: the server already has a certificate from {first_key}"
+            )));
         }
+        Ok(Some(source))
     }
 
     fn tls_files(&self, options: &ServerOptions) -> Result<Option<TlsFiles>> {
@@ -66,6 +65,7 @@ impl Config {
         let key = options.tls_key.as_ref().or(self.file.tls_key.as_ref());
         let cert_setting = self.origin(options.tls_cert.is_some(), "tls-cert");
         let key_setting = self.origin(options.tls_key.is_some(), "tls-key");
+
         let (cert, key) = match (cert, key) {
             (None, None) => return Ok(None),
             (Some(cert), Some(key)) => (cert.clone(), key.clone()),
@@ -76,6 +76,7 @@ impl Config {
                 return Err(Error::invalid(format!("{key_setting} requires tls-cert")));
             }
         };
+
         for (path, origin) in [(&cert, &cert_setting), (&key, &key_setting)] {
             std::fs::metadata(path).map_err(|e| {
                 Error::invalid(format!("{origin}: {}", path.display())).with_source(e)
@@ -102,6 +103,7 @@ impl Config {
             .tls_acme_ca
             .as_ref()
             .or(self.file.tls_acme_ca.as_ref());
+
         let Some(names) = options.tls_acme.as_ref().or(self.file.tls_acme.as_ref()) else {
             let acme_options = [
                 (
@@ -116,14 +118,15 @@ impl Config {
                 ),
                 ("tls-acme-ca", options.tls_acme_ca.is_some(), ca.is_some()),
             ];
-            return match acme_options.into_iter().find(|(_, _, is_set)| *is_set) {
-                None => Ok(None),
-                Some((key, is_flag, _)) => Err(Error::invalid(format!(
-                    "{} requires tls-acme",
-                    self.origin(is_flag, key)
-                ))),
-            };
+            for (key, is_flag, is_set) in acme_options {
+                if is_set {
+                    let origin = self.origin(is_flag, key);
+                    return Err(Error::invalid(format!("{origin} requires tls-acme")));
+                }
+            }
+            return Ok(None);
         };
+
         let origin = self.origin(options.tls_acme.is_some(), "tls-acme");
         if names.is_empty() || names.len() > MAX_DOMAINS {
             return Err(Error::invalid(format!(
@@ -136,22 +139,24 @@ impl Config {
             );
             return Err(Error::invalid(message));
         }
+
         let directory = directory.map_or(LETS_ENCRYPT, String::as_str);
-        if directory
+        let is_https = directory
             .parse::<Uri>()
-            .ok()
-            .is_none_or(|url| url.scheme_str() != Some("https"))
-        {
+            .is_ok_and(|url| url.scheme_str() == Some("https"));
+        if !is_https {
             let origin = self.origin(options.tls_acme_directory.is_some(), "tls-acme-directory");
             return Err(Error::invalid(format!(
                 "{origin}: expected a URL such as {LETS_ENCRYPT}"
             )));
         }
+
         let origin = self.origin(options.tls_acme_ca.is_some(), "tls-acme-ca");
-        let trusted = ca
-            .map(|file| certificates(file, &origin))
-            .transpose()?
-            .unwrap_or_default();
+        let trusted = match ca {
+            Some(file) => certificates(file, &origin)?,
+            None => Vec::new(),
+        };
+
         Ok(Some(AcmeSettings {
             domains: names.iter().map(|name| name.to_ascii_lowercase()).collect(),
             email: email.cloned(),

@@ -36,28 +36,30 @@ pub fn create_private(data: &Path) -> Result<()> {
 pub fn ensure_private(data: &Path) -> Result<()> {
     let shown = data.display();
     let failed = |e| Error::io(format!("data directory {shown}"), e);
-    let mode = std::fs::metadata(data)
-        .map_err(failed)?
-        .permissions()
-        .mode()
-        & 0o7777;
+    let metadata = std::fs::metadata(data).map_err(failed)?;
+    let mode = metadata.permissions().mode() & 0o7777;
     if mode & 0o077 == 0 {
         return Ok(());
     }
+
     if has_unrelated_files(data).map_err(failed)? {
         return Err(Error::denied(format!(
-            "data directory {shown} contains other files and has mode {mode:04o}, so other users could \
-             read password hashes and file names in it: choose an empty directory"
+            "data directory {shown} contains other files and has mode {mode:04o}, so other users \
+             could read password hashes and file names in it: choose an empty directory"
         )));
     }
-    let result = std::fs::set_permissions(data, Permissions::from_mode(0o700));
-    result.map_err(|e| {
+
+    std::fs::set_permissions(data, Permissions::from_mode(0o700)).map_err(|e| {
         let message = format!(
             "data directory {shown} has mode {mode:04o}: run `chmod 700` on it as its owner"
         );
         Error::denied(message).with_source(e)
     })?;
-    tracing::warn!(path = %shown, old_mode = %format_args!("{mode:04o}"), "data directory made private");
+    tracing::warn!(
+        path = %shown,
+        old_mode = %format_args!("{mode:04o}"),
+        "data directory made private"
+    );
     Ok(())
 }
 

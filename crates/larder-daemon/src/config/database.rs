@@ -23,41 +23,53 @@ impl Config {
         options: &ServerOptions,
         backup: &BackupConfig,
     ) -> Result<Option<PostgresUrl>> {
-        // A point-in-time view never joins the cluster, even if this machine's configuration file
-        // names one.
-        let in_file = self
-            .file
-            .cluster
-            .as_ref()
-            .filter(|_| options.backup.at.is_none());
-        let Some(text) = options.cluster.as_ref().or(in_file) else {
-            return Ok(None);
+        let text = match (&options.cluster, &self.file.cluster) {
+            (Some(text), _) => text,
+            // A point-in-time view never joins the cluster, even if this machine's configuration
+            // file names one.
+            (None, Some(text)) if options.backup.at.is_none() => text,
+            (None, _) => return Ok(None),
         };
         let origin = self.origin(options.cluster.is_some(), "cluster");
         let url: PostgresUrl = text
             .parse()
             .map_err(|error: Error| error.context(&origin))?;
+
         let is_on_command_line = options.cluster.is_some()
             && std::env::var_os("LARDER_CLUSTER")
                 .is_none_or(|in_environment| in_environment != **text);
-        let rejection = if url.has_password() && is_on_command_line {
-            "must not contain the password, because other users could see it there: put it in PGPASSWORD"
-        } else if backup.url.is_none() || backup.key.is_none() {
-            "requires the same --backup and --backup-key on all servers; generate a key with `openssl \
-             rand -hex 32 > FILE`"
-        } else if backup.url.as_deref().and_then(as_directory).is_some() {
-            "requires a backup in an S3 bucket, not in a directory"
-        } else if self.should_restore(&options.backup) || options.backup.at.is_some() {
-            "cannot be used with --restore-from or --at: each server gets the drive from --backup"
-        } else if options.daemon {
-            "cannot be used with --daemon: let systemd or another supervisor run the server"
-        } else {
-            return Ok(Some(match std::env::var_os("PGPASSWORD") {
-                Some(password) => url.or_password(password.as_bytes()),
-                None => url,
-            }));
-        };
-        Err(Error::invalid(format!("{origin} {rejection}")))
+        let reject = |reason: &str| Err(Error::invalid(format!("{origin} {reason}")));
+        if url.has_password() && is_on_command_line {
+            return reject(
+                "must not contain the password, because other users could see it there: put it in \
+                 PGPASSWORD",
+            );
+        }
+        if backup.url.is_none() || backup.key.is_none() {
+            return reject(
+                "requires the same --backup and --backup-key on all servers; generate a key with \
+                 `openssl rand -hex 32 > FILE`",
+            );
+        }
+        if backup.url.as_deref().and_then(as_directory).is_some() {
+            return reject("requires a backup in an S3 bucket, not in a directory");
+        }
+        if self.should_restore(&options.backup) || options.backup.at.is_some() {
+            return reject(
+                "cannot be used with --restore-from or --at: each server gets the drive from \
+                 --backup",
+            );
+        }
+        if options.daemon {
+            return reject(
+                "cannot be used with --daemon: let systemd or another supervisor run the server",
+            );
+        }
+
+        Ok(Some(match std::env::var_os("PGPASSWORD") {
+            Some(password) => url.or_password(password.as_bytes()),
+            None => url,
+        }))
     }
 }
 

@@ -185,6 +185,7 @@ impl Config {
                 .chain([PathBuf::from(SYSTEM_CONFIG_FILE)])
                 .collect(),
         };
+
         for path in candidates {
             match std::fs::read_to_string(&path) {
                 Ok(text) => return Config::parse(&text, path),
@@ -245,33 +246,38 @@ impl Config {
             .data
             .clone()
             .or_else(|| self.file.data.clone())
-            .or_else(paths::default_data);
-        let data = data
+            .or_else(paths::default_data)
             .map(paths::expand_tilde)
             .ok_or_else(paths::no_home_error)?;
         let data =
             std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
+
         let days = options
             .history_days
             .or(self.file.history_days)
             .unwrap_or(30);
         let origin = self.origin(options.history_days.is_some(), "history-days");
         let history_days = check_range(days, &(0..=MAX_DAYS), &origin)?;
+
         let days = options.audit_days.or(self.file.audit_days).unwrap_or(365);
         let origin = self.origin(options.audit_days.is_some(), "audit-days");
         let audit_days = check_range(days, &(1..=MAX_DAYS), &origin)?;
+
         let cache_mib = options
             .cache_mib
             .or(self.file.cache_mib)
             .unwrap_or_else(crate::memory::cache_mib);
         let origin = self.origin(options.cache_mib.is_some(), "cache-mib");
         let cache_mib = check_range(cache_mib, &(8..=1 << 20), &origin)?;
+
         let deadline_s = options
             .reader_deadline
             .or(self.file.reader_deadline)
             .unwrap_or(DEFAULT_READER_DEADLINE_S);
         let origin = self.origin(options.reader_deadline.is_some(), "reader-deadline");
         let deadline_s = check_range(deadline_s, &(1..=MAX_READER_DEADLINE_S), &origin)?;
+
+        let port = options.direct_port.or(self.file.direct_port).unwrap_or(0);
         Ok(StoreSettings {
             data,
             cache_size_bytes: self.cache_size(options)?,
@@ -294,9 +300,7 @@ impl Config {
             fetch_pinned: true,
             inherits_settings: false,
             backup: None,
-            peer_port: self
-                .peers_enabled(options)
-                .then(|| options.direct_port.or(self.file.direct_port).unwrap_or(0)),
+            peer_port: self.peers_enabled(options).then_some(port),
         })
     }
 
@@ -308,20 +312,16 @@ impl Config {
         else {
             return Ok(None);
         };
-        let too_small =
-            || Error::invalid(format!("{text:?} is too small: expected at least 64MiB"));
-        let size = parse_size(text);
-        let size = size.and_then(|size| {
-            if size < MIN_CACHE_SIZE_BYTES {
-                Err(too_small())
-            } else {
-                Ok(size)
-            }
-        });
-        size.map(Some).map_err(|error| {
-            let origin = self.origin(options.cache_size.is_some(), "cache-size");
-            Error::invalid(format!("{origin}: {error}"))
-        })
+
+        let origin = self.origin(options.cache_size.is_some(), "cache-size");
+        let size =
+            parse_size(text).map_err(|error| Error::invalid(format!("{origin}: {error}")))?;
+        if size < MIN_CACHE_SIZE_BYTES {
+            return Err(Error::invalid(format!(
+                "{origin}: {text:?} is too small: expected at least 64MiB"
+            )));
+        }
+        Ok(Some(size))
     }
 }
 

@@ -26,6 +26,7 @@ impl Config {
             .oidc_client_id
             .as_ref()
             .or(file.oidc_client_id.as_ref());
+
         let requires =
             |origin: &str, setting: &str| Error::invalid(format!("{origin} requires {setting}"));
         let (issuer, client_id) = match (issuer, client_id) {
@@ -34,19 +35,20 @@ impl Config {
             (Some(_), None) => return Err(requires(&issuer_origin, "oidc-client-id")),
             (None, Some(_)) => return Err(requires(&id_origin, "oidc-issuer")),
         };
-        let missing = || {
-            requires(
+        let Some(public_url) = public_url else {
+            return Err(requires(
                 &issuer_origin,
                 "public-url, because the provider redirects browsers there",
-            )
+            ));
         };
-        let public_url = public_url.ok_or_else(missing)?;
+
         let host = issuer_host(issuer).ok_or_else(|| {
             let expected = "expected the provider's exact issuer URL, such as https://id.example";
             Error::invalid(format!(
                 "{issuer_origin}: invalid URL {issuer:?}: {expected}"
             ))
         })?;
+
         Ok(Some(ProviderSettings {
             client_id,
             client_secret: self.client_secret(options)?,

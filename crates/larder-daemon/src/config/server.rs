@@ -87,6 +87,7 @@ impl Config {
                 Error::invalid(format!("{origin}: invalid address {text:?}: {expected}"))
             })?,
         };
+
         let insecure = options
             .insecure_http
             .or(self.file.insecure_http)
@@ -98,12 +99,14 @@ impl Config {
             given => given,
         };
         let public_url = self.public_url(options, certificate.as_ref())?;
+
         let limits = RateLimits {
             down: self.limit(Direction::Down, options.limit_down.as_deref())?,
             up: self.limit(Direction::Up, options.limit_up.as_deref())?,
             ..RateLimits::default()
         };
         limits.check_for_server()?;
+
         Ok(ServerSettings {
             listen,
             proxies: self.proxies(options)?,
@@ -151,9 +154,13 @@ impl Config {
     /// `Invalid` for too many folders, or a path that is not UTF-8 or does not end with a name.
     pub fn show(&self, options: &ServerOptions) -> Result<Vec<PathBuf>> {
         let origin = self.origin(options.show.is_some(), "show");
-        let in_file = || self.file.show.iter().flatten().map(PathBuf::from).collect();
+        let given = match &options.show {
+            Some(dirs) => dirs.clone(),
+            None => self.file.show.iter().flatten().map(PathBuf::from).collect(),
+        };
+
         let mut dirs = Vec::new();
-        for dir in options.show.clone().unwrap_or_else(in_file) {
+        for dir in given {
             if dir.as_os_str().is_empty() {
                 continue;
             }
@@ -170,6 +177,7 @@ impl Config {
                 dirs.push(dir);
             }
         }
+
         if dirs.len() > MAX_SHOWN_FOLDERS {
             return Err(Error::invalid(format!(
                 "{origin}: expected at most {MAX_SHOWN_FOLDERS} folders"
@@ -223,6 +231,7 @@ impl Config {
             }
             uploads.part_bytes = size;
         }
+
         if let Some(number) = options.uploads_per_user.or(self.file.uploads_per_user) {
             let origin = self.origin(options.uploads_per_user.is_some(), "uploads-per-user");
             uploads.max_active_per_user =
@@ -243,6 +252,7 @@ impl Config {
             timeouts,
             ..RoomLimits::default()
         };
+
         if let Some(number) = options.room_transfers.or(self.file.room_transfers) {
             let origin = self.origin(options.room_transfers.is_some(), "room-transfers");
             rooms.room_transfers = check_range(number, &ROOM_TRANSFERS_RANGE, &origin)? as usize;
@@ -254,6 +264,7 @@ impl Config {
             let origin = self.origin(options.room_user_transfers.is_some(), "room-user-transfers");
             rooms.user_transfers = check_range(number, &ROOM_TRANSFERS_RANGE, &origin)? as usize;
         }
+
         let invalid = |flag: &Option<String>, name: &str, error: Error| {
             Error::invalid(format!("{}: {error}", self.origin(flag.is_some(), name)))
         };
@@ -262,19 +273,20 @@ impl Config {
             .as_ref()
             .or(self.file.room_bandwidth.as_ref())
         {
-            let rate = Rate::parse_limit(text);
-            rooms.bandwidth =
-                rate.map_err(|error| invalid(&options.room_bandwidth, "room-bandwidth", error))?;
+            rooms.bandwidth = Rate::parse_limit(text)
+                .map_err(|error| invalid(&options.room_bandwidth, "room-bandwidth", error))?;
         }
+
         if let Some(text) = options
             .room_file_max
             .as_ref()
             .or(self.file.room_file_max.as_ref())
         {
             let size = parse_size(text)
-                .map_err(|error| invalid(&options.room_file_max, "room-file-max", error));
-            rooms.max_file_bytes = Some(size?);
+                .map_err(|error| invalid(&options.room_file_max, "room-file-max", error))?;
+            rooms.max_file_bytes = Some(size);
         }
+
         if let Some(text) = options
             .room_types
             .as_ref()
@@ -306,25 +318,16 @@ impl Config {
         options: &ServerOptions,
         certificate: Option<&CertificateSource>,
     ) -> Result<Option<PublicUrl>> {
-        let in_file = || {
-            self.file
-                .public_url
-                .as_ref()
-                .map(|text| text.parse::<PublicUrl>())
+        if let Some(url) = &options.public_url {
+            return Ok(Some(url.clone()));
+        }
+
+        let text = match (&self.file.public_url, certificate) {
+            (Some(text), _) => text.clone(),
+            (None, Some(CertificateSource::Acme(acme))) => format!("https://{}", acme.domains[0]),
+            (None, _) => return Ok(None),
         };
-        let from_certificate = || {
-            let Some(CertificateSource::Acme(acme)) = certificate else {
-                return None;
-            };
-            Some(format!("https://{}", acme.domains[0]).parse())
-        };
-        let url = options
-            .public_url
-            .clone()
-            .map(Ok)
-            .or_else(in_file)
-            .or_else(from_certificate);
-        url.transpose().map_err(|error| {
+        text.parse::<PublicUrl>().map(Some).map_err(|error| {
             let origin = self.origin(false, "public-url");
             Error::invalid(format!("{origin}: {error}"))
         })

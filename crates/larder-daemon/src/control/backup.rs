@@ -72,38 +72,40 @@ pub fn execute(
         })
     };
     let unchanged = BackupChangeResponse::default();
+
     match request {
         BackupRequest::Status => encode(Ok(BackupResponse::read(opened))),
         BackupRequest::Run => {
             report_step("Sending");
-            encode(backup.flush().map(|()| BackupResponse::read(opened)))
+            backup.flush()?;
+            encode(Ok(BackupResponse::read(opened)))
         }
         BackupRequest::Reclaim => {
             report_step("Sending");
-            encode(backup.reclaim().map(|()| BackupResponse::read(opened)))
+            backup.reclaim()?;
+            encode(Ok(BackupResponse::read(opened)))
         }
         BackupRequest::Verify { quick } => encode(verify(opened, backup, quick, progress)),
-        BackupRequest::Drill => encode(match drill(opened.settings(), drive_backup, progress) {
-            // The drill ran out of disk space, so offload as much as possible and retry. Automatic
-            // offloading keeps only a sixteenth of a small disk free, which is less than the drill
-            // needs.
-            Err(error)
-                if error.kind().is_full() && backup.offload_all().is_ok_and(|bytes| bytes > 0) =>
-            {
-                drill(opened.settings(), drive_backup, progress)
+        BackupRequest::Drill => {
+            let mut result = drill(opened.settings(), drive_backup, progress);
+            if result.as_ref().is_err_and(|error| error.kind().is_full()) {
+                // The drill ran out of disk space, so offload as much as possible and retry.
+                // Automatic offloading keeps only a sixteenth of a small disk free, which is less
+                // than the drill needs.
+                let offloaded_bytes = backup.offload_all().unwrap_or(0);
+                if offloaded_bytes > 0 {
+                    result = drill(opened.settings(), drive_backup, progress);
+                }
             }
-            result => result,
-        }),
+            encode(result)
+        }
         BackupRequest::Offload => {
             report_step("Offloading");
-            encode(
-                backup
-                    .offload_all()
-                    .map(|offloaded_bytes| BackupChangeResponse {
-                        offloaded_bytes,
-                        ..unchanged
-                    }),
-            )
+            let offloaded_bytes = backup.offload_all()?;
+            encode(Ok(BackupChangeResponse {
+                offloaded_bytes,
+                ..unchanged
+            }))
         }
         BackupRequest::Prune { force } => {
             report_step("Deleting");
@@ -126,6 +128,7 @@ pub fn execute(
             )?;
             opened.mark_backup_stopped();
             BackupRecord::remove(opened.data())?;
+
             let damaged_files = damaged_paths(opened, opened.maintenance.damaged_files()?);
             let fetched_bytes = if no_download { 0 } else { fetched_bytes };
             encode(Ok(BackupChangeResponse {
@@ -144,17 +147,14 @@ fn verify(
     progress: &dyn Fn(TaskProgress),
 ) -> Result<VerifyResponse> {
     let mut done = 0;
-    let throttle = &mut progress_counter(
-        "Verifying",
-        &mut done,
-        backup.status().current_bytes,
-        progress,
-    );
+    let total = backup.status().current_bytes;
+    let mut on_progress = progress_counter("Verifying", &mut done, total, progress);
     let report = if is_quick {
-        backup.verify_quickly(throttle)
+        backup.verify_quickly(&mut on_progress)?
     } else {
-        backup.verify(throttle)
-    }?;
+        backup.verify(&mut on_progress)?
+    };
+
     Ok(VerifyResponse {
         damaged_files: damaged_paths(opened, opened.maintenance.damaged_files()?),
         objects: report.objects,

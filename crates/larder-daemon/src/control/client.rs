@@ -136,14 +136,12 @@ fn send_through_mount(
     let nearest = full_path
         .ancestors()
         .find(|ancestor| ancestor.symlink_metadata().is_ok())?;
+
     let mut bytes = vec![0; MAX_XATTR_BYTES];
-    let result = setxattr(
-        nearest,
-        COMMAND_XATTR,
-        &request_line(request),
-        XattrFlags::empty(),
-    )
-    .and_then(|()| getxattr(nearest, COMMAND_XATTR, &mut bytes[..]));
+    let command = request_line(request);
+    let result = setxattr(nearest, COMMAND_XATTR, &command, XattrFlags::empty())
+        .and_then(|()| getxattr(nearest, COMMAND_XATTR, &mut bytes[..]));
+
     Some(match result {
         Ok(length) => response(&bytes[..length], &|_| {}, &mut |_| true),
         Err(Errno::ACCESS | Errno::PERM) => Err(Error::denied(format!(
@@ -432,13 +430,17 @@ fn response(
     progress: &dyn Fn(TaskProgress),
     on_event: &mut dyn FnMut(&Value) -> bool,
 ) -> Result<Value> {
-    for reply_line in BufReader::new(stream).lines() {
-        let reply: ControlReply = serde_json::from_str(&reply_line.map_err(connection_error)?)
-            .map_err(unknown_response)?;
+    for line in BufReader::new(stream).lines() {
+        let line = line.map_err(connection_error)?;
+        let reply: ControlReply = serde_json::from_str(&line).map_err(unknown_response)?;
         match reply {
             ControlReply::Progress(step) => progress(step),
-            ControlReply::Event(event) if on_event(&event) => {}
-            ControlReply::Event(_) => return Ok(Value::Null),
+            ControlReply::Event(event) => {
+                let wants_more = on_event(&event);
+                if !wants_more {
+                    return Ok(Value::Null);
+                }
+            }
             ControlReply::Done(value) => return Ok(value),
             ControlReply::Failed {
                 kind,

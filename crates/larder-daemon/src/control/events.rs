@@ -135,6 +135,7 @@ pub fn send_events(
     send: &mut dyn FnMut(DriveEvent) -> bool,
 ) -> Result<()> {
     opened.drive.resolve(root)?;
+
     let subscriber = subscription.clone();
     let enqueue = move |event: &larder_drive::CommitEvent<'_>| {
         subscriber.enqueue(event.frontend, event.changes)
@@ -144,10 +145,12 @@ pub fn send_events(
         .subscribers()
         .subscribe(Box::new(enqueue), None);
     let mut reported = ReportedState::read(opened, root);
+
     // Only announce readiness after subscribing, so that the client misses no later change.
     if !send(DriveEvent::Ready) {
         return Ok(());
     }
+
     while let Some((changes, missed)) = subscription.next_batch() {
         let changes = changes.into_iter().filter_map(|(frontend, change)| {
             change_to_event(&opened.drive, root, frontend, &change)
@@ -189,19 +192,20 @@ fn change_to_event(
         CatalogChange::Attrs(node) => (DriveEvent::Attributes, node, drive.path_of(*node).ok()?),
         CatalogChange::Record { .. } | CatalogChange::Lock(_) => return None,
     };
+    if !path.names().starts_with(root.names()) {
+        return None;
+    }
+
     let through = match frontend {
         Frontend::Mount => "mount",
         Frontend::Dav => "webdav",
         Frontend::Api => "server",
     };
-    let event = NodeEvent {
+    Some(make_event(NodeEvent {
         path: path.to_string(),
         node: node.0.to_string(),
         through: through.to_owned(),
-    };
-    path.names()
-        .starts_with(root.names())
-        .then(|| make_event(event))
+    }))
 }
 
 /// The transfer state that was last reported to the client.
@@ -230,15 +234,15 @@ impl ReportedState {
         let Some(session) = opened.remote_session() else {
             return events;
         };
+
         if let Ok(files) = fetches::list_under(&opened.drive, root) {
             let files = files.into_iter().map(|file| (file.node, file)).collect();
-            let updates = take_unreported(&mut self.fetches, files);
-            events.extend(
-                updates.iter().map(|file| {
-                    DriveEvent::Fetch(Box::new(fetches::progress(&opened.drive, file)))
-                }),
-            );
+            for file in take_unreported(&mut self.fetches, files) {
+                let progress = fetches::progress(&opened.drive, &file);
+                events.push(DriveEvent::Fetch(Box::new(progress)));
+            }
         }
+
         if let Ok(PushStatus {
             entries,
             sent_bytes,
@@ -246,18 +250,20 @@ impl ReportedState {
             ..
         }) = session.pusher.status()
         {
-            let push = Some(PushEvent {
+            let push = PushEvent {
                 changes: entries,
                 sent_bytes,
                 error: stall_reason,
-            });
-            if push != self.push {
-                events.extend(push.clone().map(DriveEvent::Push));
-                self.push = push;
+            };
+            if self.push.as_ref() != Some(&push) {
+                self.push = Some(push.clone());
+                events.push(DriveEvent::Push(push));
             }
         }
+
         let network_mode = session.network_mode();
-        if self.network_mode.replace(network_mode) != Some(network_mode) {
+        if self.network_mode != Some(network_mode) {
+            self.network_mode = Some(network_mode);
             events.push(DriveEvent::Link { link: network_mode });
         }
         events

@@ -272,8 +272,10 @@ pub fn causes(drive: &Drive, root: &DrivePath) -> Result<Vec<FetchCauseResponse>
 
 /// Builds the progress report for one file's fetch.
 pub fn progress(drive: &Drive, file: &FileFetch) -> TransferResponse {
-    let path = drive.path_of(file.node);
-    let path = path.map_or_else(|_| format!("node {}", file.node), |path| path.to_string());
+    let path = match drive.path_of(file.node) {
+        Ok(path) => path.to_string(),
+        Err(_) => format!("node {}", file.node),
+    };
     let TransferProgress {
         state,
         done,
@@ -281,6 +283,7 @@ pub fn progress(drive: &Drive, file: &FileFetch) -> TransferResponse {
         speed_bytes_per_s,
     } = file.progress;
     let speed_bytes_per_s = speed_bytes_per_s as u64;
+
     TransferResponse {
         older: FileProgress::new(&path, done.bytes, total.bytes, speed_bytes_per_s),
         path,

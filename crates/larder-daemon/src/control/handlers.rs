@@ -133,16 +133,12 @@ impl RequestHandler {
                 limit_bytes_per_s,
             } => {
                 let path = DrivePath::parse(path)?;
-                let ttl = ttl_ms.map(Duration::from_millis);
-                let response = fetches::fetch(
-                    drive,
-                    &path,
-                    FetchOptions {
-                        priority,
-                        ttl,
-                        limit_bytes_per_s,
-                    },
-                )?;
+                let options = FetchOptions {
+                    priority,
+                    ttl: ttl_ms.map(Duration::from_millis),
+                    limit_bytes_per_s,
+                };
+                let response = fetches::fetch(drive, &path, options)?;
                 if let Some(limiter) = self.limiter() {
                     limiter.accounts().refresh_rates();
                 }
@@ -151,10 +147,9 @@ impl RequestHandler {
             ControlRequest::Transfer { command, scope } => {
                 let result = fetches::order(drive, command, scope);
                 // The resumed transfers may include pushes to the server.
-                opened
-                    .remote_session()
-                    .into_iter()
-                    .for_each(|session| session.pusher.retry_now());
+                if let Some(session) = opened.remote_session() {
+                    session.pusher.retry_now();
+                }
                 encode(result)
             }
             ControlRequest::Conflicts { path, keep: None } => {
@@ -205,15 +200,14 @@ impl RequestHandler {
     fn maintain(&self, request: StoreRequest, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
         let maintenance = &self.opened.maintenance;
         match request {
-            StoreRequest::Purge { path } => encode(store::purge(
-                &self.opened,
-                path.map(DrivePath::parse).transpose()?.as_ref(),
-            )),
-            StoreRequest::Gc { accept_clock } => encode(
-                self.opened
-                    .collect_garbage(accept_clock, progress)
-                    .map(GcResponse::from),
-            ),
+            StoreRequest::Purge { path } => {
+                let path = path.map(DrivePath::parse).transpose()?;
+                encode(store::purge(&self.opened, path.as_ref()))
+            }
+            StoreRequest::Gc { accept_clock } => {
+                let report = self.opened.collect_garbage(accept_clock, progress)?;
+                encode(Ok(GcResponse::from(report)))
+            }
             StoreRequest::Scrub { rate } => {
                 let rate = store::parse_scrub_rate(rate.as_deref())?;
                 let report = self.opened.scrub(rate, progress)?;
@@ -226,10 +220,10 @@ impl RequestHandler {
                 }
                 encode(Ok(ScrubResponse::new(&self.opened, report)))
             }
-            StoreRequest::Rebuild { accept_loss } => encode(
-                report_phases(progress, || maintenance.rebuild(accept_loss))
-                    .map(RebuildResponse::from),
-            ),
+            StoreRequest::Rebuild { accept_loss } => {
+                let report = report_phases(progress, || maintenance.rebuild(accept_loss))?;
+                encode(Ok(RebuildResponse::from(report)))
+            }
             StoreRequest::Stats => encode(store::stats(maintenance)),
         }
     }

@@ -6,7 +6,7 @@
 
 use super::handlers::RequestHandler;
 use super::protocol::{ControlRequest, MountPoint};
-use crate::drive::mount_table::{self, MountEntry};
+use crate::drive::mount_table;
 use crate::drive::mounts::{REPLACE_DEAD_OPTION, parse_options};
 use larder_core::{Error, Result};
 use larder_fuse::{FuseOptions, MountRequest, PassedMount};
@@ -45,40 +45,39 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
     if server_uid == rustix::process::getuid().as_raw() || !larder_fuse::may_mount() {
         return Ok(Handover::NotNeeded);
     }
+
     // Let the kernel check permissions, so that one user's process cannot decide what other users
     // may do.
-    let options: Vec<String> = options
-        .iter()
-        .cloned()
-        .chain(["default_permissions".into()])
-        .collect();
+    let mut options = options.clone();
+    options.push("default_permissions".into());
     let mut all_options = options.clone();
     if options.iter().any(|option| option == REPLACE_DEAD_OPTION) {
         // A dead mount is being replaced. The given options belong to the drive's first mount
         // point, so add any restrictions that this mount point had of its own.
-        all_options.extend(
-            mount_table::find_at(dir)?
-                .iter()
-                .flat_map(MountEntry::remount_options),
-        );
+        if let Some(dead_mount) = mount_table::find_at(dir)? {
+            all_options.extend(dead_mount.remount_options());
+        }
     }
     let parsed = FuseOptions {
         allow_other: true,
         ..parse_options(source, &all_options)?
     };
+
     if let Some(existing_mount) = mount_table::live(source)? {
         larder_fuse::bind_mount(&existing_mount.dir, dir, &parsed)?;
         return Ok(Handover::BindMounted(MountPoint { dir: dir.clone() }));
     }
-    let mut all_options = options.clone();
-    all_options.retain(|option| option != REPLACE_DEAD_OPTION);
-    all_options.push(REPLACE_DEAD_OPTION.into());
+
+    let mut remount_options = options.clone();
+    remount_options.retain(|option| option != REPLACE_DEAD_OPTION);
+    remount_options.push(REPLACE_DEAD_OPTION.into());
     let remount_args = vec![
         "mount".into(),
         "-o".into(),
-        OsString::from(all_options.join(",")),
+        OsString::from(remount_options.join(",")),
         source.into(),
     ];
+
     let (passed, dir) = PassedMount::mount(MountRequest {
         server_pid,
         dir,

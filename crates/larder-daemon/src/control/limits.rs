@@ -63,6 +63,7 @@ impl LimitsResponse {
             };
             (limit.to_string(), rate)
         };
+
         let (down, down_now) = describe(&limits.down);
         let (up, up_now) = describe(&limits.up);
         let (total, total_now) = describe(&limits.total);
@@ -157,6 +158,7 @@ impl RequestHandler {
         if self.opened().remote_session().is_none() {
             limits.check_for_server()?;
         }
+
         let changes_upload_limit = limits.up.is_some();
         let change = LimitUpdate {
             account: account.clone(),
@@ -168,6 +170,7 @@ impl RequestHandler {
             change,
             self.audit_ops(account.as_ref())?,
         )?;
+
         if let Some(session) = self.opened().remote_session() {
             if let Some(network_mode) = network_mode {
                 session.set_network_mode(self.drive(), network_mode);
@@ -200,7 +203,8 @@ impl RequestHandler {
     /// is later created with the same name.
     fn check_account_exists(&self, account: &LimitTarget) -> Result<()> {
         if self.opened().remote_session().is_some() {
-            let message = "user and device limits are set on the server: run `larder limit` there, without a mount";
+            let message = "user and device limits are set on the server: run `larder limit` there, \
+                           without a mount";
             return Err(Error::invalid(message));
         }
         let services = self.opened().services()?;

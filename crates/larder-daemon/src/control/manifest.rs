@@ -93,20 +93,27 @@ impl RequestHandler {
             synced_at,
             compute_hashes,
         };
+
         let mut response = ManifestResponse::default();
         let node = drive.resolve(root)?;
         if !node.is_folder() {
-            response.files.extend(builder.describe(root, &node)?);
+            if let Some(file) = builder.describe(root, &node)? {
+                response.files.push(file);
+            }
             return Ok(response);
         }
+
         let mut folders = rebuild_stack(drive, OpenFolder::new(node.id, root.clone()), after);
         let mut read_bytes = 0;
         while let Some((path, node)) = next_file(drive, &mut folders)? {
             let Some(file) = builder.describe(&path, &node)? else {
                 continue;
             };
-            read_bytes += if compute_hashes { file.size } else { 0 };
+            if compute_hashes {
+                read_bytes += file.size;
+            }
             response.files.push(file);
+
             if response.files.len() >= MAX_FILES_PER_PAGE || read_bytes >= MAX_READ_BYTES {
                 let names: Vec<&[u8]> = path.names().iter().map(Name::as_bytes).collect();
                 response.next = Some(names.join(&b'/'));
@@ -129,6 +136,7 @@ impl LocalFileBuilder<'_> {
             LocalState::Pending => None,
             _ => return Ok(None),
         };
+
         let hash = match drive.hashes().get(manifest_root)? {
             None if self.compute_hashes => Some(read_hash(drive, node)?),
             stored_hash => stored_hash.map(|hash| hash.to_string()),
@@ -141,6 +149,7 @@ impl LocalFileBuilder<'_> {
             .mount
             .as_ref()
             .map(|mount| mount.iter().chain(names).collect::<PathBuf>());
+
         Ok(Some(LocalFile {
             path: path.to_string(),
             local_path: local_path.map(|local_path| local_path.display().to_string()),
@@ -189,17 +198,15 @@ fn rebuild_stack(drive: &Drive, root: OpenFolder, after: Option<&DrivePath>) -> 
 fn next_file(drive: &Drive, folders: &mut Vec<OpenFolder>) -> Result<Option<(DrivePath, Node)>> {
     while let Some(folder) = folders.last_mut() {
         if folder.entries.as_slice().is_empty() {
-            let entries =
-                match drive
-                    .tree()
-                    .list(folder.id, folder.last_visited.as_ref(), ENTRIES_PER_BATCH)
-                {
-                    // The folder was removed concurrently.
-                    Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
-                    entries => entries?,
-                };
+            let after = folder.last_visited.as_ref();
+            let entries = match drive.tree().list(folder.id, after, ENTRIES_PER_BATCH) {
+                // The folder was removed concurrently.
+                Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+                entries => entries?,
+            };
             folder.entries = entries.into_iter();
         }
+
         let Some(DirEntry { name, node }) = folder.entries.next() else {
             folders.pop();
             continue;

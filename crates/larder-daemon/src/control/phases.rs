@@ -14,7 +14,8 @@ pub(super) fn report_phases<T: Send>(
     report: &dyn Fn(TaskProgress),
     work: impl FnOnce() -> Result<T> + Send,
 ) -> Result<T> {
-    let (stop, span) = (Stop::new(), tracing::Span::current());
+    let stop = Stop::new();
+    let span = tracing::Span::current();
     let (running, finished) = mpsc::channel::<()>();
     std::thread::scope(|scope| {
         let worker = std::thread::Builder::new()
@@ -23,15 +24,12 @@ pub(super) fn report_phases<T: Send>(
                 // Dropping the sender ends the loop below, even if `work` panics.
                 let _running = running;
                 span.in_scope(|| stop.scope(work))
-            });
-        let worker = worker.map_err(|error| Error::io("starting a thread", error))?;
+            })
+            .map_err(|error| Error::io("starting a thread", error))?;
+
         while finished.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            if let Progress {
-                phase: Some(phase),
-                done,
-                total,
-            } = stop.progress()
-            {
+            let Progress { phase, done, total } = stop.progress();
+            if let Some(phase) = phase {
                 report(TaskProgress {
                     step: phase.to_owned(),
                     done,
@@ -40,6 +38,7 @@ pub(super) fn report_phases<T: Send>(
                 });
             }
         }
+
         worker
             .join()
             .unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -73,7 +73,9 @@ pub fn recorded() -> Vec<(PathBuf, PathBuf)> {
 /// Returns the local folder that is currently being published from the data directory `data`, if
 /// any.
 pub fn published_folder(data: &Path) -> Option<PathBuf> {
-    recorded_folder(data).filter(|_| server::connect(data).is_ok())
+    let folder = recorded_folder(data)?;
+    let is_running = server::connect(data).is_ok();
+    is_running.then_some(folder)
 }
 
 fn recorded_folder(data: &Path) -> Option<PathBuf> {

@@ -56,8 +56,11 @@ pub struct FreeResponse {
 /// # Errors
 /// `Invalid` if the drive is not a mirror, `NotFound` if the path does not exist, and store errors.
 pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyResponse> {
-    let remote = opened.drive.placements().zip(opened.remote_session());
-    let (placements, session) = remote.ok_or_else(|| not_remote_error(&path.to_string()))?;
+    let (Some(placements), Some(session)) = (opened.drive.placements(), opened.remote_session())
+    else {
+        return Err(not_remote_error(&path.to_string()));
+    };
+
     let device_rules = placements.current();
     let PathResidency {
         decision,
@@ -70,6 +73,7 @@ pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyResponse> {
         &device_rules,
         path,
     )?;
+
     let is_pinned = decision.placement == Placement::Pinned;
     Ok(WhyResponse {
         path: path.to_string(),

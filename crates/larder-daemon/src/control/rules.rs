@@ -112,14 +112,12 @@ impl<'a> RulesEditor<'a> {
 
     /// Returns the rules. This device's own rules are also available offline.
     pub fn current(&self) -> Result<RulesResponse> {
-        let local = self
-            .drive
-            .placements()
-            .filter(|_| matches!(self.location, RulesLocation::Remote(_, None)));
-        Ok(to_response(&local.map_or_else(
-            || self.read(),
-            |local| Ok(local.current().record.clone()),
-        )?))
+        let is_this_device = matches!(self.location, RulesLocation::Remote(_, None));
+        let record = match self.drive.placements() {
+            Some(placements) if is_this_device => placements.current().record.clone(),
+            _ => self.read()?,
+        };
+        Ok(to_response(&record))
     }
 
     /// Updates the rules on the server.

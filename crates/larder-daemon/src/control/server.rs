@@ -113,16 +113,22 @@ pub async fn run(
         stop: stop.clone(),
         gate: handler.opened().lease_gate(),
     };
-    let mut stopped = std::pin::pin!(async move { drop(stop.wait_for(|stop| *stop).await) });
+
+    let mut stopped = std::pin::pin!(async move {
+        let _ = stop.wait_for(|stop| *stop).await;
+    });
     loop {
         tokio::select! {
-            (stream, _) = next_connection(|| listener.accept()), if commands.len() < MAX_COMMANDS => {
+            (stream, _) = next_connection(|| listener.accept()),
+                if commands.len() < MAX_COMMANDS =>
+            {
                 commands.spawn(serve(stream, state.clone()));
             }
             Some(_) = commands.join_next() => {}
             () = stopped.as_mut() => break,
         }
     }
+
     // Remove the socket while we still hold the data directory's lock. Without the lock, or if the
     // directory was deleted, the socket could belong to a successor process. From now on new
     // clients wait for the lock, while clients that are already connected still get a response.
@@ -130,11 +136,10 @@ pub async fn run(
         let _ = std::fs::remove_file(socket_path(handler.opened().data()));
     }
     let waiting: Vec<std::os::unix::net::UnixStream> = accept::close(listener);
-    for stream in waiting
-        .into_iter()
-        .filter_map(|stream| UnixStream::from_std(stream).ok())
-    {
-        commands.spawn(serve(stream, state.clone()));
+    for stream in waiting {
+        if let Ok(stream) = UnixStream::from_std(stream) {
+            commands.spawn(serve(stream, state.clone()));
+        }
     }
     while commands.join_next().await.is_some() {}
 }
@@ -203,21 +208,24 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
     let (line, passed_mount) =
         tokio::time::timeout(REQUEST_TIMEOUT, read_request(&stream)).await??;
     let (reader, mut writer) = stream.into_split();
+
     let is_root = user == 0;
-    if !(is_root || user == rustix::process::geteuid().as_raw() && passed_mount.is_none()) {
+    let is_owner = user == rustix::process::geteuid().as_raw();
+    let is_allowed = is_root || (is_owner && passed_mount.is_none());
+    if !is_allowed {
         let error = Error::denied(format!("user {user} is not allowed to run this command"));
-        return writer
-            .write_all(&encode_reply(&ControlReply::from_result(Err(error))))
-            .await;
+        return write_outcome(&mut writer, Err(error)).await;
     }
-    let request = match async { state.admit(protocol::parse_request(&line)?).await }.await {
-        Ok(request) => request,
-        Err(error) => {
-            return writer
-                .write_all(&encode_reply(&ControlReply::from_result(Err(error))))
-                .await;
-        }
+
+    let admitted = match protocol::parse_request(&line) {
+        Ok(request) => state.admit(request).await,
+        Err(error) => Err(error),
     };
+    let request = match admitted {
+        Ok(request) => request,
+        Err(error) => return write_outcome(&mut writer, Err(error)).await,
+    };
+
     let span = tracing::debug_span!(
         "command",
         op = loggable_fields(&line).op,
@@ -229,32 +237,34 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
         let outcome = send_events(reader, &mut writer, state, path)
             .instrument(span)
             .await;
-        let final_reply = encode_reply(&ControlReply::from_result(outcome.map(|()| Value::Null)));
-        return tokio::time::timeout(FINAL_REPLY_TIMEOUT, writer.write_all(&final_reply)).await?;
+        let final_reply = write_outcome(&mut writer, outcome.map(|()| Value::Null));
+        return tokio::time::timeout(FINAL_REPLY_TIMEOUT, final_reply).await?;
     }
+
     let handler = state.handler.clone();
     let needs_lease = !bypasses_lease_gate(&request);
     let (sender, mut progress) = mpsc::channel(PROGRESS_QUEUE_LEN);
     let job_span = span.clone();
     let job = tokio::task::spawn_blocking(move || {
-        // A full queue means that the client is not reading. Drop the update and let the job
-        // continue.
         job_span.in_scope(|| match passed_mount {
             Some(passed_mount) => {
                 protocol::encode(handover::accept(&handler, passed_mount, request))
             }
-            None => handler.execute(request, &|step: TaskProgress| drop(sender.try_send(step))),
+            None => handler.execute(request, &|step: TaskProgress| {
+                // A full queue means that the client is not reading. Drop the update and let the
+                // job continue.
+                let _ = sender.try_send(step);
+            }),
         })
     });
+
     while let Some(step) = progress.recv().await {
-        if writer
-            .write_all(&encode_reply(&ControlReply::Progress(step)))
-            .await
-            .is_err()
-        {
+        let reply = encode_reply(&ControlReply::Progress(step));
+        if writer.write_all(&reply).await.is_err() {
             progress.close();
         }
     }
+
     let outcome = job
         .await
         .unwrap_or_else(|_| Err(Error::internal("the command crashed in the server")));
@@ -266,9 +276,13 @@ async fn handle_connection(stream: UnixStream, state: CommandState) -> std::io::
     if let Err(error) = &outcome {
         span.in_scope(|| tracing::debug!(%error, "command failed"));
     }
-    writer
-        .write_all(&encode_reply(&ControlReply::from_result(outcome)))
-        .await
+    write_outcome(&mut writer, outcome).await
+}
+
+/// Sends the final reply to a request.
+async fn write_outcome(writer: &mut OwnedWriteHalf, outcome: Result<Value>) -> std::io::Result<()> {
+    let reply = encode_reply(&ControlReply::from_result(outcome));
+    writer.write_all(&reply).await
 }
 
 /// The fields of a request that are safe to log. Other fields may contain a password.
@@ -320,16 +334,12 @@ async fn send_events(
     path: Vec<u8>,
 ) -> Result<()> {
     let root = DrivePath::parse(path)?;
-    let too_many_subscribers = |_| {
-        Error::unavailable(format!(
+    let Ok(_permit) = state.subscriber_permits.clone().try_acquire_owned() else {
+        return Err(Error::unavailable(format!(
             "too many event subscribers (maximum {MAX_SUBSCRIBERS})"
-        ))
+        )));
     };
-    let _permit = state
-        .subscriber_permits
-        .clone()
-        .try_acquire_owned()
-        .map_err(too_many_subscribers)?;
+
     let subscription = Arc::new(EventSubscription::default());
     let (sender, mut events) = mpsc::channel(EVENT_QUEUE_LEN);
     let job_subscription = subscription.clone();
@@ -338,27 +348,28 @@ async fn send_events(
         let mut send = |event: DriveEvent| sender.blocking_send(event).is_ok();
         events::send_events(handler.opened(), &root, &job_subscription, &mut send)
     });
+
     let lease_state = state.clone();
     let sending = async {
-        while let Some(event) = events.recv().await
-            && lease_state.wait_for_lease().await.is_ok()
-        {
-            if writer
-                .write_all(&encode_reply(&ControlReply::Event(json!(event))))
-                .await
-                .is_err()
-            {
+        while let Some(event) = events.recv().await {
+            if lease_state.wait_for_lease().await.is_err() {
+                break;
+            }
+            let reply = encode_reply(&ControlReply::Event(json!(event)));
+            if writer.write_all(&reply).await.is_err() {
                 break;
             }
         }
     };
+
     let mut eof_probe = [0];
     tokio::select! {
         () = sending => {}
         // Clients send nothing more, so a completed read means that the client disconnected.
         _ = reader.read(&mut eof_probe) => {}
-        () = async { drop(state.stop.wait_for(|stop| *stop).await) } => {}
+        _ = state.stop.wait_for(|stop| *stop) => {}
     }
+
     subscription.close();
     drop(events);
     job.await

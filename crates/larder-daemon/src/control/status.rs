@@ -277,10 +277,12 @@ impl RequestHandler {
     pub fn status(&self, with_space: bool) -> Result<StatusResponse> {
         let usage = self.drive().quota().usage_for(Audience::Payer)?;
         let daemon = self.daemon();
+        let session = self.opened().remote_session();
         let tls = daemon.and_then(|daemon| daemon.tls.as_ref());
         let certificate_expires = tls
             .and_then(|tls| tls.validity())
             .map(|validity| validity.end);
+
         Ok(StatusResponse {
             running: daemon.is_some(),
             pid: daemon.map(|_| std::process::id()),
@@ -301,27 +303,15 @@ impl RequestHandler {
             available_bytes: usage.available_bytes,
             nodes: usage.nodes,
             space: if with_space { self.space() } else { None },
-            server: self
-                .opened()
-                .remote_session()
-                .map(|session| ServerResponse {
-                    url: session.server().to_owned(),
-                    synced: session.synced_at().map(rfc3339),
-                }),
+            server: session.map(|session| ServerResponse {
+                url: session.server().to_owned(),
+                synced: session.synced_at().map(rfc3339),
+            }),
             unsent: self.unsent()?,
-            write_error: self
-                .opened()
-                .remote_session()
-                .and_then(RemoteSession::id_grant_error),
-            published: self
-                .opened()
-                .remote_session()
-                .and_then(RemoteSession::published),
+            write_error: session.and_then(RemoteSession::id_grant_error),
+            published: session.and_then(RemoteSession::published),
             shown: self.opened().shown_folders.status(),
-            peers: self
-                .opened()
-                .remote_session()
-                .and_then(RemoteSession::peers),
+            peers: session.and_then(RemoteSession::peers),
             not_stored: self.not_stored(),
             missing_segments: self.opened().store.missing_segments(),
             backup: BackupResponse::read(self.opened()),
@@ -392,6 +382,7 @@ impl RequestHandler {
             .opened()
             .remote_session()
             .ok_or_else(|| Error::invalid("this is not a mount of a server's project"))?;
+
         if wait.is_zero() {
             // Send changes now, even changes that would normally be delayed. This is what
             // distinguishes `larder push` from `larder status`, which only reports them.
@@ -421,6 +412,7 @@ impl RequestHandler {
                 changes_are(status.entries)
             )));
         }
+
         Ok(PushResponse {
             unsent: self.unsent()?.unwrap_or_default(),
             not_stored: self.not_stored(),
@@ -445,6 +437,7 @@ impl RequestHandler {
             shared: lock.shared,
             expires: rfc3339(lock.expires),
         });
+
         let residency = drive.contents().residency(&node)?;
         let state = match drive.local_state(&node)?.0 {
             LocalState::NotStored => NOT_STORED,
@@ -459,20 +452,21 @@ impl RequestHandler {
             local_percent: percent_of(residency.bytes, node.size_bytes()),
             local_ranges: residency.ranges,
         };
+
+        let held_by = drive.host_names(&node)?;
+        let versions = if path.is_root() {
+            1
+        } else {
+            let versions = drive.history().versions(path)?;
+            versions.last().map_or(0, |last| last.number)
+        };
+
         Ok(PathStatus::Stored(Box::new(StoredPath {
             path: path.to_string(),
             state: state.to_owned(),
             here: node.is_file().then_some(availability),
-            held_by: drive.host_names(&node)?,
-            versions: if path.is_root() {
-                1
-            } else {
-                drive
-                    .history()
-                    .versions(path)?
-                    .last()
-                    .map_or(0, |last| last.number)
-            },
+            held_by,
+            versions,
             locks: locks.collect(),
             transfers: fetches::transfers(drive, node.id),
             node: NodeResponse::from_node(&node),

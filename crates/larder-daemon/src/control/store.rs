@@ -177,9 +177,9 @@ impl ScrubResponse {
     /// Returns the problem that needs the user's attention, or `None` if all data is intact.
     pub fn problem(&self) -> Option<Error> {
         if let Some(missing) = &self.missing_segments {
-            let hint = "stop the server or mount, restore the missing segments (for example from a backup) and \
-                 run `larder admin scrub` again; if they are permanently lost, run `larder admin rebuild \
-                 --accept-loss`";
+            let hint = "stop the server or mount, restore the missing segments (for example from a \
+                        backup) and run `larder admin scrub` again; if they are permanently lost, \
+                        run `larder admin rebuild --accept-loss`";
             return Some(Error::corrupt(missing.clone()).with_hint(hint));
         }
         if !self.damaged.is_empty() {

@@ -74,7 +74,8 @@ impl BackupSender {
             let bytes = status.unsent_bytes;
             tracing::warn!(
                 bytes,
-                "some changes are not backed up yet; the next start or `larder backup run` will upload them"
+                "some changes are not backed up yet; the next start or `larder backup run` will \
+                 upload them"
             );
         }
     }

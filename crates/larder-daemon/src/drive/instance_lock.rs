@@ -34,6 +34,7 @@ impl InstanceLock {
             .write(true)
             .open(&path)
             .map_err(io_error)?;
+
         file.try_lock().map_err(|error| match error {
             TryLockError::WouldBlock => {
                 Error::conflict(format!("Larder is already running in {}", data.display()))
@@ -43,6 +44,7 @@ impl InstanceLock {
         File::open(data)
             .and_then(|folder| folder.sync_all())
             .map_err(io_error)?;
+
         let metadata = file.metadata().map_err(io_error)?;
         // The name is unique: a copy of the directory has a different inode, and another machine
         // has a different boot ID.
@@ -89,9 +91,13 @@ pub fn check_standalone(data: &Path) -> Result<()> {
     }
     Err(match state(data) {
         Some(state) => Error::unavailable(state).with_hint("run commands on the primary"),
-        None => Error::invalid(format!("{} belongs to a server in a cluster", data.display())).with_hint(
-            "start it with --cluster and run commands on the primary; the guide explains how to leave a \
-             cluster",
+        None => Error::invalid(format!(
+            "{} belongs to a server in a cluster",
+            data.display()
+        ))
+        .with_hint(
+            "start it with --cluster and run commands on the primary; the guide explains how to \
+             leave a cluster",
         ),
     })
 }

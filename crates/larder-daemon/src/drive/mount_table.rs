@@ -183,10 +183,11 @@ pub fn parse(table: &[u8]) -> Vec<MountEntry> {
 mod tests {
     use super::*;
 
-    const TABLE: &[u8] =
-        b"/dev/vda / ext4 rw 0 0\n/my\\040data /mnt/a\\134b fuse.larder rw,nosuid,user_id=0 0 0\n\
-                           /other /mnt/a\\134b/deep fuse.larder rw,user_id=0 0 0\nx /y fuse.other rw 0 0\n\
-                           /data /home/eve/x fuse.larder rw,user_id=4294967294,group_id=0 0 0\n";
+    const TABLE: &[u8] = b"/dev/vda / ext4 rw 0 0\n\
+          /my\\040data /mnt/a\\134b fuse.larder rw,nosuid,user_id=0 0 0\n\
+          /other /mnt/a\\134b/deep fuse.larder rw,user_id=0 0 0\n\
+          x /y fuse.other rw 0 0\n\
+          /data /home/eve/x fuse.larder rw,user_id=4294967294,group_id=0 0 0\n";
 
     #[test]
     fn parses_larder_mounts_with_escaped_paths() {

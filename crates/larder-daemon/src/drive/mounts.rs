@@ -212,21 +212,15 @@ impl Mounts {
         options: larder_fuse::FuseOptions,
     ) -> Result<()> {
         let mut state = self.state.lock();
-        if let Some(existing_mount_point) = self.first_mount_point(&mut state)? {
-            let message = format!(
-                "the drive is already mounted at {}",
-                existing_mount_point.display()
-            );
-            let is_passed = state.mount.as_ref().is_some_and(FuseMount::is_passed);
-            return Err(if is_passed {
-                Error::conflict(message)
-            } else {
-                Error::exists(message).with_hint(format!(
-                    "run `larder umount {}` first",
-                    existing_mount_point.display()
-                ))
-            });
+        if let Some(existing) = self.first_mount_point(&mut state)? {
+            let message = format!("the drive is already mounted at {}", existing.display());
+            if state.mount.as_ref().is_some_and(FuseMount::is_passed) {
+                return Err(Error::conflict(message));
+            }
+            let hint = format!("run `larder umount {}` first", existing.display());
+            return Err(Error::exists(message).with_hint(hint));
         }
+
         let options = self.with_hooks(&dir, options);
         state.mount = Some(larder_fuse::serve_passed(drive, passed, dir, &options)?);
         Ok(())
@@ -380,12 +374,11 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
         default_permissions: ProjectUrl::read(source)?.is_none(),
         ..Default::default()
     };
-    for option in options
-        .iter()
-        .map(|option| option.trim())
-        .filter(|option| !option.is_empty())
-    {
+
+    for option in options {
+        let option = option.trim();
         match option {
+            "" => {}
             "allow_other" => parsed.allow_other = true,
             "default_permissions" => parsed.default_permissions = true,
             "allow_idmap" => {
@@ -408,8 +401,11 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
             other => return Err(Error::invalid(format!("unknown mount option {other}"))),
         }
     }
-    let is_shared = || options.iter().any(|option| option.trim() == "allow_other");
-    parsed.allow_other &= parsed.default_permissions || is_shared();
+
+    let is_shared = options.iter().any(|option| option.trim() == "allow_other");
+    if !parsed.default_permissions && !is_shared {
+        parsed.allow_other = false;
+    }
     Ok(parsed)
 }
 

@@ -80,10 +80,11 @@ impl OpenDrive {
         if primary_lease(settings).is_none() {
             instance_lock::check_standalone(data)?;
         }
-        let backup = settings
-            .backup
-            .clone()
-            .map_or_else(|| DriveBackup::load(data), |backup| Ok(Some(backup)))?;
+
+        let backup = match &settings.backup {
+            Some(backup) => Some(backup.clone()),
+            None => DriveBackup::load(data)?,
+        };
         let mut settings = StoreSettings {
             backup,
             ..settings.clone()
@@ -95,15 +96,20 @@ impl OpenDrive {
             settings.fetch_pinned = false;
             settings.peer_port = None;
         }
-        let cache_limit = project_url
-            .is_some()
-            .then(|| cache_limit_bytes(&settings))
-            .transpose()?;
-        let mut log_settings = cache_limit.map_or_else(Default::default, evictor::log_settings);
+
+        let mirror = match project_url {
+            Some(project_url) => Some((project_url, cache_limit_bytes(&settings)?)),
+            None => None,
+        };
+        let mut log_settings = match &mirror {
+            Some((_, cache_limit)) => evictor::log_settings(*cache_limit),
+            None => Default::default(),
+        };
         let max_cache_bytes = u64::from(crate::memory::cache_mib()) << 20;
         log_settings.index_cache_bytes = log_settings.index_cache_bytes.min(max_cache_bytes);
+
         let store = open_store(&settings, log_settings)?;
-        Self::assemble(settings, store, project_url.zip(cache_limit))
+        Self::assemble(settings, store, mirror)
     }
 
     /// Builds the drive on top of `store`. A mirror passes the project that it mirrors, and the
@@ -120,6 +126,7 @@ impl OpenDrive {
             store.clone(),
             store.leases().clone(),
         )?);
+
         let chunks = projects.chunks(ProjectNumber::HOME);
         let deps = DriveDeps {
             chunks,
@@ -134,6 +141,7 @@ impl OpenDrive {
             local_name: actor::user_name,
             ..DriveSettings::default()
         };
+
         let new_maintenance = |drive: &Arc<Drive>| Maintenance {
             drive: drive.clone(),
             store: store.clone(),
@@ -142,25 +150,22 @@ impl OpenDrive {
             lock: Arc::default(),
         };
         let (maintenance, sync, evictor) = match mirror {
-            None => (
-                new_maintenance(&Drive::open(deps, drive_settings)?),
-                None,
-                None,
-            ),
+            None => {
+                let drive = Drive::open(deps, drive_settings)?;
+                (new_maintenance(&drive), None, None)
+            }
             Some((project_url, cache_limit)) => {
                 let capacity = Arc::new(Capacity::new(cache_limit));
-                let deps = DriveDeps {
-                    chunks: Arc::new(CapacityStore::for_local_writes(
-                        store.clone(),
-                        capacity.clone(),
-                    )),
-                    ..deps
-                };
+                let chunks = Arc::new(CapacityStore::for_local_writes(
+                    store.clone(),
+                    capacity.clone(),
+                ));
                 let fetch_store =
                     Arc::new(CapacityStore::for_fetches(store.clone(), capacity.clone()));
+
                 let deps = MirrorDeps {
                     local_catalog: catalog.clone(),
-                    drive: deps,
+                    drive: DriveDeps { chunks, ..deps },
                     fetch_store,
                 };
                 let mirror_settings = MirrorSettings {
@@ -174,33 +179,33 @@ impl OpenDrive {
                 if let (Some(fetcher), Some(names)) = (drive.fetcher(), &settings.indexers) {
                     fetcher.set_indexers(names.clone());
                 }
+
                 let maintenance = new_maintenance(&drive);
                 let evictor = Evictor::start(capacity, &maintenance, settings.history_ns)?;
                 (maintenance, Some(sync), Some(evictor))
             }
         };
+
         let drive = maintenance.drive.clone();
         if let Err(error) = drive.retention().record_time() {
             tracing::debug!(%error, "failed to record the start time");
         }
-        if let Some((backup, DriveBackup { deps, .. })) =
-            store.backup().zip(settings.backup.as_ref())
+        if let Some(backup) = store.backup()
+            && let Some(DriveBackup { deps, .. }) = &settings.backup
         {
             backup.set_trusted_clock(trusted_clock(&drive, deps.settings.retention_ns));
         }
-        let services = Mutex::default();
-        let backup_sender = Mutex::default();
-        let is_backup_stopped = AtomicBool::new(false);
+
         Ok(Self {
             drive,
             store,
             maintenance,
             settings,
-            services,
+            services: Mutex::default(),
             sync,
             evictor,
-            backup_sender,
-            is_backup_stopped,
+            backup_sender: Mutex::default(),
+            is_backup_stopped: AtomicBool::new(false),
             space_meter: SpaceMeter::default(),
             shown_folders: ShownFolders::default(),
         })
@@ -318,30 +323,32 @@ impl OpenDrive {
         if self.sync.is_some() {
             return None;
         }
-        let report = || {
-            let has_projects = self.maintenance.projects.has_other_projects()?;
-            let services = if has_projects {
-                Some(self.services()?)
-            } else {
-                None
-            };
-            let maintenance = self.maintenance.clone();
-            self.space_meter.report(
-                self.store.log_bytes()?,
-                self.store.has_offloaded(),
-                move || {
-                    let deleted = services
-                        .map(|services| services.drives().deleted_projects())
-                        .transpose()?;
-                    maintenance.measure_space(&deleted.unwrap_or_default())
-                },
-            )
-        };
+
         // The rest of a status matters most when something is broken, so do not fail it.
-        report().unwrap_or_else(|error| {
+        self.try_space().unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to measure the disk usage");
             None
         })
+    }
+
+    fn try_space(&self) -> Result<Option<SpaceReport>> {
+        let has_projects = self.maintenance.projects.has_other_projects()?;
+        let services = if has_projects {
+            Some(self.services()?)
+        } else {
+            None
+        };
+
+        let maintenance = self.maintenance.clone();
+        let measure = move || {
+            let deleted = match services {
+                Some(services) => services.drives().deleted_projects()?,
+                None => Default::default(),
+            };
+            maintenance.measure_space(&deleted)
+        };
+        self.space_meter
+            .report(self.store.log_bytes()?, self.store.has_offloaded(), measure)
     }
 
     /// Returns the folder of the thumbnail cache.
@@ -379,6 +386,7 @@ impl OpenDrive {
         if self.sync.is_some() {
             return self.maintenance.collect_garbage(accept_clock, progress);
         }
+
         if accept_clock {
             self.drive.retention().accept_clock()?;
         }
@@ -393,6 +401,7 @@ impl OpenDrive {
                 tracing::warn!(%error, "failed to purge history");
                 0
             });
+
         let mut collected = self.maintenance.collect_garbage(accept_clock, progress)?;
         collected.purged.count += purged;
         Ok(collected)
@@ -425,8 +434,10 @@ impl OpenDrive {
 
     /// Returns the drive's backup and its settings, if it has one.
     pub fn backup(&self) -> Option<(&LogBackup, &DriveBackup)> {
-        let backup = self.store.backup().zip(self.settings.backup.as_ref());
-        backup.filter(|_| !self.is_backup_stopped.load(Ordering::Relaxed))
+        if self.is_backup_stopped.load(Ordering::Relaxed) {
+            return None;
+        }
+        Some((self.store.backup()?, self.settings.backup.as_ref()?))
     }
 
     /// Returns this server's lease as the primary, if it is part of a cluster.
@@ -496,10 +507,10 @@ impl OpenDrive {
 
     /// Applies the policies that are set in `policy`. Does nothing if the drive is not a mirror.
     pub fn set_mount_policy(&self, policy: MountPolicy) {
-        if let Some((fetcher, reads)) = self.drive.fetcher().zip(policy.paused_reads) {
+        if let (Some(fetcher), Some(reads)) = (self.drive.fetcher(), policy.paused_reads) {
             fetcher.set_pause_blocks_readers(reads == PausedReads::Wait);
         }
-        if let Some((sync, conflicts)) = self.sync.as_ref().zip(policy.conflicts) {
+        if let (Some(sync), Some(conflicts)) = (self.sync.as_ref(), policy.conflicts) {
             sync.pusher.set_policy(conflicts.into());
         }
     }
@@ -527,7 +538,7 @@ impl OpenDrive {
     /// Starts exchanging chunks with peers, if the drive is a mirror and the settings allow it.
     /// Must be called on a tokio runtime, and after [`OpenDrive::publish`].
     pub fn start_peer_exchange(&self) -> Result<()> {
-        let Some((sync, port)) = self.sync.as_ref().zip(self.settings.peer_port) else {
+        let (Some(sync), Some(port)) = (self.sync.as_ref(), self.settings.peer_port) else {
             return Ok(());
         };
         sync.start_peer_exchange(&self.maintenance, self.data(), port)
@@ -567,13 +578,14 @@ impl OpenDrive {
         self.space_meter.stop();
         self.shown_folders.stop();
         self.store_deferred_records();
+
         let backup_sender = self.backup_sender.lock().take();
         // Skip the final backup in a cluster: the next primary reads the rest from the WAL tail,
         // and must not be kept waiting.
-        if let Some(backup_sender) = backup_sender.filter(|_| {
-            self.backup()
-                .is_some_and(|(_, backup)| backup.primary_lease.is_none())
-        }) {
+        if let Some(backup_sender) = backup_sender
+            && let Some((_, backup)) = self.backup()
+            && backup.primary_lease.is_none()
+        {
             backup_sender.finish();
         }
         self.store.close()
@@ -661,8 +673,8 @@ fn open_store(settings: &StoreSettings, log_settings: log::LogSettings) -> Resul
     };
     store.map_err(|error| match error.kind() {
         ErrorKind::Conflict => error.with_hint(
-            "`larder up` or another command is already running: stop it, or choose another drive with \
-                 --data",
+            "`larder up` or another command is already running: stop it, or choose another drive \
+             with --data",
         ),
         _ => error,
     })

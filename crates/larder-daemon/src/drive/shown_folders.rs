@@ -30,16 +30,15 @@ impl ShownFolders {
         match services.hide_other_folders(&server.show) {
             Ok(hidden) => {
                 let hint = "pass --show again within 30 days to keep its members and links";
-                lines.extend(
-                    hidden
-                        .iter()
-                        .map(|dir| format!("{} is no longer shown: {hint}", dir.display())),
-                );
+                for dir in hidden {
+                    lines.push(format!("{} is no longer shown: {hint}", dir.display()));
+                }
             }
             Err(error) => {
                 tracing::error!(%error, "cannot remove the folders that are no longer shown")
             }
         }
+
         for dir in &server.show {
             let state = match self.show(services, dir, excluded_paths(dir, store, server)) {
                 Ok(name) if dir.is_dir() => {

@@ -69,6 +69,7 @@ impl Metrics {
             "Version of Larder; the value is always 1",
             build,
         );
+
         register_http(&mut registry, self.http.as_ref());
         if self.http.is_some() {
             let help = "Entries of large folders that are kept sorted by size and time";
@@ -89,6 +90,7 @@ impl Metrics {
                 end_s,
             );
         }
+
         register_mounts(&mut registry, &self.mounts);
         self.register_store(&mut registry, usage);
         if let Some((backup, _)) = self.opened.backup() {
@@ -102,12 +104,14 @@ impl Metrics {
                 );
             }
         }
+
         if let Some(primary_lease) = self.opened.primary_lease() {
             register_primary(&mut registry, primary_lease);
         }
         if let Some(session) = self.opened.remote_session() {
             self.register_sync(&mut registry, session);
         }
+
         let mut text = String::with_capacity(16 << 10);
         encode(&mut text, &registry).expect("writing to a String succeeds");
         text
@@ -130,6 +134,7 @@ impl Metrics {
                 usage.nodes,
             );
         }
+
         let cache = self.opened.drive.contents().cache_counts();
         counter(
             registry,
@@ -143,6 +148,7 @@ impl Metrics {
             "Chunks that were not in memory",
             cache.misses,
         );
+
         let syncs = self.opened.store.sync_stats();
         counter(
             registry,
@@ -177,6 +183,7 @@ impl Metrics {
                 status.sent_bytes,
             );
         }
+
         if let Some(fetches) = self.opened.drive.fetcher().map(|fetcher| fetcher.counts()) {
             let help = "Chunks that are queued or being fetched from the server";
             gauge(
@@ -191,6 +198,7 @@ impl Metrics {
                 "Bytes of content received",
                 fetches.received_bytes,
             );
+
             let prefetch = fetches.prefetch;
             counter(
                 registry,
@@ -212,6 +220,7 @@ impl Metrics {
                 prefetch.wasted_bytes,
             );
         }
+
         let help = "Lost connections to the server";
         counter(registry, "server_disconnects", help, session.disconnects());
         register_calls(registry, session);
@@ -266,6 +275,7 @@ fn register_backup(registry: &mut Registry, status: &BackupStatus) {
     ] {
         gauge(registry, name, help, value);
     }
+
     let traffic = &status.traffic;
     for (name, help, value) in [
         (
@@ -301,6 +311,7 @@ fn register_backup(registry: &mut Registry, status: &BackupStatus) {
     ] {
         counter(registry, name, help, value);
     }
+
     let requests = [
         ("PUT", traffic.puts),
         ("GET", traffic.gets),
@@ -328,6 +339,7 @@ fn register_primary(registry: &mut Registry, primary_lease: &PrimaryLease) {
         help,
         primary_lease.remaining().as_secs(),
     );
+
     let status = primary_lease.status();
     counter(
         registry,
@@ -361,9 +373,12 @@ fn register_calls(registry: &mut Registry, session: &RemoteSession) {
     for (call, stats) in session.calls() {
         durations.push(([("call", call)], Durations(stats.durations.counts())));
         let failed = stats.failed.load(Ordering::Relaxed);
-        errors.extend((failed > 0).then(|| ([("call", call)], ConstCounter::new(failed))));
+        if failed > 0 {
+            errors.push(([("call", call)], ConstCounter::new(failed)));
+        }
     }
     durations.retain(|(_, durations)| durations.0.total() > 0);
+
     let help = "Time until the server's complete response";
     registry.register("server_call_duration_seconds", help, Labeled(durations));
     let help = "Calls that got no response or were rejected by the server";
@@ -398,6 +413,7 @@ fn register_http(registry: &mut Registry, http: Option<&HttpMetrics>) {
         return;
     };
     register_rooms(registry, rooms.counts());
+
     let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
     counter(
         registry,
@@ -437,6 +453,7 @@ fn register_http(registry: &mut Registry, http: Option<&HttpMetrics>) {
         "Open connections",
         load(&counts.connections),
     );
+
     let limit = |rate: Option<Rate>| rate.map_or(0, |rate| rate.bytes_per_s());
     let help = "Download limit in bytes per second, or 0 if there is none";
     gauge(
@@ -447,19 +464,20 @@ fn register_http(registry: &mut Registry, http: Option<&HttpMetrics>) {
     );
     let help = "Upload limit in bytes per second, or 0 if there is none";
     gauge(registry, "limit_up_bytes", help, limit(limits.up.limit()));
+
     let mut requests = Vec::new();
     let mut durations = Vec::new();
     for (method, stats) in counts.methods() {
         durations.push(([("method", method)], Durations(stats.durations.counts())));
-        let classes = stats.classes().filter(|(_, count)| *count > 0);
-        requests.extend(classes.map(|(class, count)| {
-            (
-                [("method", method), ("status", class)],
-                ConstCounter::new(count),
-            )
-        }));
+        for (class, count) in stats.classes() {
+            if count > 0 {
+                let labels = [("method", method), ("status", class)];
+                requests.push((labels, ConstCounter::new(count)));
+            }
+        }
     }
     durations.retain(|(_, durations)| durations.0.total() > 0);
+
     registry.register(
         "requests",
         "HTTP requests by method and status class",
@@ -477,18 +495,20 @@ fn register_mounts(registry: &mut Registry, mounts: &RequestMetrics) {
         help,
         mounts.in_flight(),
     );
+
     let mut durations = Vec::new();
     let mut errors = Vec::new();
     for (op, stats) in mounts.operations() {
         durations.push(([("op", op)], Durations(stats.durations.counts())));
         for (kind, count) in [("rejected", &stats.rejected), ("failed", &stats.failed)] {
             let count = count.load(Ordering::Relaxed);
-            errors.extend(
-                (count > 0).then(|| ([("op", op), ("kind", kind)], ConstCounter::new(count))),
-            );
+            if count > 0 {
+                errors.push(([("op", op), ("kind", kind)], ConstCounter::new(count)));
+            }
         }
     }
     durations.retain(|(_, durations)| durations.0.total() > 0);
+
     let help = "Time taken to respond to a kernel request";
     registry.register("mount_request_duration_seconds", help, Labeled(durations));
     let help =

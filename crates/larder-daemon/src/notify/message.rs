@@ -85,13 +85,15 @@ impl Message {
         if let Some(device) = &author.device {
             who += &format!(" on device \"{}\"", display(device));
         }
+
         let mut body = format!(
-            "{who} has replaced or deleted at least {BURST_FILES} files in the project \"{}\" since {since}. \
-             Nobody had changed these files for {OLD_AFTER_DAYS} days.\n\n\
-             If this was not intended, stop or revoke the device first. Then run this on the server, which \
-             shows a preview and asks before it changes anything:\n\n",
+            "{who} has replaced or deleted at least {BURST_FILES} files in the project \"{}\" \
+             since {since}. Nobody had changed these files for {OLD_AFTER_DAYS} days.\n\n\
+             If this was not intended, stop or revoke the device first. Then run this on the \
+             server, which shows a preview and asks before it changes anything:\n\n",
             display(&project.name)
         );
+
         if !project.is_writable {
             body += &format!(
                 "  {larder} project member add {} {ADMIN} --role editor\n",
@@ -104,10 +106,13 @@ impl Message {
         for (flag, name) in [("by", author.user.as_deref()), ("device", Some(device))] {
             // A name that cannot be shown cannot be copied either. Without it, the undo selects
             // more changes.
-            if let Some(name) = name.filter(|name| display(name) == *name) {
+            if let Some(name) = name
+                && display(name) == name
+            {
                 body += &format!(" --{flag}={}", shell_quote(name));
             }
         }
+
         Self::new(
             "many old files were replaced or deleted",
             format!("{body} --since {since}\n"),

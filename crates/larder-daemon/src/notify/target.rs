@@ -50,8 +50,8 @@ impl NotifyTarget {
         if !first_word.contains("://") {
             return Ok(Some(Self::Command(text.to_owned())));
         }
-        let expected = "expected a URL such as https://USER:PASSWORD@HOST/PATH, with special characters \
-                        percent-encoded";
+        let expected = "expected a URL such as https://USER:PASSWORD@HOST/PATH, with special \
+                        characters percent-encoded";
         parse_url(text)
             .map(Some)
             .ok_or_else(|| Error::invalid(expected))
@@ -120,13 +120,15 @@ async fn post(
     if let Some(authorization) = authorization {
         request = request.header(header::AUTHORIZATION, authorization);
     }
-    let request = request.body(Bytes::from(message.body.clone()));
-    let request =
-        request.map_err(|error| Error::internal("invalid notification").with_source(error))?;
+    let request = request
+        .body(Bytes::from(message.body.clone()))
+        .map_err(|error| Error::internal("invalid notification").with_source(error))?;
+
     // Messages are rare, so each gets a new client, which trusts the system's current certificates.
     let url = uri.to_string();
     let client = tokio::task::spawn_blocking(move || HttpClient::confined(&url, Vec::new())).await;
     let client = client.unwrap_or_else(|_| Err(Error::internal("loading certificates failed")))?;
+
     let status = client.fetch(request, timeout).await?.status();
     if status.is_success() {
         return Ok(());
@@ -166,12 +168,14 @@ async fn run(command: &str, message: &Message, timeout: Duration) -> Result<()> 
         .stdout(Stdio::null())
         .process_group(0);
     let mut running = RunningCommand(shell.spawn().map_err(failed)?);
+
     if let Some(mut input) = running.0.stdin.take() {
+        let email = format!("Subject: {}\n\n{}", message.title, message.body);
         // This does not block, because a message is smaller than the smallest pipe buffer. It fails
         // if the command does not read its input, and then the exit status decides.
-        let _ =
-            input.write_all(format!("Subject: {}\n\n{}", message.title, message.body).as_bytes());
+        let _ = input.write_all(email.as_bytes());
     }
+
     let deadline = tokio::time::Instant::now() + timeout;
     while tokio::time::Instant::now() < deadline {
         match running.0.try_wait().map_err(failed)? {

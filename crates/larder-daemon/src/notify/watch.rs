@@ -46,10 +46,12 @@ pub(crate) fn start(
             let since = detector
                 .lock()
                 .record((project, author.clone()), &files, at, tick());
-            if since.is_some_and(|since| sender.try_send((project, author, since)).is_err()) {
+            let Some(since) = since else { return };
+            if sender.try_send((project, author, since)).is_err() {
                 tracing::error!("notification dropped because too many are waiting");
             }
         }));
+
     vec![
         tokio::spawn(announce_bursts(
             notifier.clone(),
@@ -106,6 +108,7 @@ async fn announce_warnings(notifier: Arc<Notifier>, source: WarningSource, comma
         let Ok(warnings) = tokio::task::spawn_blocking(move || source()).await else {
             continue;
         };
+
         let was_failing = std::mem::replace(&mut is_failing, warnings.is_err());
         match warnings {
             Ok(warnings) => {

@@ -14,29 +14,25 @@ pub fn parse_trust_anchors(text: Option<&str>) -> Result<Vec<TrustAnchor>> {
     let Some(pem) = text else {
         return Ok(Vec::new());
     };
+
     if let Some(digits) = pem.strip_prefix(FINGERPRINT_PREFIX) {
         // OpenSSL writes colons between the bytes.
-        let hash = hex::decode(&digits.replace(':', "")).and_then(|bytes| bytes.try_into().ok());
-        return Ok(vec![TrustAnchor::Fingerprint(hash.ok_or_else(|| {
-            Error::invalid("--fingerprint: expected 64 hexadecimal digits")
-        })?)]);
+        let hash = hex::decode(&digits.replace(':', ""))
+            .and_then(|bytes| bytes.try_into().ok())
+            .ok_or_else(|| Error::invalid("--fingerprint: expected 64 hexadecimal digits"))?;
+        return Ok(vec![TrustAnchor::Fingerprint(hash)]);
     }
-    let invalid = |e| {
-        Error::invalid("--ca: the file contains no PEM certificates").with_source(format!("{e}"))
-    };
-    let certificates: Vec<_> = CertificateDer::pem_slice_iter(pem.as_bytes())
-        .collect::<Result<_, _>>()
-        .map_err(invalid)?;
-    if certificates.is_empty() {
-        Err(Error::invalid(
-            "--ca: the file contains no PEM certificates",
-        ))
-    } else {
-        Ok(certificates
-            .into_iter()
-            .map(|certificate| TrustAnchor::Certificate(certificate.to_vec()))
-            .collect())
+
+    let invalid = || Error::invalid("--ca: the file contains no PEM certificates");
+    let mut anchors = Vec::new();
+    for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+        let certificate = certificate.map_err(|e| invalid().with_source(e.to_string()))?;
+        anchors.push(TrustAnchor::Certificate(certificate.to_vec()));
     }
+    if anchors.is_empty() {
+        return Err(invalid());
+    }
+    Ok(anchors)
 }
 
 #[cfg(test)]

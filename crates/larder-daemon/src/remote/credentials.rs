@@ -241,8 +241,8 @@ pub fn is_insecure(url: &str) -> bool {
 /// [`is_insecure`].
 pub fn insecure_error(url: &str) -> Error {
     Error::invalid(format!(
-        "{url} is on another machine and does not use TLS: use https://, or log in with `larder login \
-         --insecure-http {url}` to send passwords and files unencrypted"
+        "{url} is on another machine and does not use TLS: use https://, or log in with \
+         `larder login --insecure-http {url}` to send passwords and files unencrypted"
     ))
 }
 

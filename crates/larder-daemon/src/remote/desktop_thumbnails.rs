@@ -78,17 +78,20 @@ impl DesktopThumbnails {
 
 impl ThumbnailProvider for DesktopThumbnails {
     fn provide(&self, file: NodeId) {
-        let Some((drive, cache)) = self.drive.upgrade().zip(paths::desktop_thumbnails()) else {
+        let (Some(drive), Some(cache)) = (self.drive.upgrade(), paths::desktop_thumbnails()) else {
             return;
         };
         let Ok(path) = drive.path_of(file) else {
             return;
         };
+
         let mut recent = self.recent.lock();
-        if recent.len() >= MAX_RECENT_FILES || !recent.insert(file) {
+        if recent.len() >= MAX_RECENT_FILES || recent.contains(&file) {
             return;
         }
+        recent.insert(file);
         drop(recent);
+
         let mut local_path = self.mount_point.clone();
         local_path.extend(
             path.names()
@@ -99,6 +102,7 @@ impl ThumbnailProvider for DesktopThumbnails {
         if let Err(error) = self.download(&drive, file, &path, &entry) {
             tracing::debug!(%error, %path, "no thumbnail for the desktop");
         }
+
         let recent = self.recent.clone();
         self.runtime.spawn(async move {
             tokio::time::sleep(RETRY_DELAY).await;

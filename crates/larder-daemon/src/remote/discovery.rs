@@ -58,6 +58,7 @@ impl DiscoveredServer {
     ) -> Result<Self> {
         // Report a bad flag up front, so that it is not blamed on the address.
         parse_trust_anchors(trust.ca.as_deref())?;
+
         let mut failures = Vec::new();
         for url in candidate_urls(address)? {
             if !address.contains("://") && is_downgrade(&url) {
@@ -66,20 +67,23 @@ impl DiscoveredServer {
             if !trust.insecure_http && is_insecure(&url) {
                 return Err(insecure_error(&url));
             }
+
             let ca = trust.ca.clone();
             let error = match probe(&url, ca.as_deref()) {
                 Ok(()) => return Ok(Self { url, ca }),
                 Err(error) => error,
             };
+
             // Only prompt if the user did not specify which certificate to trust.
-            if let Some(presented) =
-                UntrustedCertificate::from_error(&error).filter(|_| ca.is_none())
+            if ca.is_none()
+                && let Some(presented) = UntrustedCertificate::from_error(&error)
             {
                 if let Ok(RegisteredServer { ca: saved_ca, .. }) = RegisteredServer::load(&url) {
                     // As with ssh, a changed certificate cannot be accepted by just answering yes.
                     probe(&url, saved_ca.as_deref())?;
                     return Ok(Self { url, ca: saved_ca });
                 }
+
                 let fingerprint = format!(
                     "{FINGERPRINT_PREFIX}{}",
                     hex::encode(&presented.fingerprint)
@@ -87,30 +91,25 @@ impl DiscoveredServer {
                 // Only prompt if a Larder server responds there. If some other application uses
                 // that port, it cannot be the server that the user means.
                 if probe(&url, Some(&fingerprint)).is_ok() {
-                    return if confirm_trust(&url, &fingerprint)? {
-                        Ok(Self {
-                            url,
-                            ca: Some(fingerprint),
-                        })
-                    } else {
-                        Err(error)
-                    };
+                    if !confirm_trust(&url, &fingerprint)? {
+                        return Err(error);
+                    }
+                    return Ok(Self {
+                        url,
+                        ca: Some(fingerprint),
+                    });
                 }
             }
             failures.push(error);
         }
-        let other_errors: Vec<String> =
-            failures.drain(1..).map(|error| error.to_string()).collect();
-        let first_error = failures.remove(0);
-        if other_errors.is_empty() {
-            return Err(first_error);
+
+        if failures.len() == 1 {
+            return Err(failures.remove(0));
         }
-        let hint = "check the address, and that the server is running and accepts connections from other machines";
-        Err(Error::new(
-            first_error.kind(),
-            format!("{first_error}; {}", other_errors.join("; ")),
-        )
-        .with_hint(hint))
+        let messages: Vec<String> = failures.iter().map(Error::to_string).collect();
+        let hint = "check the address, and that the server is running and accepts connections from \
+                    other machines";
+        Err(Error::new(failures[0].kind(), messages.join("; ")).with_hint(hint))
     }
 }
 
@@ -175,11 +174,13 @@ fn candidate_urls(address: &str) -> Result<Vec<String>> {
             "invalid address {address:?}: expected https://host:{DEFAULT_PORT}"
         ))
     };
-    let (scheme, rest) = address
-        .split_once("://")
-        .map_or((None, address), |(scheme, rest)| (Some(scheme), rest));
+    let (scheme, rest) = match address.split_once("://") {
+        Some((scheme, rest)) => (Some(scheme), rest),
+        None => (None, address),
+    };
     let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
     let authority: Authority = host.parse().map_err(|_| invalid())?;
+
     let mut hosts = vec![host.to_owned()];
     if authority.port().is_none() {
         hosts.push(format!("{host}:{DEFAULT_PORT}"));
@@ -195,6 +196,7 @@ fn candidate_urls(address: &str) -> Result<Vec<String>> {
         // Larder's port first.
         hosts.reverse();
     }
+
     // The last path segment may be a project name.
     let parent = path
         .trim_end_matches('/')
@@ -202,14 +204,15 @@ fn candidate_urls(address: &str) -> Result<Vec<String>> {
         .map_or("", |(parent, _)| parent);
     let mut paths = vec![path, parent];
     paths.dedup();
+
     let mut urls = Vec::new();
     for path in paths {
         for scheme in &schemes {
-            urls.extend(
-                hosts
-                    .iter()
-                    .filter_map(|host| parse_server_url(&format!("{scheme}://{host}/{path}")).ok()),
-            );
+            for host in &hosts {
+                if let Ok(url) = parse_server_url(&format!("{scheme}://{host}/{path}")) {
+                    urls.push(url);
+                }
+            }
         }
     }
     if urls.is_empty() {

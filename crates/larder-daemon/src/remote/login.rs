@@ -65,17 +65,17 @@ impl Login {
     /// - `Denied` for a wrong password.
     /// - Network errors.
     pub fn run(self, prompts: &impl LoginPrompts) -> Result<RegisteredServer> {
-        let ca = self.ca.map(|file| {
-            std::fs::read_to_string(&file)
-                .map_err(|e| Error::invalid(format!("--ca: {}", file.display())).with_source(e))
-        });
-        let ca = match self.fingerprint {
-            Some(fingerprint) => Some(format!(
-                "{FINGERPRINT_PREFIX}{}",
-                fingerprint.trim_start_matches(FINGERPRINT_PREFIX)
-            )),
-            None => ca.transpose()?,
+        let ca = if let Some(fingerprint) = self.fingerprint {
+            let digits = fingerprint.trim_start_matches(FINGERPRINT_PREFIX);
+            Some(format!("{FINGERPRINT_PREFIX}{digits}"))
+        } else if let Some(file) = self.ca {
+            let pem = std::fs::read_to_string(&file)
+                .map_err(|e| Error::invalid(format!("--ca: {}", file.display())).with_source(e))?;
+            Some(pem)
+        } else {
+            None
         };
+
         let trust = Trust {
             ca,
             insecure_http: self.insecure_http,
@@ -85,6 +85,7 @@ impl Login {
                 prompts.confirm_trust(server, fingerprint)
             })?;
         let certificates = parse_trust_anchors(ca.as_deref())?;
+
         // Send the existing token, if any, so that the server recognizes this as the same device.
         let existing = RegisteredServer::load(&url).ok();
         let token = existing.as_ref().map(|server| server.token.as_str());
@@ -101,15 +102,17 @@ impl Login {
                 token,
             }
         } else {
-            let known_user = self
-                .user
-                .or_else(|| existing.as_ref().map(|server| server.user.clone()));
-            let user = known_user.map_or_else(|| prompts.user(&url), Ok)?;
+            let user = match (self.user, &existing) {
+                (Some(user), _) => user,
+                (None, Some(server)) => server.user.clone(),
+                (None, None) => prompts.user(&url)?,
+            };
             let password = prompts.password(&user)?;
             let connection =
                 ApiClient::new(&url, &Credentials::Password(&user, &password), certificates)?;
             register_device(&with_code(connection, self.code.as_deref()), &name, token)?
         };
+
         let server = RegisteredServer {
             url,
             user: registered.user,

@@ -24,15 +24,11 @@ impl RateLimiter for BandwidthMeter {
                 .accounts()
                 .nested_limits(LimitTarget::File(id.0), LimitTarget::Fetch(id.0)),
         };
-        let node = |limits: &LimitPair| {
-            if flow == Flow::Up {
-                limits.up.clone()
-            } else {
-                limits.down.clone()
-            }
+
+        let (read_limit, fetch_limit) = match flow {
+            Flow::Up => (file_limits.up.clone(), fetch_limits.up.clone()),
+            Flow::Down(_) => (file_limits.down.clone(), fetch_limits.down.clone()),
         };
-        let read_limit = node(&file_limits);
-        let fetch_limit = node(&fetch_limits);
         let share = StreamShare::new(fetch_limit.clone());
         Box::new(Stream {
             share,

@@ -223,28 +223,30 @@ impl PeerServerDeps {
     async fn accept(self: Arc<Self>, listener: TcpListener, tls: Tls, name: String) {
         let mut connections = Vec::new();
         loop {
-            let (socket, peer_ip) = next_connection(|| listener.accept()).await;
-            let peer_ip = peer_ip.ip();
-            if is_local(peer_ip)
+            let (socket, peer_address) = next_connection(|| listener.accept()).await;
+            let peer_ip = peer_address.ip();
+            let is_nearby = is_local(peer_ip)
                 || socket
                     .local_addr()
-                    .is_ok_and(|local| is_same_network(local.ip(), peer_ip))
-            {
-                make_room(&mut connections);
-                let is_authenticated = Arc::<AtomicBool>::default();
-                let serve = self.clone().serve(
-                    socket,
-                    tls.acceptor(),
-                    name.clone(),
-                    is_authenticated.clone(),
-                );
-                let task = tokio::spawn(serve);
-                connections.push(OpenConnection {
-                    peer_ip,
-                    is_authenticated,
-                    task,
-                });
+                    .is_ok_and(|local| is_same_network(local.ip(), peer_ip));
+            if !is_nearby {
+                continue;
             }
+
+            make_room(&mut connections);
+            let is_authenticated = Arc::<AtomicBool>::default();
+            let serve = self.clone().serve(
+                socket,
+                tls.acceptor(),
+                name.clone(),
+                is_authenticated.clone(),
+            );
+            let task = tokio::spawn(serve);
+            connections.push(OpenConnection {
+                peer_ip,
+                is_authenticated,
+                task,
+            });
         }
     }
 
@@ -260,6 +262,7 @@ impl PeerServerDeps {
         // slot.
         let _ = socket.set_nodelay(true);
         let _ = set_tcp_user_timeout(&socket, STALL_TIMEOUT_MS);
+
         let handshake = async {
             let start = LazyConfigAcceptor::new(Default::default(), socket)
                 .await
@@ -272,6 +275,7 @@ impl PeerServerDeps {
         let Ok(Some(stream)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await else {
             return;
         };
+
         let service = service_fn(move |request: Request<Incoming>| {
             let response = self
                 .clone()
@@ -297,8 +301,7 @@ impl PeerServerDeps {
         let peer_token = request
             .headers()
             .get(AUTHORIZATION)
-            .and_then(|value| value.to_str().ok());
-        let peer_token = peer_token
+            .and_then(|value| value.to_str().ok())
             .and_then(|value| value.strip_prefix("Bearer "))
             .unwrap_or_default()
             .to_owned();
@@ -309,10 +312,11 @@ impl PeerServerDeps {
             .await
             .is_some();
         authenticated.store(is_authenticated, Ordering::Relaxed);
+
         // With a capacity of one, the next frame is read while the previous one is being sent.
         let (frames, body) = mpsc::channel(1);
         let mut response = Response::new(Frames(body));
-        *response.status_mut() = if !is_authenticated {
+        let status = if !is_authenticated {
             response
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));
@@ -321,14 +325,14 @@ impl PeerServerDeps {
             StatusCode::SERVICE_UNAVAILABLE
         } else {
             response.headers_mut().insert(CONTENT_TYPE, OCTET_STREAM);
-            Reply {
+            let reply = Reply {
                 deps: self,
                 peer_token,
                 frames,
-            }
-            .start(request)
-            .await
+            };
+            reply.start(request).await
         };
+        *response.status_mut() = status;
         response
     }
 }
@@ -349,19 +353,16 @@ impl Reply {
             (Method::GET, Some(("/summary", salt))) => self.filter(salt).await,
             (Method::POST, Some(("/chunks", file))) => {
                 let body = Limited::new(body, MAX_FETCH_CHUNKS * CHUNK_ID_BYTES).collect();
-                let (Ok(file), Ok(Ok(body))) = (
-                    file.parse(),
-                    tokio::time::timeout(REQUEST_TIMEOUT, body).await,
-                ) else {
+                let Ok(Ok(body)) = tokio::time::timeout(REQUEST_TIMEOUT, body).await else {
                     return StatusCode::BAD_REQUEST;
                 };
-                let ids = body
-                    .to_bytes()
-                    .as_chunks()
-                    .0
-                    .iter()
-                    .map(|id| ChunkId(*id))
-                    .collect();
+                let Ok(file) = file.parse() else {
+                    return StatusCode::BAD_REQUEST;
+                };
+
+                let body = body.to_bytes();
+                let (ids, _) = body.as_chunks();
+                let ids = ids.iter().map(|id| ChunkId(*id)).collect();
                 tokio::spawn(self.send_chunks(NodeId(file), ids));
                 StatusCode::OK
             }
@@ -375,6 +376,7 @@ impl Reply {
                 let Some(request) = SliceRequest::decode(&body) else {
                     return StatusCode::BAD_REQUEST;
                 };
+
                 tokio::spawn(self.send_slices(request.node, request.count, body.clone()));
                 StatusCode::OK
             }

@@ -54,11 +54,13 @@ impl ProjectUrl {
                 "invalid URL {text:?}: expected https://host:4918/home"
             ))
         };
+
         let (server, project) = text
             .trim_end_matches('/')
             .rsplit_once('/')
             .ok_or_else(invalid)?;
         let server = parse_server_url(server).map_err(|_| invalid())?;
+
         // Accept both a name typed as displayed and a percent-encoded one copied from a browser.
         let name = unescape_bytes(project)
             .and_then(Name::new)
@@ -68,6 +70,7 @@ impl ProjectUrl {
         {
             return Err(invalid());
         }
+
         Ok(Some(Self {
             server,
             project: name.to_owned(),
@@ -100,6 +103,7 @@ impl ProjectUrl {
         };
         let server = RegisteredServer::load(&self.server)?;
         let folder = devices_folder(&self.server);
+
         // As on the server, a project that really has this name takes precedence.
         let existing = data
             .clone()
@@ -113,6 +117,7 @@ impl ProjectUrl {
         {
             return self.prepare(data);
         }
+
         let time = time::rfc3339_nanos(time::parse(time, now)?);
         let past = Self {
             server: self.server.clone(),
@@ -124,13 +129,12 @@ impl ProjectUrl {
                 project: project.to_owned(),
                 ..past.clone()
             };
-            let id = format!(
-                "{}@{time}",
-                present.find_id(server)?.as_deref().unwrap_or(HOME)
-            );
+            let present_id = present.find_id(server)?;
+            let id = format!("{}@{time}", present_id.as_deref().unwrap_or(HOME));
             server.origin(&id, Arc::new(Unlimited))?.project()?;
             Ok(Some(id))
         })?;
+
         if let Some(folder) = folder {
             remove_unused_past_mirrors(&folder, &data, now);
         }
@@ -209,6 +213,7 @@ impl ProjectUrl {
             .ok_or_else(paths::no_home_error)?;
         let data =
             std::path::absolute(&data).map_err(|e| Error::io(data.display().to_string(), e))?;
+
         let id = match Self::read(&data)? {
             Some(existing)
                 if existing.server == self.server && existing.project == self.project =>
@@ -224,6 +229,7 @@ impl ProjectUrl {
                 );
             }
         };
+
         create_private(&data)?;
         Self { id, ..self.clone() }.save(&Disk::new(data.clone(), None))?;
         Ok(data)
@@ -242,8 +248,8 @@ impl ProjectUrl {
         });
         found.map_err(|error| match error.kind() {
             ErrorKind::Unavailable => error.with_hint(
-                "the server must be reachable the first time you mount a project; later mounts also \
-                     work offline",
+                "the server must be reachable the first time you mount a project; later mounts \
+                 also work offline",
             ),
             ErrorKind::NotFound => {
                 let message = format!("project {} does not exist on {}", self.project, self.server);
@@ -265,27 +271,30 @@ fn remove_unused_past_mirrors(folder: &Path, keep: &Path, now: Timestamp) {
         Duration::from_secs(now.secs().unsigned_abs()).saturating_sub(MIN_UNUSED_AGE);
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let data = entry.path();
-        let is_past = ProjectUrl::read(&data)
-            .ok()
-            .flatten()
-            .is_some_and(|url| url.is_past());
-        let created =
-            std::fs::metadata(data.join(ORIGIN_FILE)).and_then(|origin| origin.modified());
-        if !is_past
-            || data == keep
-            || !created.is_ok_and(|created| created < UNIX_EPOCH + created_before)
-        {
+        let is_past = matches!(ProjectUrl::read(&data), Ok(Some(url)) if url.is_past());
+        let is_old = std::fs::metadata(data.join(ORIGIN_FILE))
+            .and_then(|origin| origin.modified())
+            .is_ok_and(|created| created < UNIX_EPOCH + created_before);
+        if !is_past || !is_old || data == keep {
             continue;
         }
+
         // The process that has a data directory open holds this lock.
         let lock = File::options()
             .create(true)
             .append(true)
             .open(data.join("lock"));
-        if lock.as_ref().is_ok_and(|lock| lock.try_lock().is_ok())
-            && let Err(error) = std::fs::remove_dir_all(&data)
-        {
-            tracing::warn!(%error, data = %data.display(), "failed to delete an unused mirror of the past");
+        let Ok(lock) = lock else { continue };
+        if lock.try_lock().is_err() {
+            continue;
+        }
+
+        if let Err(error) = std::fs::remove_dir_all(&data) {
+            tracing::warn!(
+                %error,
+                data = %data.display(),
+                "failed to delete an unused mirror of the past"
+            );
         }
     }
 }

@@ -81,6 +81,7 @@ impl RegisteredServer {
     /// I/O errors.
     pub fn start_session(&self, login: &Login) -> Result<Session> {
         self.end_session();
+
         let Login {
             user,
             password,
@@ -89,6 +90,7 @@ impl RegisteredServer {
         let connection = self.connection_with(&Credentials::Password(user, password))?;
         let body = json!({ "user": user, "password": password, "code": code }).to_string();
         let session = connection.login(body.into_bytes())?;
+
         let Session { cookie, csrf_token } = session.clone();
         let until_s =
             Clock::system().now().secs() + (RECENT_LOGIN_WINDOW - EXPIRY_MARGIN).as_secs() as i64;
@@ -98,6 +100,7 @@ impl RegisteredServer {
             csrf_token,
             until_s,
         };
+
         let path = self.session_path()?;
         let folder = path
             .parent()

@@ -95,6 +95,7 @@ impl RemoteSession {
             fetch_store,
         } = deps;
         let server = RegisteredServer::load(&project_url.server)?;
+
         let saved_limits = LimitTable::load(&*deps.catalog)?;
         let drive_cell: Arc<OnceLock<Weak<Drive>>> = Arc::default();
         let limiter_drive = drive_cell.clone();
@@ -103,6 +104,7 @@ impl RemoteSession {
             drive.fetcher()?.rate_limit(file).map(Rate::new)
         });
         let limiter_worker = limiter.spawn()?;
+
         let meter = BandwidthMeter(limiter.clone());
         let deadline = settings.fetch.deadline;
         let http = Arc::new(
@@ -113,6 +115,7 @@ impl RemoteSession {
         http.set_network_mode(limiter.network_mode());
         let counted = Arc::new(CountedOrigin::new(http.clone()));
         let origin: Arc<dyn Origin> = counted.clone();
+
         let mut run_id = [0; 8];
         (deps.random)(&mut run_id);
         let run_id = u64::from_be_bytes(run_id);
@@ -123,6 +126,7 @@ impl RemoteSession {
             run_id,
         )?;
         let mirror = Arc::new(mirror.with_deadline(deadline));
+
         let placements = Arc::new(Placements::load(&*deps.catalog)?);
         let catalog = Arc::new(FilteredCatalog::new(mirror.clone(), placements.clone()));
         let deps = DriveDeps { catalog, ..deps };
@@ -136,6 +140,7 @@ impl RemoteSession {
         let drive = Drive::open_remote(deps, settings.drive, fetcher, placements)?;
         // Assigned only here, so it cannot fail.
         let _ = drive_cell.set(Arc::downgrade(&drive));
+
         // A new mirror cannot be opened without the server, so it inherits only now, before any
         // transfer starts.
         if let Some(data) = &settings.inheriting_data {
@@ -147,6 +152,7 @@ impl RemoteSession {
             let limiter = limiter.clone();
             fetcher.set_sending_schedule(Box::new(move || limiter.uploads_resume_at()));
         }
+
         let device = server.device.clone();
         let label: LabelFn =
             Arc::new(move |at| format!("conflict from {device}, {}", format_day(at)));
@@ -160,6 +166,7 @@ impl RemoteSession {
             actor::server(),
             recovery_folder,
         );
+
         let follower = FeedFollower::start(deps.clone())?;
         let pusher = Pusher::start(
             deps.clone(),
@@ -173,6 +180,7 @@ impl RemoteSession {
         } else {
             None
         };
+
         let session = Self {
             device: server.device,
             server: server.url,
@@ -224,6 +232,7 @@ impl RemoteSession {
             random::fill,
         ));
         let socket = PeerSocket::start(&self.http, Some(served.clone()), random::jitter)?;
+
         let limiter = Arc::new(BandwidthMeter(self.limiter.clone()));
         let deps = PeerServerDeps {
             served,
@@ -344,7 +353,9 @@ impl RemoteSession {
     pub fn stop(&self) {
         self.pusher.stop();
         if let Some((socket, listener)) = self.peers.get() {
-            listener.iter().for_each(PeerServer::stop);
+            if let Some(listener) = listener {
+                listener.stop();
+            }
             socket.stop();
         }
         if let Some(publication) = self.publication.get() {
@@ -353,7 +364,9 @@ impl RemoteSession {
         // Stopping the follower cancels all calls to the server. If they were canceled any earlier,
         // the follower would mistake that for a lost connection.
         self.follower.stop();
-        self.pinner.iter().for_each(Pinner::stop);
+        if let Some(pinner) = &self.pinner {
+            pinner.stop();
+        }
         self.pusher.shut_down();
     }
 }

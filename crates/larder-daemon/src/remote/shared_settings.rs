@@ -102,9 +102,10 @@ impl SharedSettings {
     /// Applies the settings to the project in the data directory `data`, unless it already has
     /// them. The caller must then apply the limiter's network mode.
     pub(super) fn inherit(data: &Path, drive: &Drive, limiter: &Limiter) -> Result<()> {
-        let Some((shared, fetcher)) = Self::pending(data)?.zip(drive.fetcher()) else {
+        let (Some(shared), Some(fetcher)) = (Self::pending(data)?, drive.fetcher()) else {
             return Ok(());
         };
+
         let limits = RateLimits::parse(&shared.limits)?;
         let update = LimitUpdate {
             account: None,
@@ -112,20 +113,17 @@ impl SharedSettings {
             network_mode: shared.network_mode,
         };
         limiter.change(drive, update, Vec::new())?;
+
         for (scope, is_paused) in [
             (TransferScope::Down, shared.down_paused),
             (TransferScope::Up, shared.up_paused),
         ] {
-            if let Some(is_paused) = is_paused {
-                fetcher.command(
-                    if is_paused {
-                        FetchCommand::Pause
-                    } else {
-                        FetchCommand::Resume
-                    },
-                    scope,
-                )?;
-            }
+            let command = match is_paused {
+                Some(true) => FetchCommand::Pause,
+                Some(false) => FetchCommand::Resume,
+                None => continue,
+            };
+            fetcher.command(command, scope)?;
         }
         shared.save(data)
     }
