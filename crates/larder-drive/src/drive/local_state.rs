@@ -66,20 +66,16 @@ impl Drive {
     /// such a file, this queries the server, which may take a few seconds. The result is also empty
     /// if the server does not respond.
     pub fn host_names(&self, file: &Node) -> Result<Vec<String>> {
-        let Some(fetcher) = self.fetcher() else {
+        let Some(server) = self.fetcher().and_then(|fetcher| fetcher.server()) else {
             return self.hosted().device_names(file);
         };
         let is_incomplete = matches!(
             self.local_state(file)?.0,
             LocalState::Partial | LocalState::OnlineOnly
         );
-        let path = if is_incomplete {
-            self.path_of(file.id).ok()
-        } else {
-            None
-        };
-        Ok(path
-            .map(|path| fetcher.source().host_names(&path))
-            .unwrap_or_default())
+        if is_incomplete && let Ok(path) = self.path_of(file.id) {
+            return Ok(server.host_names(&path));
+        }
+        Ok(Vec::new())
     }
 }

@@ -74,7 +74,7 @@ impl FetchState {
         let result = if call.is_focused {
             self.fetch_slices(call, &ids, &mut on_chunk)
         } else if call.is_shared
-            && let Some(server) = self.source.server()
+            && let Some(server) = &self.server
         {
             let wanted: Vec<FileChunk> = call.requests.iter().map(|(_, chunk)| *chunk).collect();
             server.file_chunks(&wanted, &call.cancel, &mut on_chunk)
@@ -261,9 +261,7 @@ impl FetchState {
     /// Fails the requests that had not been satisfied yet when their call failed.
     fn fail_remaining(&self, call: &Call, error: &Error) {
         let failure = match error.kind() {
-            ErrorKind::Unavailable
-                if self.source.is_multi_host() || error.is_hosted_elsewhere() =>
-            {
+            ErrorKind::Unavailable if self.server.is_none() || error.is_hosted_elsewhere() => {
                 RequestFailure::HostUnreachable
             }
             ErrorKind::Unavailable
@@ -286,18 +284,13 @@ impl FetchState {
             .iter()
             .filter(|(request, _)| scheduler.close_request(*request));
         let unsatisfied: Vec<_> = unsatisfied.copied().collect();
-        let is_unreachable = error.is_hosted_elsewhere() && !self.source.is_multi_host();
+        let is_unreachable = error.is_hosted_elsewhere() && self.server.is_some();
         for (request, FileChunk { id, .. }) in &unsatisfied {
             tracing::debug!(chunk = %id, %error, "failed to fetch a chunk");
             scheduler.readers.record_failure(id, is_unreachable);
             scheduler.dispatch(now, PlannerEvent::Failed(*request, failure, jitter));
         }
-        if !unsatisfied.is_empty()
-            && scheduler
-                .outage
-                .update(now, self.source.received())
-                .is_active()
-        {
+        if !unsatisfied.is_empty() && scheduler.outage.update(now, self.received()).is_active() {
             scheduler.fail_reads(now, Some(error), |_| true);
         }
         self.pump(&mut scheduler, Some(error));

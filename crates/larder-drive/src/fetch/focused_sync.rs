@@ -12,7 +12,7 @@ use super::scheduler::Call;
 use super::{FetchState, Fetcher};
 use larder_core::{ChunkId, ManifestRoot, PageWalk, Result};
 use larder_device_proto::{
-    ChunkCallback, MAX_FETCH_CHUNKS, SliceCipher, SliceRequest, WantedSlices,
+    ChunkCallback, MAX_FETCH_CHUNKS, Origin, SliceCipher, SliceRequest, WantedSlices,
 };
 use larder_policy::peers::BloomFilter;
 use std::collections::HashSet;
@@ -42,13 +42,19 @@ impl Fetcher {
 }
 
 impl FetchState {
+    /// Returns the client that fetches chunks from peers on the local network, if any peers are
+    /// known. Never blocks.
+    fn peers(&self) -> Option<&dyn Origin> {
+        self.server.as_deref().filter(|server| server.has_peers())
+    }
+
     /// Returns true if a requested file's missing chunks should be fetched from peers in a single
     /// call. If more than [`MAX_FETCH_CHUNKS`] chunks are missing, it is better to spread them over
     /// several sources.
     pub(super) fn should_use_focused_sync(&self, scan: &ScanResult) -> bool {
         let fits = scan.missing.len() <= MAX_FETCH_CHUNKS
             && scan.total.chunks <= BloomFilter::MAX_CHUNKS as u64;
-        fits && !scan.are_pages && self.source.peer_origin().is_some()
+        fits && !scan.are_pages && self.peers().is_some()
     }
 
     /// Runs a focused sync for the `missing` chunks.
@@ -59,7 +65,7 @@ impl FetchState {
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
         let node = self.catalog.node(call.file)?;
-        let Some((root, peers)) = node.manifest_root().zip(self.source.peer_origin()) else {
+        let (Some(root), Some(peers)) = (node.manifest_root(), self.peers()) else {
             return Ok(());
         };
         let all_slices = &self.known_slices(root)?;

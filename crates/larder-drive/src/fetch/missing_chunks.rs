@@ -9,6 +9,7 @@ use super::scheduler::Scheduler;
 use super::{ChunkSource, FetchState, Fetcher, shutdown_error};
 use bytes::Bytes;
 use larder_core::{ChunkId, Error, NodeId, Result, chunker};
+use larder_device_proto::Origin;
 use larder_policy::plan::{PlannerEvent, TransferRequest, Urgency};
 use larder_policy::retry::MAX_URGENT_DELAY;
 use larder_policy::{Amount, ReadWait, Tick, TransferScope};
@@ -147,6 +148,11 @@ impl Fetcher {
         &*self.shared.source
     }
 
+    /// Returns the server, if this is a device's fetcher.
+    pub(crate) fn server(&self) -> Option<&dyn Origin> {
+        self.shared.server.as_deref()
+    }
+
     /// Returns the chunks that have arrived and are not stored yet.
     pub(crate) fn unstored(&self) -> Vec<ChunkId> {
         self.shared.prefetch_buffer.unstored()
@@ -223,7 +229,7 @@ impl FetchState {
         let process = process?;
         let now = self.now();
         let is_requesting = scheduler.has_requests_in_flight();
-        let outage = scheduler.outage.update(now, self.source.received());
+        let outage = scheduler.outage.update(now, self.received());
         let deadline = match outage.read_wait(now, is_requesting) {
             ReadWait::Full => self.read_deadline(),
             ReadWait::Until(at) => at,

@@ -101,6 +101,10 @@ pub struct Fetcher {
 
 struct FetchState {
     source: Arc<dyn ChunkSource>,
+    /// The server behind `source`, on a device. It also offers calls that span several files, which
+    /// prefetching depends on, and access to peers. Only a server can have an outage: if one host
+    /// device fails, the others may still work.
+    server: Option<Arc<dyn Origin>>,
     chunks: Arc<dyn ChunkStore>,
     prefetch_buffer: PrefetchBuffer,
     prefetch_queue: PrefetchQueue,
@@ -137,18 +141,29 @@ impl Fetcher {
         deps: &DriveDeps,
         settings: FetchSettings,
     ) -> Result<Self> {
-        Self::start_from(Arc::new(ServerChunks(origin)), deps, settings)
+        let source = Arc::new(ServerChunks(origin.clone()));
+        Self::spawn(source, Some(origin), deps, settings)
     }
 
-    /// Like [`Fetcher::start`], for any chunk source.
-    pub fn start_from(
+    /// Like [`Fetcher::start`], on a server that fetches from a project's host devices.
+    pub(crate) fn start_for_hosts(
+        hosts: Arc<dyn ChunkSource>,
+        deps: &DriveDeps,
+        settings: FetchSettings,
+    ) -> Result<Self> {
+        Self::spawn(hosts, None, deps, settings)
+    }
+
+    fn spawn(
         source: Arc<dyn ChunkSource>,
+        server: Option<Arc<dyn Origin>>,
         deps: &DriveDeps,
         settings: FetchSettings,
     ) -> Result<Self> {
         let scheduler = Scheduler::new(settings, records::load(&*deps.catalog)?.into());
         let shared = Arc::new(FetchState {
             source,
+            server,
             chunks: deps.chunks.clone(),
             prefetch_buffer: PrefetchBuffer::default(),
             prefetch_queue: PrefetchQueue::default(),
@@ -171,8 +186,10 @@ impl Fetcher {
         let mut workers = Vec::new();
         for number in 0..MAX_IN_FLIGHT {
             let run = move |state: &FetchState| {
-                if number < WARM_CONNECTIONS {
-                    state.source.prepare();
+                if number < WARM_CONNECTIONS
+                    && let Some(server) = &state.server
+                {
+                    server.warm_up();
                 }
                 state.run_worker();
             };
@@ -188,7 +205,7 @@ impl Fetcher {
             &shared,
             FetchState::run_feed,
         )?);
-        if shared.source.server().is_some() {
+        if shared.server.is_some() {
             workers.push(Worker::spawn(
                 "larder-prefetch",
                 &shared,
@@ -235,9 +252,14 @@ impl FetchState {
         Tick(u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX))
     }
 
+    /// Returns a counter that increases whenever data arrives from the server.
+    fn received(&self) -> u64 {
+        self.server.as_deref().map_or(0, Origin::received_counter)
+    }
+
     /// Returns true if a file of this size may be fetched in one call with other files.
     fn may_share_call(&self, file_bytes: u64) -> bool {
-        file_bytes < SHARED_FILE_BYTES && self.source.server().is_some()
+        file_bytes < SHARED_FILE_BYTES && self.server.is_some()
     }
 
     fn instant(&self, tick: Tick) -> Instant {

@@ -42,7 +42,7 @@ impl Fetcher {
         let shared = &*self.shared;
         let mut scheduler = shared.scheduler.lock();
         let now = shared.now();
-        let outage = scheduler.outage.update(now, shared.source.received());
+        let outage = scheduler.outage.update(now, shared.received());
         outage.record_unreachable(now, is_first, shared.deadline);
     }
 

@@ -71,7 +71,7 @@ impl Fetcher {
     /// Reports that a program has read a remote file, which may start prefetching its neighbors.
     pub(crate) fn record_file_read(&self, file: NodeId, context: ReadContext) {
         let shared = &*self.shared;
-        if shared.source.server().is_none() {
+        if shared.server.is_none() {
             return;
         }
         let Ok(process) = shared.permitted_reader(context) else {
@@ -116,7 +116,7 @@ impl FetchState {
             && !scheduler.should_pause_fetches()
             && !scheduler
                 .outage
-                .update(self.now(), self.source.received())
+                .update(self.now(), self.received())
                 .is_active()
     }
 

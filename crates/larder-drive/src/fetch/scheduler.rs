@@ -345,10 +345,7 @@ impl FetchState {
     /// timeout, an outage begins and later reads fail faster.
     fn fail_overdue_reads(&self, scheduler: &mut Scheduler) {
         let now = self.now();
-        let is_silent = scheduler
-            .outage
-            .update(now, self.source.received())
-            .is_active();
+        let is_silent = scheduler.outage.update(now, self.received()).is_active();
         let overdue = scheduler.readers.overdue(now, is_silent);
         let is_active = |job: &JobId| {
             scheduler
@@ -356,7 +353,7 @@ impl FetchState {
                 .progress(*job, now)
                 .is_some_and(|progress| progress.state != TransferState::Paused)
         };
-        if !self.source.is_multi_host() && overdue.iter().any(is_active) {
+        if self.server.is_some() && overdue.iter().any(is_active) {
             scheduler.outage.record_timeout(now, self.deadline / 2);
         }
         scheduler.fail_reads(now, None, |job| overdue.contains(&job));

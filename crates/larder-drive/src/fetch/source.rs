@@ -2,7 +2,7 @@
 //! verifies every chunk. This file has the source that devices use. The server's source is in
 //! `larder-services/src/hosts/`.
 
-use larder_core::{ChunkId, DrivePath, Error, ErrorKind, NodeId, Result};
+use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
 use larder_device_proto::{Cancel, ChunkCallback, Origin};
 use std::sync::Arc;
 
@@ -20,38 +20,6 @@ pub trait ChunkSource: Send + Sync {
         cancel: &Cancel,
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()>;
-
-    /// Returns the server, if this source is a device's server. Only a server sends chunks of
-    /// several files in one response.
-    fn server(&self) -> Option<&dyn Origin> {
-        None
-    }
-
-    /// Returns the client that fetches chunks from peers on the local network, if any peers are
-    /// known. Never blocks.
-    fn peer_origin(&self) -> Option<&dyn Origin> {
-        None
-    }
-
-    /// Warms up the source so that the next call is faster.
-    fn prepare(&self) {}
-
-    /// Returns a counter that increases whenever data is received. Only needed for single-machine
-    /// sources.
-    fn received(&self) -> u64 {
-        0
-    }
-
-    /// Returns true if chunks come from several machines, so that others may work if one is
-    /// unavailable.
-    fn is_multi_host(&self) -> bool {
-        false
-    }
-
-    /// Returns true if chunks come from a folder that the server shows in place.
-    fn is_in_place(&self) -> bool {
-        false
-    }
 
     /// Returns true if this source may have chunks of the given file.
     fn may_have(&self, _file: NodeId) -> bool {
@@ -79,12 +47,6 @@ pub trait ChunkSource: Send + Sync {
     /// Returns the name of the device with this id, or an empty string if the device was removed.
     fn device_name(&self, _id: &str) -> Result<String> {
         Ok(String::new())
-    }
-
-    /// Returns the names of the devices that published the file at `path`. Empty unless the source
-    /// can query a server. May block for a few seconds.
-    fn host_names(&self, _path: &DrivePath) -> Vec<String> {
-        Vec::new()
     }
 
     /// Aborts all calls in progress and fails all later calls.
@@ -146,26 +108,6 @@ impl ChunkSource for ServerChunks {
                     .try_for_each(|index| on_chunk(index, None))
             }
         }
-    }
-
-    fn server(&self) -> Option<&dyn Origin> {
-        Some(&*self.0)
-    }
-
-    fn peer_origin(&self) -> Option<&dyn Origin> {
-        self.0.has_peers().then_some(&*self.0)
-    }
-
-    fn prepare(&self) {
-        self.0.warm_up();
-    }
-
-    fn received(&self) -> u64 {
-        self.0.received_counter()
-    }
-
-    fn host_names(&self, path: &DrivePath) -> Vec<String> {
-        self.0.host_names(path)
     }
 
     fn shut_down(&self) {

@@ -127,7 +127,7 @@ impl Mount {
         let fetcher = drive
             .fetcher()
             .filter(|fetcher| fetcher.sending_pause().is_none());
-        let Some(server) = fetcher.and_then(|fetcher| fetcher.source().server()) else {
+        let Some(server) = fetcher.and_then(|fetcher| fetcher.server()) else {
             return Ok(confirmed);
         };
         let bytes = parts.iter().map(CopyPart::len).sum();

@@ -233,14 +233,6 @@ impl ChunkSource for HostChunkSource {
         self.cache_fetcher.has_all(ids)
     }
 
-    fn is_multi_host(&self) -> bool {
-        true
-    }
-
-    fn is_in_place(&self) -> bool {
-        self.shown_folder().is_some()
-    }
-
     fn may_have(&self, file: NodeId) -> bool {
         // On any error except `NotFound`, return true, so that the fetch itself reports the error.
         self.hosted(file).map_or_else(

@@ -67,6 +67,7 @@ impl Publication {
             settings,
         );
         attach(Arc::new(FolderChunks(Arc::downgrade(&shared))));
+        shared.deps.drive.hosted().mark_in_place();
         let scanning = Worker::spawn("larder-show", &shared, PublishState::scan_in_place)?;
         Ok(Self {
             shared,

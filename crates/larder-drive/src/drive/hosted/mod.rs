@@ -24,6 +24,7 @@ use larder_store::catalog::{HostDevice, HostedContent, MAX_HOSTS};
 use larder_store::{Commit, Durability, HostedCache, Lease, Op};
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -49,6 +50,7 @@ pub struct HostedContents {
     fetcher: OnceLock<Fetcher>,
     /// Finds chunks that this server has lost.
     chunk_finder: OnceLock<ChunkFinder>,
+    is_in_place: AtomicBool,
 }
 
 impl HostedContents {
@@ -57,6 +59,7 @@ impl HostedContents {
             deps,
             fetcher: OnceLock::new(),
             chunk_finder: OnceLock::new(),
+            is_in_place: AtomicBool::new(false),
         }
     }
 
@@ -97,11 +100,9 @@ impl HostedContents {
                 deadline: READ_DEADLINE,
                 pause_blocks_readers: false,
             };
+            let fetcher = Fetcher::start_for_hosts(source, &deps, settings)?;
             // If another thread won the race, dropping this fetcher stops its threads.
-            drop(
-                self.fetcher
-                    .set(Fetcher::start_from(source, &deps, settings)?),
-            );
+            let _ = self.fetcher.set(fetcher);
         }
         Ok(())
     }
@@ -124,11 +125,15 @@ impl HostedContents {
         }
     }
 
+    /// Declares that the content comes from a folder that the server shows in place.
+    pub fn mark_in_place(&self) {
+        self.is_in_place.store(true, Ordering::Release);
+    }
+
     /// Returns true if the content is in a folder on the server's own disk, so that reading it is
     /// cheap.
     pub fn is_in_place(&self) -> bool {
-        self.fetcher()
-            .is_some_and(|fetcher| fetcher.source().is_in_place())
+        self.is_in_place.load(Ordering::Acquire)
     }
 
     /// Reads a chunk of `file` from the folder that the project shows in place. Returns `None` if
