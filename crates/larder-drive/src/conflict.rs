@@ -15,42 +15,104 @@ pub enum ConflictSubject {
     Name,
 }
 
-/// Records a conflict in which both sides were kept, or a node that was moved to the recovery
-/// folder because it had no valid location on the server.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// Records a local node that could not be pushed as it was.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// The server's node.
-    pub theirs: NodeId,
-    /// The local node that was created next to the server's node.
+    /// The local node.
     pub ours: NodeId,
-    /// The subject of the conflict.
-    #[serde(rename = "over")]
-    pub subject: ConflictSubject,
+    /// What happened to the local node.
+    pub kind: ConflictKind,
     /// When the conflict was found.
     pub at: Timestamp,
-    /// The previous path of `ours` if it was moved to the recovery folder. In that case `theirs` is
-    /// the top-level folder, and `subject` is meaningless.
+}
+
+/// What happened to the local node of a [`Conflict`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ConflictKind {
+    /// The node was kept next to the server's node.
+    BothKept {
+        /// The server's node.
+        theirs: NodeId,
+        /// What the two sides disagreed about.
+        subject: ConflictSubject,
+    },
+    /// The node was moved to the recovery folder, because it had no valid location on the server.
+    Recovered {
+        /// The previous path of the node.
+        old_path: String,
+    },
+}
+
+/// The stored form of a [`Conflict`]. `old` is set only for a recovered node.
+#[derive(Serialize, Deserialize)]
+struct ConflictRecord {
+    theirs: NodeId,
+    ours: NodeId,
+    over: ConflictSubject,
+    at: Timestamp,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub old: Option<String>,
+    old: Option<String>,
 }
 
 impl Conflict {
+    /// Returns the server's side of the conflict, which is the root folder for a recovered node.
+    pub fn theirs(&self) -> NodeId {
+        match self.kind {
+            ConflictKind::BothKept { theirs, .. } => theirs,
+            ConflictKind::Recovered { .. } => NodeId::ROOT,
+        }
+    }
+
+    /// Returns the previous path of a recovered node.
+    pub fn old_path(&self) -> Option<&str> {
+        match &self.kind {
+            ConflictKind::BothKept { .. } => None,
+            ConflictKind::Recovered { old_path } => Some(old_path),
+        }
+    }
+
     /// Decodes a record.
     ///
     /// # Errors
     /// `Corrupt` for an invalid record.
     pub fn decode(record: &[u8]) -> Result<Conflict> {
-        serde_json::from_slice(record)
-            .map_err(|e| Error::corrupt("invalid conflict record").with_source(e))
+        let record: ConflictRecord = serde_json::from_slice(record)
+            .map_err(|e| Error::corrupt("invalid conflict record").with_source(e))?;
+        let kind = match record.old {
+            Some(old_path) => ConflictKind::Recovered { old_path },
+            None => ConflictKind::BothKept {
+                theirs: record.theirs,
+                subject: record.over,
+            },
+        };
+        Ok(Conflict {
+            ours: record.ours,
+            kind,
+            at: record.at,
+        })
+    }
+
+    fn encode(&self) -> Vec<u8> {
+        let (over, old) = match &self.kind {
+            ConflictKind::BothKept { subject, .. } => (*subject, None),
+            ConflictKind::Recovered { old_path } => (ConflictSubject::Name, Some(old_path.clone())),
+        };
+        let record = ConflictRecord {
+            theirs: self.theirs(),
+            ours: self.ours,
+            over,
+            at: self.at,
+            old,
+        };
+        serde_json::to_vec(&record).expect("plain values always serialize")
     }
 
     /// Returns the operation that records the conflict.
     pub fn record_op(&self) -> Op {
-        let value = Some(serde_json::to_vec(self).expect("plain values always serialize"));
         Op::SetRecord {
             table: RawTable::Conflicts,
             key: self.ours.0.to_be_bytes().to_vec(),
-            value,
+            value: Some(self.encode()),
         }
     }
 

@@ -5,7 +5,7 @@ use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
 use crate::{actor, time};
 use larder_core::{DrivePath, Error, Result};
-use larder_drive::conflict::ConflictSubject;
+use larder_drive::conflict::{ConflictKind, ConflictSubject};
 use larder_sync::conflict::{ConflictPaths, Keep};
 use serde::{Deserialize, Serialize};
 
@@ -34,10 +34,12 @@ pub struct ConflictResponse {
 
 impl ConflictResponse {
     fn from_paths(paths: &ConflictPaths, kept: Option<Keep>) -> Self {
-        let (path, subject) = match (&paths.conflict.old, paths.conflict.subject) {
-            (Some(old), _) => (old.clone(), "recovered"),
-            (None, ConflictSubject::Content) => (paths.theirs.to_string(), "content"),
-            (None, ConflictSubject::Name) => (paths.theirs.to_string(), "name"),
+        let (path, subject) = match &paths.conflict.kind {
+            ConflictKind::Recovered { old_path } => (old_path.clone(), "recovered"),
+            ConflictKind::BothKept { subject, .. } => match subject {
+                ConflictSubject::Content => (paths.theirs.to_string(), "content"),
+                ConflictSubject::Name => (paths.theirs.to_string(), "name"),
+            },
         };
         Self {
             mount: None,

@@ -7,7 +7,7 @@
 
 use super::working_file::WorkingFile;
 use crate::acl;
-use crate::conflict::{Conflict, ConflictSubject};
+use crate::conflict::{Conflict, ConflictKind, ConflictSubject};
 use larder_core::name::MAX_NAME_BYTES;
 use larder_core::{
     Error, ErrorKind, ManifestRoot, Name, Node, NodeContent, NodeId, NodeKind, Result, Timestamp,
@@ -165,12 +165,11 @@ impl WorkingFile {
             None => {
                 let mut copies = Vec::new();
                 for record in records(catalog, RawTable::Conflicts) {
-                    let conflict = Conflict::decode(&record?.1).ok();
-                    copies.extend(
-                        conflict
-                            .filter(|conflict| conflict.theirs == self.id)
-                            .map(|c| c.ours),
-                    );
+                    if let Ok(conflict) = Conflict::decode(&record?.1)
+                        && conflict.theirs() == self.id
+                    {
+                        copies.push(conflict.ours);
+                    }
                 }
                 copies
             }
@@ -242,18 +241,15 @@ impl WorkingFile {
             }];
             ops.extend(acl::copy_op(catalog, self.id, id)?);
             if self.replaced.load(Ordering::Acquire) && self.shared.is_mirror {
-                let theirs = self.id;
-                let at = self.shared.drive.now();
-                ops.push(
-                    Conflict {
-                        theirs,
-                        ours: id,
+                let conflict = Conflict {
+                    ours: id,
+                    kind: ConflictKind::BothKept {
+                        theirs: self.id,
                         subject: ConflictSubject::Content,
-                        at,
-                        old: None,
-                    }
-                    .record_op(),
-                );
+                    },
+                    at: self.shared.drive.now(),
+                };
+                ops.push(conflict.record_op());
             }
             match self
                 .shared

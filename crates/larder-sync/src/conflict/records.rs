@@ -82,7 +82,7 @@ pub(super) fn recorded_conflicts(catalog: &dyn Catalog) -> Result<Vec<Conflict>>
     let mut live = Vec::new();
     for record in records(catalog, RawTable::Conflicts) {
         let conflict = Conflict::decode(&record?.1)?;
-        if is_live(conflict.theirs)? && is_live(conflict.ours)? {
+        if is_live(conflict.theirs())? && is_live(conflict.ours)? {
             live.push(conflict);
         }
     }

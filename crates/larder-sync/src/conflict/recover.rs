@@ -12,7 +12,7 @@ use larder_core::{
     Timestamp, name,
 };
 use larder_drive::acl::{self, Acl};
-use larder_drive::conflict::{Conflict, ConflictSubject};
+use larder_drive::conflict::{Conflict, ConflictKind};
 use larder_store::catalog::{DirEntry, Location, NewNode, Op, OutboxStep};
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::Ordering;
@@ -472,13 +472,10 @@ impl Recovery {
     }
 
     fn record_conflict(&mut self, ours: NodeId, old_path: String, at: Timestamp) {
-        let old_path = Some(old_path);
         self.conflicts.push(Conflict {
-            theirs: NodeId::ROOT,
             ours,
-            subject: ConflictSubject::Name,
+            kind: ConflictKind::Recovered { old_path },
             at,
-            old: old_path,
         });
     }
 

@@ -22,7 +22,7 @@ use larder_core::{
     Timestamp,
 };
 use larder_device_proto::{MAX_PUSH_ENTRIES, RemoteChange};
-use larder_drive::conflict::{Conflict, ConflictSubject};
+use larder_drive::conflict::{Conflict, ConflictKind, ConflictSubject};
 use larder_policy::conflict::{ConflictPolicy, Side};
 use larder_policy::push::DeferredEntries;
 use larder_store::catalog::{Location, OutboxStep};
@@ -161,11 +161,9 @@ impl Mirror {
         let merged = merged.into_iter().collect();
         let records = match conflict {
             Some((theirs, ours, subject)) => self.record_conflict_ops(&Conflict {
-                theirs,
                 ours,
-                subject,
+                kind: ConflictKind::BothKept { theirs, subject },
                 at: options.at,
-                old: None,
             })?,
             None => Vec::new(),
         };

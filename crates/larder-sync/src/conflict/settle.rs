@@ -37,7 +37,7 @@ impl ConflictPaths {
     /// since the conflict was recorded.
     fn find(drive: &Drive, conflict: Conflict) -> Option<Self> {
         let path = |id: NodeId| drive.path_of(id).ok();
-        let theirs = path(conflict.theirs)?;
+        let theirs = path(conflict.theirs())?;
         let ours = path(conflict.ours)?;
         Some(Self {
             conflict,
@@ -54,7 +54,8 @@ pub fn conflicts_below(drive: &Drive, path: &DrivePath) -> Result<Vec<ConflictPa
         .into_iter()
         .filter_map(|conflict| ConflictPaths::find(drive, conflict));
     // A recovered file that is back at its old path needs no more attention.
-    let conflicts = conflicts.filter(|paths| paths.conflict.old != Some(paths.ours.to_string()));
+    let conflicts =
+        conflicts.filter(|paths| paths.conflict.old_path() != Some(&paths.ours.to_string()));
     Ok(conflicts
         .filter(|paths| is_below(&paths.theirs) || is_below(&paths.ours))
         .collect())
@@ -74,7 +75,8 @@ pub fn resolve_conflict(
 ) -> Result<ConflictPaths> {
     let node = drive.resolve(path)?.id;
     let mut conflicts = recorded_conflicts(drive.catalog())?.into_iter();
-    let is_theirs = |conflict: &Conflict| conflict.old.is_none() && conflict.theirs == node;
+    let is_theirs =
+        |conflict: &Conflict| conflict.old_path().is_none() && conflict.theirs() == node;
     let mut matching = conflicts
         .by_ref()
         .filter(|conflict| conflict.ours == node || is_theirs(conflict));
@@ -111,7 +113,7 @@ fn resolution_commit(
     }
     let catalog = drive.catalog();
     let ours = catalog.node(conflict.ours)?;
-    let theirs = catalog.node(conflict.theirs)?;
+    let theirs = catalog.node(conflict.theirs())?;
     let (NodeContent::File(root), Some(was)) = (&ours.content, theirs.manifest_root().cloned())
     else {
         let problem = format!("{} and {} are not both files", paths.theirs, paths.ours);

@@ -476,7 +476,7 @@ fn only_the_lost_files_of_a_large_folder_are_recovered() {
         .expect("the records are readable");
     let old_paths: Vec<String> = conflicts
         .into_iter()
-        .filter_map(|conflict| conflict.old)
+        .filter_map(|conflict| conflict.old_path().map(str::to_owned))
         .collect();
     assert_eq!(old_paths, lost.map(|name| format!("/{name}")));
 }

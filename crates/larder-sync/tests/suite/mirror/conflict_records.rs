@@ -4,7 +4,7 @@
 use super::device::{Device, manifest_root};
 use super::{ROOT, commit, tree};
 use larder_core::Timestamp;
-use larder_drive::conflict::ConflictSubject;
+use larder_drive::conflict::{ConflictKind, ConflictSubject};
 use larder_store::catalog::{Attrs, RawTable};
 use larder_store::{Catalog, Op};
 use larder_testkit::Server;
@@ -32,8 +32,11 @@ fn conflicts_are_listed_while_both_sides_exist() {
         panic!("expected one conflict")
     };
     assert_eq!(
-        (conflict.theirs, conflict.subject),
-        (file, ConflictSubject::Content)
+        conflict.kind,
+        ConflictKind::BothKept {
+            theirs: file,
+            subject: ConflictSubject::Content
+        }
     );
     // The conflict copy immediately has the latest local content.
     let copy = two.mirror.node(conflict.ours).expect("the node exists");

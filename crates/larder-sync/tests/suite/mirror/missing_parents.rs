@@ -212,10 +212,13 @@ fn files_without_a_known_parent_go_to_the_recovery_folder() {
     assert_eq!(device.contents(), [3, 4].into());
     assert_eq!(tree(&device.mirror), tree(&server.catalog));
     let conflicts = device.mirror.conflicts().expect("records are readable");
-    let old: Vec<_> = conflicts.into_iter().map(|conflict| conflict.old).collect();
+    let old: Vec<_> = conflicts
+        .iter()
+        .map(|conflict| conflict.old_path())
+        .collect();
     assert_eq!(
         old,
-        [Some("/moved/below".to_owned())],
+        [Some("/moved/below")],
         "the folder's children need no record of their own"
     );
 }
@@ -276,7 +279,7 @@ fn recovered_files_are_recorded_with_both_paths() {
         panic!("expected one conflict")
     };
     assert_eq!(
-        (conflict.theirs, conflict.old.as_deref()),
+        (conflict.theirs(), conflict.old_path()),
         (ROOT, Some("/moved/file"))
     );
     assert_eq!(
@@ -315,7 +318,7 @@ fn conflict_records_without_paths_are_readable() {
     let [conflict] = &conflicts[..] else {
         panic!("expected one conflict")
     };
-    assert_eq!((conflict.ours, &conflict.old), (file, &None));
+    assert_eq!((conflict.ours, conflict.old_path()), (file, None));
 }
 
 #[test]
