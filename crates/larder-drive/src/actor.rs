@@ -48,8 +48,9 @@ pub struct Actor {
     /// then applies at most once. Requests that may need several commits have no key, except for a
     /// restore, which records the key with its last commit.
     pub op_id: Option<OpId>,
-    /// True during a restore or an undo, whose changes are not reported as [`crate::Losses`].
-    pub is_restoring: bool,
+    /// True if the actor's changes are not reported as [`crate::Losses`], for example because they
+    /// are part of a restore or an undo.
+    pub suppresses_loss_alerts: bool,
 }
 
 impl Actor {
@@ -68,7 +69,7 @@ impl Actor {
             is_owner: false,
             keeps_privileges,
             op_id: None,
-            is_restoring: false,
+            suppresses_loss_alerts: false,
         }
     }
 

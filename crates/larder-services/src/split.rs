@@ -155,7 +155,7 @@ impl Services {
         // As in a restore, no file is lost, so the deletion must not raise a ransomware alert.
         let actor = Actor {
             device: caller.device(),
-            is_restoring: true,
+            suppresses_loss_alerts: true,
             ..Actor::new(Frontend::Api, uid, gid, &caller.user)
         };
         from.drive.locks().check(&actor, folder, true)?;

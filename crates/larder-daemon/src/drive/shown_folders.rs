@@ -64,7 +64,7 @@ impl ShownFolders {
         // Do not report deletions as losses, because the notification would suggest an undo that
         // cannot work.
         let actor = Actor {
-            is_restoring: true,
+            suppresses_loss_alerts: true,
             ..actor::server()
         };
         let publication =

@@ -313,7 +313,7 @@ impl Commits {
     /// Returns the old files that `ops` are about to overwrite, or `None` if the commit is not
     /// observed.
     fn find_overwrites(&self, actor: &Actor, ops: &[Op]) -> Option<Losses> {
-        let is_observed = self.loss_observer.get().is_some() && !actor.is_restoring;
+        let is_observed = self.loss_observer.get().is_some() && !actor.suppresses_loss_alerts;
         is_observed.then(|| {
             Losses::before_commit(&*self.catalog, self.authors.get(actor), self.now(), ops)
         })

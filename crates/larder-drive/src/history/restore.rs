@@ -493,7 +493,7 @@ pub(super) fn restore_actor(actor: &Actor) -> Actor {
     Actor {
         keeps_privileges: false,
         op_id: None,
-        is_restoring: true,
+        suppresses_loss_alerts: true,
         ..actor.clone()
     }
 }
