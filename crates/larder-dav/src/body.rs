@@ -67,7 +67,7 @@ pub(crate) struct StartedBody<B> {
     /// True if the source may produce more bytes.
     pub has_more: bool,
     /// True if batches have to be produced by jobs on a blocking thread. In that case, the next
-    /// batch is prefetched.
+    /// batch is read ahead.
     pub needs_worker: bool,
 }
 

@@ -11,7 +11,7 @@
 //!
 //! | method | module | notes |
 //! |---|---|---|
-//! | GET, HEAD | [`get`] | ranges and readahead; fails if the content is truncated |
+//! | GET, HEAD | [`get`] | ranges and read-ahead; fails if the content is truncated |
 //! | PUT, PATCH | [`put`] | published atomically |
 //! | COPY, MOVE | [`copy_move`] | one commit, even when replacing a tree; COPY works across projects |
 //! | DELETE | [`delete`] | one commit, however large the folder |

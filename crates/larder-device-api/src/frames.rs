@@ -31,8 +31,8 @@ const ABSENT_FRAME: Bytes = Bytes::from_static(&FrameHeader::Absent.encode());
 const BATCH_BYTES: usize = 1 << 20;
 /// Number of bytes sent between checks that the device is still authorized.
 const AUTH_CHECK_INTERVAL_BYTES: usize = 4 << 20;
-/// Chunks to prefetch from the disk ahead of the socket: about 8 MiB.
-const PREFETCH_CHUNKS: usize = 32;
+/// Chunks to read from the disk ahead of the socket: about 8 MiB.
+const READ_AHEAD_CHUNKS: usize = 32;
 
 /// Number of chunks per batch when chunks may have to be fetched first.
 const FETCH_BATCH_CHUNKS: usize = 4;
@@ -78,8 +78,8 @@ pub(crate) struct Frames {
 struct Progress {
     frames: Frames,
     position: usize,
-    /// Index just past the last prefetched chunk.
-    prefetched_to: usize,
+    /// Index just past the last chunk that was read ahead.
+    read_ahead_end: usize,
 }
 
 struct JobResult {
@@ -203,7 +203,7 @@ impl Frames {
         let progress = Progress {
             frames: self,
             position: 0,
-            prefetched_to: 0,
+            read_ahead_end: 0,
         };
         let state = FrameStream {
             queue,
@@ -319,7 +319,7 @@ impl Progress {
             .take_while(|chunk| chunk.node == node)
             .filter(|chunk| chunk.is_referenced);
         let referenced: Vec<ChunkId> = referenced
-            .take(PREFETCH_CHUNKS)
+            .take(READ_AHEAD_CHUNKS)
             .map(|chunk| chunk.id)
             .collect();
         let (next, upcoming) = referenced.split_at(referenced.len().min(FETCH_BATCH_CHUNKS));
@@ -346,31 +346,31 @@ impl Progress {
             .saturating_add(max_count)
             .min(self.frames.chunks.len());
         while bytes < BATCH_BYTES && self.position < end {
-            self.prefetch_next();
+            self.read_ahead();
             bytes += self.frames.read_frame(self.position, out)?;
             self.position += 1;
         }
         Ok(())
     }
 
-    /// Prefetches the next chunks. To batch the work, this does nothing until half of the
-    /// prefetched chunks have been sent.
-    fn prefetch_next(&mut self) {
+    /// Reads the next chunks ahead. To batch the work, this does nothing until half of the previous
+    /// ones have been sent.
+    fn read_ahead(&mut self) {
         let chunks = &self.frames.chunks;
-        if self.prefetched_to > self.position + PREFETCH_CHUNKS / 2
-            || self.prefetched_to == chunks.len()
+        if self.read_ahead_end > self.position + READ_AHEAD_CHUNKS / 2
+            || self.read_ahead_end == chunks.len()
         {
             return;
         }
-        let end = (self.position + PREFETCH_CHUNKS).min(chunks.len());
-        let ahead = &chunks[self.prefetched_to.max(self.position)..end];
+        let end = (self.position + READ_AHEAD_CHUNKS).min(chunks.len());
+        let ahead = &chunks[self.read_ahead_end.max(self.position)..end];
         let ids: Vec<ChunkId> = ahead
             .iter()
             .filter(|chunk| chunk.is_referenced)
             .map(|chunk| chunk.id)
             .collect();
-        self.frames.drive.chunks().prefetch(&ids);
-        self.prefetched_to = end;
+        self.frames.drive.chunks().read_ahead(&ids);
+        self.read_ahead_end = end;
     }
 }
 

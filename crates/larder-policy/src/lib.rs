@@ -20,12 +20,12 @@
 //!
 //! const MIB: u64 = 1 << 20;
 //! let file_size = 100 * MIB;
-//! let mut readahead = ReadAhead::default();
+//! let mut read_ahead = ReadAhead::default();
 //!
-//! // A sequential read triggers a prefetch. The caller performs the I/O.
-//! assert_eq!(readahead.read(&(0..MIB), file_size), Some(MIB..MIB + MIB / 2));
+//! // A sequential read triggers read-ahead. The caller performs the I/O.
+//! assert_eq!(read_ahead.read(&(0..MIB), file_size), Some(MIB..MIB + MIB / 2));
 //! // A seek does not.
-//! assert_eq!(readahead.read(&(50 * MIB..51 * MIB), file_size), None);
+//! assert_eq!(read_ahead.read(&(50 * MIB..51 * MIB), file_size), None);
 //! ```
 
 pub mod bucket;
@@ -40,10 +40,10 @@ pub mod network_mode;
 pub mod peers;
 pub mod plan;
 pub mod point_in_time;
-pub mod prefetch;
 pub mod push;
 pub mod rate;
 pub mod rate_limit;
+pub mod read_ahead;
 pub mod retry;
 pub mod schedule;
 pub mod selective_sync;
@@ -58,10 +58,10 @@ pub mod window_rates;
 
 pub use duration::parse_duration;
 pub use network_mode::NetworkMode;
-pub use prefetch::ReadAhead;
 pub use push::PushSchedule;
 pub use rate::{MIN_RATE_BYTES_PER_S, Rate, parse_size};
 pub use rate_limit::{LimitLevel, StreamClass, Throttle, ThrottleStep, Ticket};
+pub use read_ahead::ReadAhead;
 pub use retry::Retry;
 pub use server_outage::{ReadWait, ServerOutage};
 pub use tick::Tick;

@@ -1,6 +1,6 @@
 //! A circuit breaker that limits how long reads wait for an unresponsive server.
 //!
-//! A read that times out is rarely alone: the kernel retries a failed readahead page by page, and
+//! A read that times out is rarely alone: the kernel retries a failed read-ahead page by page, and
 //! applications read one file after another. If each read waited for its full timeout, an
 //! application would block for minutes. Later reads therefore fail immediately until data arrives
 //! again. Every few seconds, one read waits for a fresh request, because the pending requests may

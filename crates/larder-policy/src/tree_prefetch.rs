@@ -1,13 +1,14 @@
 //! Predicts which files a program will read next, so that a device can fetch them in batches.
 //!
 //! The remote files that one program reads form a *run*. A run earns *credit* by reading, and
-//! spends it on *guesses*: the files nearest to the last one read. A file that was not guessed
-//! earns its own size, and a correct guess earns four times its size. The window therefore grows
-//! only while guesses are used, and a program that reads at random transfers about twice what it
-//! needs.
+//! spends it on prefetching the files nearest to the last one read. Reading a file that was not
+//! prefetched (a *miss*) earns its own size, and reading a prefetched file (a *hit*) earns four
+//! times its size. The window therefore grows only while there are hits, and a program that reads
+//! at random transfers about twice what it needs.
 //!
-//! Guesses resemble what the run has read. They are inside the smallest folder that contains all of
-//! its reads, have one of the same extensions, and are large only if the run has read a large file.
+//! Prefetched files resemble what the run has read. They are inside the smallest folder that
+//! contains all of its reads, have one of the same extensions, and are large only if the run has
+//! read a large file.
 //!
 //! [`ReadAhead`](crate::ReadAhead) does the same job within a file. See
 //! `docs/decisions/0655-prefetch-across-files.md`.
@@ -18,17 +19,17 @@ use std::collections::{HashMap, HashSet};
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-/// How much of a file is prefetched. Readahead within the file takes over from there.
+/// How much of a file is prefetched. Read-ahead within the file takes over from there.
 pub const MAX_BYTES_PER_FILE: u64 = 4 << 20;
 /// A run ends after this long without a read, which is longer than most songs.
 pub const MAX_IDLE: Duration = Duration::from_secs(15 * 60);
 /// Files up to this size are usually a single chunk, so any read fetches all of them.
 const SMALL_FILE_BYTES: u64 = 256 << 10;
-/// Smaller files count as this size, which bounds the number of guesses.
+/// Smaller files count as this size, which bounds the number of prefetched files.
 const MIN_BYTES_PER_FILE: u64 = 4 << 10;
-/// The window (credit plus unread guesses) stops growing at this size: 1.3 s at 50 Mbit/s.
+/// The window (credit plus unread prefetched files) stops growing at this size: 1.3 s at 50 Mbit/s.
 const MAX_WINDOW_BYTES: u64 = 8 << 20;
-/// A correct guess earns this multiple of its size.
+/// A hit earns this multiple of its size.
 const GROWTH: u64 = 4;
 /// After a longer gap, an unexpected read in another folder starts a new run.
 const MAX_GAP: Duration = Duration::from_secs(2);
@@ -41,10 +42,10 @@ const MAX_SEARCHED_ENTRIES: usize = 16_384;
 /// Each read pays for examining this many entries, so that a huge folder is not searched again and
 /// again.
 const SEARCHED_ENTRIES_PER_READ: usize = 512;
-/// Maximum number of folders that a run remembers as having nothing left to guess.
+/// Maximum number of folders that a run remembers as having nothing left to prefetch.
 const MAX_EXHAUSTED_FOLDERS: usize = 16_384;
 
-/// The folders in which files are guessed.
+/// The folders in which files are prefetched.
 pub trait Tree {
     /// Returns the next page of a folder's entries in name order, or an empty page at the end.
     fn entries(&self, folder: NodeId, after: Option<&Name>) -> Vec<Entry>;
@@ -122,7 +123,7 @@ impl TreePrefetch {
     }
 
     /// Returns the files to prefetch for `program` now, the most likely first.
-    pub fn guess(&mut self, program: &str, tree: &dyn Tree) -> Vec<NodeId> {
+    pub fn next_files(&mut self, program: &str, tree: &dyn Tree) -> Vec<NodeId> {
         match self.runs.iter_mut().find(|(name, _)| name == program) {
             Some((_, run)) if run.is_search_due() => run.search(tree),
             _ => Vec::new(),
@@ -144,20 +145,20 @@ struct Run {
     credit_bytes: u64,
     /// The number of entries that searches may still examine.
     credit_entries: usize,
-    /// The guesses that have not been read yet, and their total size.
-    guesses: HashMap<NodeId, Guess>,
-    guessed_bytes: u64,
-    /// The size of the guesses that were read since the last search.
+    /// The prefetched files that have not been read yet, and their total size.
+    prefetches: HashMap<NodeId, PrefetchedFile>,
+    prefetched_bytes: u64,
+    /// The size of the prefetched files that were read since the last search.
     used_bytes: u64,
-    /// True if a file that was not guessed has been read since the last search.
+    /// True if a file that was not prefetched has been read since the last search.
     has_missed: bool,
-    /// Folders with nothing left to guess at any depth.
+    /// Folders with nothing left to prefetch at any depth.
     exhausted_folders: HashSet<NodeId>,
 }
 
-struct Guess {
+struct PrefetchedFile {
     bytes: u64,
-    /// The guess is written off once [`Run::read_bytes`] reaches this value.
+    /// The file is written off once [`Run::read_bytes`] reaches this value.
     expires_at_bytes: u64,
 }
 
@@ -168,7 +169,7 @@ impl Run {
         else {
             return false;
         };
-        let is_related = folders == last_folders || self.guesses.contains_key(file);
+        let is_related = folders == last_folders || self.prefetches.contains_key(file);
         now.since(self.last_read_at) <= if is_related { MAX_IDLE } else { MAX_GAP }
     }
 
@@ -179,10 +180,10 @@ impl Run {
         let bytes = cost(read.size_bytes);
         let is_first = self.path.is_empty();
         let mut earned_bytes = bytes;
-        if let Some(guess) = self.guesses.remove(file) {
-            self.guessed_bytes -= guess.bytes;
-            self.used_bytes += guess.bytes;
-            let room = MAX_WINDOW_BYTES.saturating_sub(self.guessed_bytes + self.credit_bytes);
+        if let Some(prefetch) = self.prefetches.remove(file) {
+            self.prefetched_bytes -= prefetch.bytes;
+            self.used_bytes += prefetch.bytes;
+            let room = MAX_WINDOW_BYTES.saturating_sub(self.prefetched_bytes + self.credit_bytes);
             earned_bytes = room.clamp(bytes, GROWTH * bytes);
         } else if !is_first && self.path != read.path {
             // Searches go forward, which is of no use to someone who browses photos backward.
@@ -235,18 +236,22 @@ impl Run {
         self.has_extension_of(name) && (self.reads_large_files || size_bytes <= SMALL_FILE_BYTES)
     }
 
-    /// Returns true after a miss, or once a fifth of the guesses have been read. Refilling the
-    /// window after every file would cost a request per file again.
+    /// Returns true after a miss, or once a fifth of the prefetched files have been read. Refilling
+    /// the window after every file would cost a request per file again.
     fn is_search_due(&self) -> bool {
-        self.has_missed || self.used_bytes * 4 > self.guessed_bytes
+        self.has_missed || self.used_bytes * 4 > self.prefetched_bytes
     }
 
     /// Spends the credit on the files nearest to the last one read.
     fn search(&mut self, tree: &dyn Tree) -> Vec<NodeId> {
         (self.has_missed, self.used_bytes) = (false, 0);
-        self.guesses
-            .retain(|_, guess| guess.expires_at_bytes > self.read_bytes);
-        self.guessed_bytes = self.guesses.values().map(|guess| guess.bytes).sum();
+        self.prefetches
+            .retain(|_, prefetch| prefetch.expires_at_bytes > self.read_bytes);
+        self.prefetched_bytes = self
+            .prefetches
+            .values()
+            .map(|prefetch| prefetch.bytes)
+            .sum();
         if self.exhausted_folders.len() > MAX_EXHAUSTED_FOLDERS {
             self.exhausted_folders.clear();
         }
@@ -309,8 +314,8 @@ impl Search<'_> {
                         .map(|subfolder| (subfolder, false)),
                 );
             }
-            // Guesses beyond the program's current folder are less certain. Keep half of the credit
-            // for the folder where the program turns up next.
+            // Predictions beyond the program's current folder are less certain. Keep half of the
+            // credit for the folder where the program turns up next.
             self.reserve_bytes = self.reserve_bytes.max(self.run.credit_bytes / 2);
         }
         ControlFlow::Continue(())
@@ -349,7 +354,7 @@ impl Search<'_> {
     fn visit_file(&mut self, file: &Entry, size_bytes: u64) -> ControlFlow<()> {
         let run = &mut *self.run;
         let is_candidate = run.resembles_reads(&file.name, size_bytes)
-            && !run.guesses.contains_key(&file.node)
+            && !run.prefetches.contains_key(&file.node)
             && self.tree.is_missing(file.node);
         if !is_candidate {
             return ControlFlow::Continue(());
@@ -359,10 +364,10 @@ impl Search<'_> {
             return ControlFlow::Break(());
         }
         run.credit_bytes -= bytes;
-        run.guessed_bytes += bytes;
-        run.guesses.insert(
+        run.prefetched_bytes += bytes;
+        run.prefetches.insert(
             file.node,
-            Guess {
+            PrefetchedFile {
                 bytes,
                 expires_at_bytes: run.read_bytes + 2 * MAX_WINDOW_BYTES,
             },

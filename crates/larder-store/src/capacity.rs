@@ -302,8 +302,8 @@ impl ChunkStore for CapacityStore {
         self.store.try_get(id)
     }
 
-    fn prefetch(&self, ids: &[ChunkId]) {
-        self.store.prefetch(ids);
+    fn read_ahead(&self, ids: &[ChunkId]) {
+        self.store.read_ahead(ids);
     }
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {

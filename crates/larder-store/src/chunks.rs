@@ -79,8 +79,8 @@ pub trait ChunkStore: Send + Sync {
         Ok(None)
     }
 
-    /// Prefetch hint: the caller will soon read `ids` in this order. Does not wait for any body.
-    fn prefetch(&self, ids: &[ChunkId]);
+    /// Hints that the caller will soon read `ids` in this order. Does not wait for any body.
+    fn read_ahead(&self, ids: &[ChunkId]);
 
     /// Returns true if some chunks may have been offloaded to the backup, in which case
     /// [`ChunkStore::get`] can block on the network. This call takes well under a microsecond.

@@ -92,8 +92,8 @@ impl ChunkStore for CachedChunks {
         self.chunks.try_get(id)
     }
 
-    fn prefetch(&self, ids: &[ChunkId]) {
-        self.chunks.prefetch(ids);
+    fn read_ahead(&self, ids: &[ChunkId]) {
+        self.chunks.read_ahead(ids);
     }
 
     fn has_offloaded(&self) -> bool {

@@ -6,7 +6,7 @@
 //!   of local changes.
 //! - [`FeedFollower`] applies the server's changes, and [`Pusher`] uploads the device's changes.
 //! - [`conflict`] rewrites changes that the server rejects.
-//! - [`Pinner`] prefetches pinned files, and [`Evictor`] drops chunks when the cache is full.
+//! - [`Pinner`] fetches pinned files, and [`Evictor`] drops chunks when the cache is full.
 //! - [`Publication`] exposes a local folder in a project while its content stays on the device.
 //! - [`ServedChunks`] serves chunks to peers.
 //! - [`PathResidency`] reports how much of a path is stored on the device.

@@ -1,4 +1,4 @@
-//! Prefetches pinned files, and stops fetching files that the device's rules exclude.
+//! Fetches pinned files, and stops fetching files that the device's rules exclude.
 //!
 //! The whole tree is scanned at startup and whenever the rules change. Otherwise only changed nodes
 //! are examined. A failed task never delays the others.

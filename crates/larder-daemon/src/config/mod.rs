@@ -42,7 +42,7 @@ pub const SYSTEM_CONFIG_FILE: &str = "/etc/larder/larder.toml";
 const DEFAULT_READER_DEADLINE_S: u32 = 30;
 /// Maximum of `--reader-deadline`, in seconds.
 const MAX_READER_DEADLINE_S: u32 = 3600;
-/// Minimum of `--cache-size`. A much smaller cache could not hold the readahead.
+/// Minimum of `--cache-size`. A much smaller cache could not hold the read-ahead.
 const MIN_CACHE_SIZE_BYTES: u64 = 64 << 20;
 /// Maximum of `--history-days` and `--audit-days`: a hundred years.
 const MAX_DAYS: u32 = 36_500;

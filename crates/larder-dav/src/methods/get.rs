@@ -35,7 +35,7 @@ const BATCH_BYTES: usize = 1 << 20;
 /// The maximum number of buffers in one batch, because a chunk can be as small as one byte.
 const MAX_BATCH_BUFFERS: usize = 1024;
 /// How many bytes are requested from the disk before the socket needs them.
-const READAHEAD_BYTES: u64 = 8 << 20;
+const READ_AHEAD_BYTES: u64 = 8 << 20;
 /// Files up to this size are sent without using a blocking thread if they are in memory.
 const MAX_INLINE_BYTES: u64 = 64 << 10;
 /// The initial capacity of the response's header map, large enough that it never has to grow.
@@ -332,8 +332,8 @@ struct FileStream {
     reader: Arc<FileReader>,
     queue: UserQueue,
     parts: VecDeque<BodyPart>,
-    /// The end of the last readahead, or `None` if the disk was not needed yet.
-    prefetched_to: Option<u64>,
+    /// The end of the last read-ahead, or `None` if the disk was not needed yet.
+    read_ahead_end: Option<u64>,
     /// True if bytes of the file were read.
     has_read: bool,
 }
@@ -347,7 +347,7 @@ impl FileStream {
             reader,
             queue: call.queue.clone(),
             parts,
-            prefetched_to: None,
+            read_ahead_end: None,
             has_read: false,
         }
     }
@@ -379,19 +379,19 @@ impl FileStream {
         }
     }
 
-    /// Returns the range to prefetch now, if any.
-    fn next_prefetch(&mut self) -> Option<Range<u64>> {
+    /// Returns the range to read ahead now, if any.
+    fn next_read_ahead(&mut self) -> Option<Range<u64>> {
         let Some(BodyPart::Bytes(range)) = self.parts.front() else {
             return None;
         };
         let from = self
-            .prefetched_to
+            .read_ahead_end
             .unwrap_or_default()
             .clamp(range.start, range.end);
-        let to = range.end.min(range.start + READAHEAD_BYTES);
-        let is_due = from < to && from - range.start <= READAHEAD_BYTES / 2;
+        let to = range.end.min(range.start + READ_AHEAD_BYTES);
+        let is_due = from < to && from - range.start <= READ_AHEAD_BYTES / 2;
         is_due.then(|| {
-            self.prefetched_to = Some(to);
+            self.read_ahead_end = Some(to);
             from..to
         })
     }
@@ -405,11 +405,11 @@ impl BatchSource for FileStream {
                 .filter(|b| !b.is_empty())
                 .ok_or(())
         });
-        if self.prefetched_to.is_some()
-            && let Some(range) = self.next_prefetch()
+        if self.read_ahead_end.is_some()
+            && let Some(range) = self.next_read_ahead()
         {
             let reader = self.reader.clone();
-            self.queue.spawn_detached(move || reader.prefetch(range));
+            self.queue.spawn_detached(move || reader.read_ahead(range));
         }
         match taken {
             Ok(Some(bytes)) => NextBytes::Bytes(bytes),
@@ -424,9 +424,9 @@ impl BatchSource for FileStream {
             BodyPart::Text(_) => None,
         });
         let range = ranges.find(|range| !range.is_empty())?;
-        // Setting `prefetched_to` enables prefetching in `try_next`. This is needed because jobs do
-        // not prefetch while the data is coming from a host device.
-        self.prefetched_to.get_or_insert(range.start);
+        // Setting `read_ahead_end` enables read-ahead in `try_next`. This is needed because jobs do
+        // not read ahead while the data is coming from a host device.
+        self.read_ahead_end.get_or_insert(range.start);
         let (sender, receiver) = oneshot::channel();
         // Sending fails only if the client has disconnected.
         let has_started = self
@@ -436,8 +436,8 @@ impl BatchSource for FileStream {
     }
 
     fn next(&mut self, into: &mut VecDeque<Bytes>) -> Result<bool> {
-        if let Some(range) = self.next_prefetch() {
-            self.reader.prefetch(range);
+        if let Some(range) = self.next_read_ahead() {
+            self.reader.read_ahead(range);
         }
         let mut taken = 0;
         while taken < BATCH_BYTES && into.len() < MAX_BATCH_BUFFERS {

@@ -52,11 +52,11 @@ impl Contents {
             .or_else(|| self.hosted.fetcher())
     }
 
-    /// Prefetch hint: a reader of `file` will probably need `upcoming` next.
+    /// Hints that a reader of `file` will probably need `upcoming` next.
     pub(crate) fn read_ahead(&self, file: NodeId, upcoming: Chunks, context: ReadContext) {
         if self.server_fetcher.is_none() {
             self.chunks
-                .prefetch(&upcoming.iter().map(|(id, _)| *id).collect::<Vec<_>>());
+                .read_ahead(&upcoming.iter().map(|(id, _)| *id).collect::<Vec<_>>());
         }
         if let Some(fetcher) = self.fetcher() {
             fetcher.read_ahead(file, upcoming, context);

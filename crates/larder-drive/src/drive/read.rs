@@ -22,19 +22,19 @@ pub struct FileReader {
     size_bytes: u64,
     /// For large files, caches the manifest pages leading to the most recently read offset.
     cursor: Mutex<ManifestCursor>,
-    /// Offloaded chunks that were charged to the drive's meter when they were prefetched, oldest
+    /// Offloaded chunks that were charged to the drive's meter when they were read ahead, oldest
     /// first.
     prepaid: Mutex<VecDeque<ChunkId>>,
     _pin: SnapshotPin,
 }
 
-/// Maximum number of chunks per prefetch (8 MiB at the minimum chunk size).
-const MAX_PREFETCH_CHUNKS: usize = 128;
+/// Maximum number of chunks per read-ahead (8 MiB at the minimum chunk size).
+const MAX_READ_AHEAD_CHUNKS: usize = 128;
 /// The number of bytes that must arrive from a device before the reader is woken. Equals the amount
 /// that a frontend sends to its client at once.
 const WAKE_BYTES: u64 = 1 << 20;
-/// The number of prefetched chunks that a reader remembers, so that it does not pay for them twice.
-const MAX_PREPAID_CHUNKS: usize = 2 * MAX_PREFETCH_CHUNKS;
+/// The number of read-ahead chunks that a reader remembers, so that it does not pay for them twice.
+const MAX_PREPAID_CHUNKS: usize = 2 * MAX_READ_AHEAD_CHUNKS;
 
 impl Drive {
     /// Creates a reader for the version that `node` describes. Reads nothing yet.
@@ -213,7 +213,7 @@ impl FileReader {
         let mut needs_backup = false;
         let mut offset = range.start;
         while offset < range.end
-            && ids.len() < MAX_PREFETCH_CHUNKS
+            && ids.len() < MAX_READ_AHEAD_CHUNKS
             && let Ok(Some(LocatedExtent { start, extent })) = self.extent(offset)
         {
             // The later chunks are fetched from the backup only if one of the first chunks is.
@@ -239,10 +239,10 @@ impl FileReader {
 
     /// Loads the chunks of `range` in the background, up to the first manifest page that is not in
     /// memory. The call itself takes up to a millisecond for 8 MiB.
-    pub fn prefetch(&self, range: Range<u64>) {
+    pub fn read_ahead(&self, range: Range<u64>) {
         let mut upcoming = Chunks::new();
         let mut offset = range.start;
-        while offset < range.end && upcoming.len() < MAX_PREFETCH_CHUNKS {
+        while offset < range.end && upcoming.len() < MAX_READ_AHEAD_CHUNKS {
             let load_page = |id: &ChunkId| Ok(self.drive.contents().try_chunk(id));
             let Ok(Some(entry)) = self.cursor.lock().locate(offset, load_page) else {
                 break;

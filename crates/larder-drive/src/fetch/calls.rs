@@ -55,17 +55,18 @@ impl FetchState {
                 return Ok(());
             };
             let (request, FileChunk { node, id }) = call.requests[index];
-            if call.is_guess && self.hold_guess(call.requests[index], &body) {
+            if call.is_prefetch && self.hold_prefetched(call.requests[index], &body) {
                 return Ok(());
             }
-            self.prefetch_buffer.insert_unstored(id, body.clone());
+            self.fetch_buffer.insert_unstored(id, body.clone());
             self.deliver(node, &id, &body, lease.is_some());
             unstored.requests.push(request);
             unstored.chunks.push((id, body));
             // A batch of small files can take seconds to fill, although they arrive in quick
             // succession.
-            let is_quick =
-                !call.is_shared && !call.is_guess && self.expects_quick_arrival(&mut last_arrival);
+            let is_quick = !call.is_shared
+                && !call.is_prefetch
+                && self.expects_quick_arrival(&mut last_arrival);
             if !is_quick || lease.is_none() || unstored.bytes() >= BATCH_BYTES {
                 self.store(call.file, lease.as_ref(), std::mem::take(&mut unstored));
             }
@@ -94,17 +95,17 @@ impl FetchState {
         }
     }
 
-    /// Keeps a guessed chunk in memory instead of storing it. Returns false if the chunk has turned
-    /// out to be needed since it was requested.
-    fn hold_guess(&self, (request, chunk): (RequestId, FileChunk), body: &Bytes) -> bool {
+    /// Keeps a prefetched chunk in memory instead of storing it. Returns false if the chunk has
+    /// turned out to be needed since it was requested.
+    fn hold_prefetched(&self, (request, chunk): (RequestId, FileChunk), body: &Bytes) -> bool {
         let mut scheduler = self.scheduler.lock();
         if scheduler.planner.is_needed(&chunk.id) {
-            self.prefetch_buffer.count_awaited_guess(body.len());
+            self.fetch_buffer.count_awaited_prefetch(body.len());
             return false;
         }
-        self.prefetch_buffer.add_guess(&chunk.id, body);
+        self.fetch_buffer.add_prefetched(&chunk.id, body);
         let reader = scheduler
-            .guesses
+            .prefetches
             .deliver(&chunk.id, body, self.read_deadline());
         let reason = FetchReason::new(
             &scheduler.requested,
@@ -183,7 +184,7 @@ impl FetchState {
                 }
             };
             let stored = lease.map(put).transpose();
-            self.prefetch_buffer.remove_unstored(&id);
+            self.fetch_buffer.remove_unstored(&id);
             let (event, error) = match stored {
                 Ok(Some(())) => (PlannerEvent::Arrived(request), None),
                 Ok(None) => (
@@ -219,7 +220,7 @@ impl FetchState {
             Some(_) if will_be_stored => body.len(),
             Some(_) => usize::MAX,
         };
-        self.prefetch_buffer.add(id, body, unread_bytes);
+        self.fetch_buffer.add(id, body, unread_bytes);
         let reason = FetchReason::new(
             &scheduler.requested,
             file,
@@ -232,10 +233,10 @@ impl FetchState {
     }
 
     /// Handles a chunk that a shared call has left out. Another device may have the chunk, which a
-    /// call for its file alone will find. A mere guess is not worth such a call.
+    /// call for its file alone will find. A prefetch is not worth such a call.
     fn requeue_absent(&self, request: RequestId, file: NodeId) {
         let mut scheduler = self.scheduler.lock();
-        let mut events = scheduler.guesses.cancel(|reader| reader.file == file);
+        let mut events = scheduler.prefetches.cancel(|reader| reader.file == file);
         if scheduler.close_request(request) {
             events.push(PlannerEvent::Requeued(request));
         }

@@ -14,7 +14,7 @@ const MAX_CAUSES: usize = 256;
 /// Why chunks were fetched.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FetchReason {
-    /// A process read the chunks, or readahead expected that process to read them.
+    /// A process read the chunks, or read-ahead expected that process to read them.
     Read(Arc<ReadingProcess>),
     /// A user requested the file.
     Requested,

@@ -1,4 +1,4 @@
-//! Fetches the chunks that reads are missing, and prefetches those likely to be read next.
+//! Fetches the chunks that reads are missing, and reads ahead within the same file.
 //!
 //! `readers` tracks the waiting reads, and `scheduler` runs the calls.
 //! [`larder_policy::ServerOutage`] decides how long a read waits for an unresponsive server.
@@ -17,9 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of chunks fetched ahead at a time; hints beyond it are dropped.
-const MAX_PREFETCH_CHUNKS: usize = 1024;
+const MAX_READ_AHEAD_CHUNKS: usize = 1024;
 /// Deadline for fetching a chunk that no application is waiting for.
-pub(super) const PREFETCH_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a read that is retried after it failed because a machine was unreachable. The chunk
 /// is requested again within [`MAX_URGENT_DELAY`], so this is long enough for it to arrive if that
 /// machine is back.
@@ -96,7 +96,7 @@ impl Fetcher {
                     callback,
                 };
                 shared.begin_read(&mut scheduler, read);
-                shared.begin_prefetch(&mut scheduler, reader, upcoming);
+                shared.begin_read_ahead(&mut scheduler, reader, upcoming);
             }
             Err(error) => scheduler.readers.complete(callback, Err(error)),
         }
@@ -130,7 +130,7 @@ impl Fetcher {
         };
         let mut scheduler = shared.scheduler.lock();
         if !scheduler.is_shut_down && scheduler.network_mode.rejection(false).is_none() {
-            shared.begin_prefetch(
+            shared.begin_read_ahead(
                 &mut scheduler,
                 Reader {
                     file,
@@ -155,7 +155,7 @@ impl Fetcher {
 
     /// Returns the chunks that have arrived and are not stored yet.
     pub(crate) fn unstored(&self) -> Vec<ChunkId> {
-        self.shared.prefetch_buffer.unstored()
+        self.shared.fetch_buffer.unstored()
     }
 
     /// Returns a recently fetched chunk if it is still in memory, and marks `bytes` of it as read.
@@ -166,10 +166,10 @@ impl Fetcher {
 
 impl FetchState {
     fn take_fetched(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
-        if self.prefetch_buffer.use_guess(id) {
+        if self.fetch_buffer.use_prefetched(id) {
             self.prefetch_queue.wake();
         }
-        self.prefetch_buffer.take(id, bytes)
+        self.fetch_buffer.take(id, bytes)
     }
 
     /// Checks that the reading process may trigger downloads, and returns the process if it is
@@ -196,7 +196,7 @@ impl FetchState {
     }
 
     /// Returns the chunks that are not on this device. If the lookup fails, returns an empty list,
-    /// because the chunks are only prefetch hints.
+    /// because the chunks are only read-ahead hints.
     fn filter_missing(&self, mut chunks: Chunks) -> Chunks {
         let ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
         let missing = if ids.is_empty() {
@@ -278,7 +278,7 @@ impl FetchState {
             already_local: Amount::default(),
             // The planner keeps the job beyond the deadline, so that late chunks are there for the
             // next read.
-            deadline: Some(deadline.after(PREFETCH_TIMEOUT)),
+            deadline: Some(deadline.after(BACKGROUND_TIMEOUT)),
             ttl: None,
         };
         match scheduler.transfer(now, transfer) {
@@ -300,10 +300,10 @@ impl FetchState {
         }
     }
 
-    fn begin_prefetch(&self, scheduler: &mut Scheduler, reader: Reader, mut upcoming: Chunks) {
-        upcoming.retain(|(id, _)| !self.prefetch_buffer.contains(id));
+    fn begin_read_ahead(&self, scheduler: &mut Scheduler, reader: Reader, mut upcoming: Chunks) {
+        upcoming.retain(|(id, _)| !self.fetch_buffer.contains(id));
         upcoming
-            .truncate(MAX_PREFETCH_CHUNKS.saturating_sub(scheduler.readers.prefetching_chunks()));
+            .truncate(MAX_READ_AHEAD_CHUNKS.saturating_sub(scheduler.readers.read_ahead_chunks()));
         if upcoming.is_empty() || scheduler.blocks_readers(reader.file) {
             return;
         }
@@ -311,12 +311,12 @@ impl FetchState {
         let upcoming_ids = upcoming.iter().map(|(id, _)| *id).collect();
         let transfer = TransferRequest {
             job: scheduler.new_job(),
-            urgency: Urgency::Readahead,
+            urgency: Urgency::ReadAhead,
             file: reader.file,
             may_share_call: false,
             chunks: upcoming,
             already_local: Amount::default(),
-            deadline: Some(now.after(PREFETCH_TIMEOUT)),
+            deadline: Some(now.after(BACKGROUND_TIMEOUT)),
             ttl: None,
         };
         // If the planner is full, drop the hint. Readers will still request the chunks that they

@@ -1,14 +1,14 @@
 //! Downloads chunks that are not on this device from the server.
 //!
-//! All chunk requests, whether from reads, readahead or explicit user requests, go through one
-//! planner ([`larder_policy::plan`]). A small thread pool executes the planner's calls. A worker
-//! verifies each chunk, completes the reads waiting for it, and then stores it. Reads complete
-//! through callbacks, so a waiting read does not occupy a thread.
+//! All chunk requests, whether from reads, read-ahead, prefetching or explicit user requests, go
+//! through one planner ([`larder_policy::plan`]). A small thread pool executes the planner's calls.
+//! A worker verifies each chunk, completes the reads waiting for it, and then stores it. Reads
+//! complete through callbacks, so a waiting read does not occupy a thread.
 //!
 //! - `scheduler` owns the planner, `idle_threads` picks the worker for the next call, and `calls`
 //!   executes it.
-//! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `prefetch_buffer` holds
-//!   prefetched chunks until they are read. `prefetcher` fetches the files that a program will
+//! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `fetch_buffer` holds
+//!   fetched chunks until they are read. `prefetcher` fetches the files that a program will
 //!   probably read next.
 //! - `requested_files` tracks the state of each requested file. `commands` applies user commands to
 //!   it, `planner_feed` passes missing chunks to the planner, `progress` reports progress, and
@@ -26,13 +26,13 @@
 mod calls;
 mod causes;
 mod commands;
+mod fetch_buffer;
 mod focused_sync;
 mod idle_threads;
 mod missing_chunks;
 mod network_mode;
 mod pinned_files;
 mod planner_feed;
-mod prefetch_buffer;
 mod prefetcher;
 mod progress;
 mod readers;
@@ -45,9 +45,9 @@ mod source;
 
 pub use causes::{Cause, FetchReason};
 pub use commands::{FetchCommand, FetchSummary, MAX_REQUESTED_FILES, SendingSchedule};
+pub use fetch_buffer::PrefetchCounts;
 pub(crate) use missing_chunks::{Chunks, MissingChunks};
 pub use pinned_files::PinOutcome;
-pub use prefetch_buffer::PrefetchCounts;
 pub use progress::{FetchCounts, FetchReport, FileFetch};
 pub(crate) use readers::ChunkBodies;
 pub use reading_process::{INDEXERS, ProcessLookup, ReadContext, ReadingProcess};
@@ -58,6 +58,7 @@ pub use source::ChunkSource;
 
 use crate::{Clock, DriveDeps, Stoppable, Worker};
 use causes::Causes;
+use fetch_buffer::FetchBuffer;
 use idle_threads::IdleThreads;
 use larder_core::{Error, Result, Stop};
 use larder_device_proto::{MAX_FETCH_CHUNKS, Origin};
@@ -65,7 +66,6 @@ use larder_policy::Tick;
 use larder_policy::plan::{MAX_IN_FLIGHT, MAX_SHARED_CALL_CHUNKS};
 use larder_store::{Catalog, ChunkStore};
 use parking_lot::{Condvar, Mutex, RwLock};
-use prefetch_buffer::PrefetchBuffer;
 use prefetcher::PrefetchQueue;
 use records::RecordWriter;
 use scheduler::Scheduler;
@@ -106,7 +106,7 @@ struct FetchState {
     /// device fails, the others may still work.
     server: Option<Arc<dyn Origin>>,
     chunks: Arc<dyn ChunkStore>,
-    prefetch_buffer: PrefetchBuffer,
+    fetch_buffer: FetchBuffer,
     prefetch_queue: PrefetchQueue,
     /// Number of consecutive chunks that arrived in quick succession.
     quick_arrivals: AtomicU32,
@@ -165,7 +165,7 @@ impl Fetcher {
             source,
             server,
             chunks: deps.chunks.clone(),
-            prefetch_buffer: PrefetchBuffer::default(),
+            fetch_buffer: FetchBuffer::default(),
             prefetch_queue: PrefetchQueue::default(),
             quick_arrivals: AtomicU32::new(0),
             catalog: deps.catalog.clone(),

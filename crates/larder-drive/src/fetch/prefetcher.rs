@@ -1,11 +1,12 @@
-//! Prefetches the files that programs will probably read next, as guessed by
+//! Prefetches the files that programs will probably read next, as predicted by
 //! [`larder_policy::tree_prefetch`].
 //!
-//! A guessed chunk stays in memory until it is read, and is stored only then, so a wrong guess
-//! never evicts anything from the cache. Both guessing and storing happen on one background thread.
-//! Reads never wait for that thread, and if storing falls behind, so does guessing.
+//! A prefetched chunk stays in memory until it is read, and is stored only then, so a wrong
+//! prediction never evicts anything from the cache. Both prefetching and storing happen on one
+//! background thread. Reads never wait for that thread, and if storing falls behind, so does
+//! prefetching.
 
-use super::missing_chunks::{Chunks, PREFETCH_TIMEOUT};
+use super::missing_chunks::{BACKGROUND_TIMEOUT, Chunks};
 use super::readers::Reader;
 use super::reading_process::ReadContext;
 use super::{FetchState, Fetcher};
@@ -63,9 +64,9 @@ impl PrefetchQueue {
 }
 
 impl Fetcher {
-    /// Returns true if a chunk was prefetched on a guess and has not been read yet.
-    pub(crate) fn is_guessed(&self, id: &ChunkId) -> bool {
-        self.shared.prefetch_buffer.is_guessed(id)
+    /// Returns true if a chunk was prefetched and has not been read yet.
+    pub(crate) fn is_prefetched(&self, id: &ChunkId) -> bool {
+        self.shared.fetch_buffer.is_prefetched(id)
     }
 
     /// Reports that a program has read a remote file, which may start prefetching its neighbors.
@@ -94,18 +95,18 @@ impl Fetcher {
 }
 
 impl FetchState {
-    /// Makes guesses and stores the ones that are read, until shutdown.
+    /// Prefetches files and stores the ones that are read, until shutdown.
     pub(super) fn run_prefetcher(&self) {
         let mut policy = TreePrefetch::default();
         loop {
             let reads = self.prefetch_queue.wait();
             let is_shut_down = self.scheduler.lock().is_shut_down;
-            self.store_used_guesses();
+            self.store_used_prefetches();
             match reads {
                 _ if is_shut_down => return,
                 Some(reads) if self.may_prefetch() => self.prefetch_neighbors(&mut policy, reads),
                 Some(_) => {}
-                None => self.prefetch_buffer.drop_guesses(),
+                None => self.fetch_buffer.drop_prefetches(),
             }
         }
     }
@@ -120,8 +121,8 @@ impl FetchState {
                 .is_active()
     }
 
-    fn store_used_guesses(&self) {
-        let chunks = self.prefetch_buffer.take_used_guesses();
+    fn store_used_prefetches(&self) {
+        let chunks = self.fetch_buffer.take_used_prefetches();
         if chunks.is_empty() {
             return;
         }
@@ -129,13 +130,13 @@ impl FetchState {
             tracing::warn!(%error, "failed to store prefetched chunks");
         }
         for (id, _) in &chunks {
-            self.prefetch_buffer.remove_unstored(id);
+            self.fetch_buffer.remove_unstored(id);
         }
     }
 
     fn prefetch_neighbors(&self, policy: &mut TreePrefetch, reads: Vec<(Tick, Reader)>) {
         // After a pause, an outage or on a very slow connection, start over with a small window.
-        if std::mem::take(&mut self.scheduler.lock().has_lost_guesses) {
+        if std::mem::take(&mut self.scheduler.lock().has_lost_prefetches) {
             *policy = TreePrefetch::default();
         }
         let mut last_readers = BTreeMap::new();
@@ -153,7 +154,7 @@ impl FetchState {
             last_readers.insert(program, reader);
         }
         for (program, reader) in last_readers {
-            self.request_guesses(&policy.guess(&program, self), &reader);
+            self.request_prefetches(&policy.next_files(&program, self), &reader);
         }
     }
 
@@ -166,19 +167,19 @@ impl FetchState {
     }
 
     /// Queues all files before any call starts, so that they share calls.
-    fn request_guesses(&self, files: &[NodeId], reader: &Reader) {
+    fn request_prefetches(&self, files: &[NodeId], reader: &Reader) {
         let nodes = files
             .iter()
             .filter_map(|file| self.catalog.node(*file).ok());
-        let guesses: Vec<(Chunks, Node)> = nodes
+        let prefetches: Vec<(Chunks, Node)> = nodes
             .map(|node| (self.chunks_to_prefetch(&node), node))
             .collect();
-        if guesses.is_empty() {
+        if prefetches.is_empty() {
             return;
         }
         let mut scheduler = self.scheduler.lock();
         let now = self.now();
-        for (chunks, node) in guesses {
+        for (chunks, node) in prefetches {
             let ids = chunks.iter().map(|(id, _)| *id).collect();
             let transfer = TransferRequest {
                 job: scheduler.new_job(),
@@ -187,13 +188,13 @@ impl FetchState {
                 may_share_call: self.may_share_call(node.size_bytes()),
                 chunks,
                 already_local: Amount::default(),
-                deadline: Some(now.after(PREFETCH_TIMEOUT)),
+                deadline: Some(now.after(BACKGROUND_TIMEOUT)),
                 ttl: None,
             };
             let Ok(job) = scheduler.transfer(now, transfer) else {
                 break;
             };
-            scheduler.guesses.add(
+            scheduler.prefetches.add(
                 job,
                 Reader {
                     file: node.id,
@@ -239,12 +240,12 @@ impl FetchState {
                 .lengths(&[id])
                 .is_ok_and(|lengths| lengths == [None])
         };
-        chunks.retain(|(id, _)| !self.prefetch_buffer.contains(id) && is_unstored(*id));
+        chunks.retain(|(id, _)| !self.fetch_buffer.contains(id) && is_unstored(*id));
         chunks
     }
 }
 
-/// The catalog hides what selective sync excludes. Errors are ignored, because guesses are
+/// The catalog hides what selective sync excludes. Errors are ignored, because prefetching is
 /// optional.
 impl Tree for FetchState {
     fn entries(&self, folder: NodeId, after: Option<&Name>) -> Vec<Entry> {

@@ -3,7 +3,7 @@
 
 use super::Fetcher;
 use super::commands::is_at_or_below;
-use super::prefetch_buffer::PrefetchCounts;
+use super::fetch_buffer::PrefetchCounts;
 use super::records::PauseFlags;
 use super::requested_files::{Phase, RequestedFile};
 use super::scheduler::Scheduler;
@@ -49,7 +49,7 @@ pub struct FetchCounts {
     pub queued_chunks: usize,
     /// Bytes of chunks received since startup.
     pub received_bytes: u64,
-    /// What became of the files that were prefetched on a guess.
+    /// What became of the prefetched files.
     pub prefetch: PrefetchCounts,
 }
 
@@ -61,7 +61,7 @@ impl Fetcher {
         FetchCounts {
             queued_chunks,
             received_bytes,
-            prefetch: self.shared.prefetch_buffer.counts(),
+            prefetch: self.shared.fetch_buffer.counts(),
         }
     }
 

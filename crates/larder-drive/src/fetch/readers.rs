@@ -1,4 +1,4 @@
-//! Tracks reads that are waiting for chunks, and their prefetches.
+//! Tracks reads that are waiting for chunks, and their read-ahead.
 //!
 //! This module only holds state. The caller runs the callbacks of finished reads after releasing
 //! its lock.
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// A read counts as a retry if it follows a timed-out read within this time. The kernel retries a
-/// failed readahead immediately.
+/// failed read-ahead immediately.
 const RETRY_WINDOW: Duration = Duration::from_secs(1);
 
 /// Chunks by id.
@@ -47,7 +47,7 @@ struct Job {
     reader: Reader,
     /// The chunks that have not arrived yet, each once.
     missing: Vec<ChunkId>,
-    /// `None` for a prefetch, or if the read has given up.
+    /// `None` for read-ahead and prefetching, or if the read has given up.
     waiting: Option<WaitingRead>,
     /// True if the last request for one of the chunks failed because its only source is
     /// unreachable.
@@ -101,8 +101,8 @@ impl Readers {
         std::mem::take(&mut self.completed)
     }
 
-    /// Returns the number of chunks that are being prefetched.
-    pub(super) fn prefetching_chunks(&self) -> usize {
+    /// Returns the number of chunks that are being read ahead.
+    pub(super) fn read_ahead_chunks(&self) -> usize {
         self.jobs
             .values()
             .filter(|job| job.waiting.is_none())
@@ -111,7 +111,7 @@ impl Readers {
     }
 
     /// Delivers a chunk to the jobs that need it, and extends the deadline of incomplete reads to
-    /// `max_deadline`. Returns the chunk's reader, preferring a blocked reader over a prefetch.
+    /// `max_deadline`. Returns the chunk's reader, preferring a blocked reader over read-ahead.
     pub(super) fn deliver(
         &mut self,
         id: &ChunkId,
@@ -233,7 +233,7 @@ impl Readers {
     }
 
     /// Fails the reads selected by `is_selected`, and returns the events that demote their jobs to
-    /// prefetches. Their chunks are still fetched for a later read, even if the reading process
+    /// read-ahead. Their chunks are still fetched for a later read, even if the reading process
     /// exits.
     pub(super) fn fail_reads(
         &mut self,
@@ -249,7 +249,7 @@ impl Readers {
                 let error =
                     error.unwrap_or_else(|| timeout_error(ErrorKind::Unavailable, &job.missing));
                 self.completed.push((waiting.callback, Err(error)));
-                events.push(PlannerEvent::Reprioritize(*id, Urgency::Readahead));
+                events.push(PlannerEvent::Reprioritize(*id, Urgency::ReadAhead));
             }
         }
         events
@@ -279,7 +279,7 @@ impl Readers {
         selected.map(|(id, _)| PlannerEvent::Cancel(*id)).collect()
     }
 
-    /// Returns the events that pause the reads of file `file` and cancel its prefetches.
+    /// Returns the events that pause the reads of file `file` and cancel its read-ahead.
     pub(super) fn pause(&self, file: NodeId) -> Vec<PlannerEvent> {
         let jobs = self.jobs.iter().filter(|(_, job)| job.reader.file == file);
         jobs.map(|(id, job)| match job.waiting {
@@ -367,18 +367,18 @@ mod tests {
     }
 
     #[test]
-    fn timed_out_read_becomes_a_prefetch_without_a_process() {
+    fn timed_out_read_becomes_read_ahead_without_a_process() {
         let mut readers = waiting();
         assert_eq!(readers.processes().len(), 1);
         let events = readers.fail_reads(None, |_| true);
         assert_eq!(
             events,
-            [PlannerEvent::Reprioritize(JobId(1), Urgency::Readahead)]
+            [PlannerEvent::Reprioritize(JobId(1), Urgency::ReadAhead)]
         );
         assert_eq!(
             (
                 readers.processes().len(),
-                readers.prefetching_chunks(),
+                readers.read_ahead_chunks(),
                 readers.take_completed().len()
             ),
             (0, 2, 1)

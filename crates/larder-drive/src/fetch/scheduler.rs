@@ -23,10 +23,10 @@ const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) struct Scheduler {
     pub(super) planner: Planner,
     pub(super) readers: Readers,
-    /// The files that are being prefetched on a guess, and the programs expected to read them.
-    pub(super) guesses: Readers,
-    /// True if guesses have timed out, which the prefetch policy does not know yet.
-    pub(super) has_lost_guesses: bool,
+    /// The files that are being prefetched, and the programs expected to read them.
+    pub(super) prefetches: Readers,
+    /// True if prefetches have timed out, which the prefetch policy does not know yet.
+    pub(super) has_lost_prefetches: bool,
     pub(super) requested: RequestedFiles,
     /// The current settings.
     pub(super) settings: FetchSettings,
@@ -55,8 +55,8 @@ pub(super) struct Call {
     pub(super) requests: Vec<(RequestId, FileChunk)>,
     /// True if the chunks belong to more than one file.
     pub(super) is_shared: bool,
-    /// True if the chunks were requested on a guess.
-    pub(super) is_guess: bool,
+    /// True if the chunks are being prefetched.
+    pub(super) is_prefetch: bool,
     pub(super) cancel: Cancel,
     /// True if this call is a focused sync for a requested file's missing chunks.
     pub(super) is_focused: bool,
@@ -67,8 +67,8 @@ impl Scheduler {
         let mut scheduler = Self {
             planner: Planner::new(PlannerSettings::default()),
             readers: Readers::default(),
-            guesses: Readers::default(),
-            has_lost_guesses: false,
+            prefetches: Readers::default(),
+            has_lost_prefetches: false,
             requested,
             settings,
             next_job: 0,
@@ -202,7 +202,7 @@ impl Scheduler {
                     file,
                     requests,
                     is_shared: false,
-                    is_guess: urgency == Urgency::Prefetch,
+                    is_prefetch: urgency == Urgency::Prefetch,
                     cancel,
                     is_focused: is_grouped,
                 });
@@ -273,8 +273,8 @@ impl FetchState {
                 PlannerAction::Reprioritize(..) => {}
                 PlannerAction::Abandon(request) => _ = scheduler.close_request(request),
                 PlannerAction::Finished(job, outcome) => {
-                    if scheduler.guesses.finish_job(job, outcome, cause) {
-                        scheduler.has_lost_guesses |= outcome == JobOutcome::TimedOut;
+                    if scheduler.prefetches.finish_job(job, outcome, cause) {
+                        scheduler.has_lost_prefetches |= outcome == JobOutcome::TimedOut;
                     } else if !scheduler.readers.finish_job(job, outcome, cause)
                         && scheduler.requested.finish_job(job, outcome, cause, now)
                     {
@@ -383,5 +383,5 @@ impl FetchState {
 
 /// Returns true if an application is reading the chunk or is about to.
 fn has_reader(urgency: Urgency) -> bool {
-    matches!(urgency, Urgency::Reader | Urgency::Readahead)
+    matches!(urgency, Urgency::Reader | Urgency::ReadAhead)
 }

@@ -191,7 +191,7 @@ impl WorkingFile {
         })
     }
 
-    /// Completes a read that has no missing chunks, and starts readahead.
+    /// Completes a read that has no missing chunks, and starts read-ahead.
     fn complete(&self, mut read: PartialRead, context: ReadContext) -> Result<Vec<Bytes>> {
         let upcoming = std::mem::take(&mut read.upcoming);
         if !upcoming.is_empty() {
@@ -229,9 +229,9 @@ impl WorkingFile {
             _ => Default::default(),
         };
         let drive = &self.shared.drive;
-        let should_prefetch = offset < end
+        let should_read_ahead = offset < end
             && (drive.contents().fetcher().is_some() || drive.chunks().has_offloaded());
-        let upcoming = if should_prefetch {
+        let upcoming = if should_read_ahead {
             self.upcoming(&data, offset..end)
         } else {
             Chunks::new()
@@ -251,11 +251,11 @@ impl WorkingFile {
             _lease: lease,
         };
         let fetcher = self.shared.drive.contents().fetcher();
-        let was_guessed = fetcher.is_some_and(|fetcher| {
+        let was_prefetched = fetcher.is_some_and(|fetcher| {
             fragments
                 .iter()
                 .filter_map(|fragment| fragment.chunk())
-                .any(|id| fetcher.is_guessed(&id))
+                .any(|id| fetcher.is_prefetched(&id))
         });
         let mut staged = staged.into_iter();
         for fragment in fragments {
@@ -275,7 +275,7 @@ impl WorkingFile {
                 .filter(|bytes| !bytes.is_empty())
                 .map(ReadPart::Bytes),
         );
-        let is_remote = was_guessed || !read.missing.is_empty();
+        let is_remote = was_prefetched || !read.missing.is_empty();
         if let Some(fetcher) = fetcher
             && self
                 .read_progress

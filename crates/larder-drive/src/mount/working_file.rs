@@ -93,7 +93,7 @@ pub(super) struct WorkingFile {
     pub retries: AtomicUsize,
     /// Pins the version that this file started from, and all later ones.
     pub pin: Mutex<SnapshotPin>,
-    /// The readahead window of sequential reads.
+    /// The read-ahead window of sequential reads.
     pub read_ahead: Mutex<ReadAhead>,
     /// Decides when the file counts as read, for prefetching its neighbors.
     pub read_progress: Mutex<ReadProgress>,

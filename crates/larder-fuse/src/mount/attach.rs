@@ -367,7 +367,7 @@ fn mount_fusectl() -> rustix::io::Result<OwnedFd> {
     )
 }
 
-/// Raises the kernel's readahead to the size of one reply. Requires root.
+/// Raises the kernel's read-ahead to the size of one reply. Requires root.
 pub(crate) fn raise_read_ahead(device: DeviceNumber) {
     let DeviceNumber { major, minor } = device;
     let setting = format!("/sys/class/bdi/{major}:{minor}/read_ahead_kb");

@@ -4,8 +4,8 @@ use fuser::{FopenFlags, InitFlags, KernelConfig};
 
 /// The largest write request in bytes. The kernel splits longer writes.
 const MAX_WRITE_BYTES: u32 = 1 << 20;
-/// Maximum number of background requests (readahead, release) in flight. The kernel's default of 12
-/// stalls readahead.
+/// Maximum number of background requests (read-ahead, release) in flight. The kernel's default of
+/// 12 stalls read-ahead.
 const MAX_BACKGROUND: u16 = 64;
 /// The read-ahead in KiB. Only root can raise the kernel's own limit of 128.
 pub(crate) const READ_AHEAD_KB: u32 = 1024;

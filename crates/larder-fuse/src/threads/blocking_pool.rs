@@ -13,8 +13,8 @@ use std::thread::JoinHandle;
 /// Maximum number of threads for blocking lookups and listings. Each serves one blocked process,
 /// and further requests are queued.
 pub(crate) const MAX_NAME_THREADS: usize = 32;
-/// Maximum number of threads for content requests. This exceeds the kernel's limit of 64 readahead
-/// requests, so readahead cannot occupy the whole pool.
+/// Maximum number of threads for content requests. This exceeds the kernel's limit of 64 read-ahead
+/// requests, so read-ahead cannot occupy the whole pool.
 pub(crate) const MAX_CONTENT_THREADS: usize = 96;
 
 type Work = Box<dyn FnOnce() + Send>;

@@ -49,10 +49,10 @@ pub(super) struct Chunk {
 }
 
 impl Chunk {
-    /// Returns true if `other` is more urgent. Readahead ranks equal to reads here, because the
+    /// Returns true if `other` is more urgent. Read-ahead ranks equal to reads here, because the
     /// application needs that data next.
     pub(super) fn is_less_urgent_than(&self, other: &Chunk) -> bool {
-        self.class > other.class.max(Some(Class::READAHEAD))
+        self.class > other.class.max(Some(Class::READ_AHEAD))
     }
 }
 

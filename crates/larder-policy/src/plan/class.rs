@@ -2,7 +2,7 @@
 
 use super::messages::{Priority, Urgency};
 
-/// The number of classes: Reader, Readahead, Prefetch, the ten priorities of user requests, and
+/// The number of classes: Reader, ReadAhead, Prefetch, the ten priorities of user requests, and
 /// Pin.
 pub(super) const CLASS_COUNT: usize = 14;
 
@@ -14,7 +14,7 @@ impl Class {
     /// Applications blocked in a read. This class may use the call slot that bulk work leaves free.
     pub(super) const READER: Class = Class(0);
     /// Chunks that applications will probably read next.
-    pub(super) const READAHEAD: Class = Class(1);
+    pub(super) const READ_AHEAD: Class = Class(1);
     /// Files that applications will probably open next.
     pub(super) const PREFETCH: Class = Class(2);
     const PIN: u8 = CLASS_COUNT as u8 - 1;
@@ -22,7 +22,7 @@ impl Class {
     pub(super) fn from_urgency(urgency: Urgency) -> Self {
         Class(match urgency {
             Urgency::Reader => 0,
-            Urgency::Readahead => 1,
+            Urgency::ReadAhead => 1,
             Urgency::Prefetch => 2,
             Urgency::Requested(priority) => 13 - priority.number(),
             Urgency::Pin => Self::PIN,
@@ -41,7 +41,7 @@ impl Class {
     pub(super) fn urgency(self) -> Urgency {
         match self.0 {
             0 => Urgency::Reader,
-            1 => Urgency::Readahead,
+            1 => Urgency::ReadAhead,
             2 => Urgency::Prefetch,
             requested @ 3..=12 => Urgency::Requested(
                 Priority::new(13 - requested).expect("3 to 12 are priorities 10 to 1"),
@@ -55,7 +55,7 @@ impl Class {
 fn classes_are_ordered_by_urgency() {
     let requested =
         |number| Urgency::Requested(Priority::new(number).expect("the priority is valid"));
-    let order = [Urgency::Reader, Urgency::Readahead, Urgency::Prefetch]
+    let order = [Urgency::Reader, Urgency::ReadAhead, Urgency::Prefetch]
         .into_iter()
         .chain((1..=10).rev().map(requested))
         .chain([Urgency::Pin]);

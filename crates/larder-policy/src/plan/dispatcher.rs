@@ -170,7 +170,7 @@ impl Dispatcher {
         }
         // A chunk that an application reads is taken out of its group, so that the application does
         // not have to wait for a whole file.
-        let is_read = class.is_some_and(|class| class <= Class::READAHEAD);
+        let is_read = class.is_some_and(|class| class <= Class::READ_AHEAD);
         self.chunks.get_mut(slot).is_grouped &= class.is_some() && !is_read;
         match (self.chunks.get(slot).stage, class) {
             (Stage::Idle, _) => self.queue(slot, Queues::push_back),

@@ -42,7 +42,7 @@ pub enum Urgency {
     /// An application is blocked in a read.
     Reader,
     /// A sequential reader will probably need this part of its file next.
-    Readahead,
+    ReadAhead,
     /// An application will probably open this file next.
     Prefetch,
     /// A user requested the file.
@@ -96,7 +96,7 @@ pub enum PlannerEvent {
     Cancel(JobId),
     /// The chunk was verified and stored locally.
     Arrived(RequestId),
-    /// The chunk was verified but could not be stored, for the given reason. Reads and readahead
+    /// The chunk was verified but could not be stored, for the given reason. Reads and read-ahead
     /// use it from memory, and all other jobs that want it fail.
     NotStored(RequestId, ErrorKind),
     /// The chunk was verified and stored locally, even though its request was abandoned.

@@ -7,7 +7,7 @@
 //! the [`rate_limit`](crate::rate_limit).
 //!
 //! A *job* is a list of chunks to fetch. A chunk wanted by several jobs is fetched once, in the
-//! highest class among them. From highest to lowest, the classes are Reader, Readahead, Prefetch,
+//! highest class among them. From highest to lowest, the classes are Reader, ReadAhead, Prefetch,
 //! user requests with priority 10 down to 1, and Pin. Each class is a FIFO queue, and a job that is
 //! resumed or promoted goes to the back. The number of calls in flight is limited
 //! (`concurrency_window`), and bulk work always leaves one slot free for Readers.

@@ -102,7 +102,7 @@ impl Preemption {
         next: &Chunk,
         in_flight: impl Iterator<Item = &'a Chunk>,
     ) -> bool {
-        let lowest_read_class = Some(Class::READAHEAD);
+        let lowest_read_class = Some(Class::READ_AHEAD);
         if next.class <= lowest_read_class
             || !self.takes_longer(chunker::AVG_BYTES as u64, SLOW_CHUNK_TIME)
         {

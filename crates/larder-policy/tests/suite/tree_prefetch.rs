@@ -92,11 +92,14 @@ impl Device {
             return;
         }
         self.policy.record_read(self.now, program, read);
-        let guesses = self.policy.guess(program, &self.tree);
-        self.batches += usize::from(!guesses.is_empty());
-        for guess in guesses {
-            assert!(self.tree.fetched.insert(guess), "no file is fetched twice");
-            self.unread.insert(guess);
+        let prefetches = self.policy.next_files(program, &self.tree);
+        self.batches += usize::from(!prefetches.is_empty());
+        for prefetch in prefetches {
+            assert!(
+                self.tree.fetched.insert(prefetch),
+                "no file is fetched twice"
+            );
+            self.unread.insert(prefetch);
         }
     }
 
@@ -148,7 +151,7 @@ fn a_long_walk_keeps_a_bounded_window() {
 }
 
 #[test]
-fn only_the_kinds_of_files_that_a_program_reads_are_guessed() {
+fn only_the_kinds_of_files_that_a_program_reads_are_prefetched() {
     let mut device = Device::default();
     let headers = device.add_tree("a", 200, "h");
     device.add_tree("a", 200, "o");

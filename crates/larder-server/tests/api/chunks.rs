@@ -437,13 +437,13 @@ fn an_unreadable_chunk_aborts_the_response() {
 }
 
 #[test]
-fn a_slow_device_causes_little_readahead() {
+fn a_slow_device_causes_little_read_ahead() {
     let world = World::new();
     let ann = world.device("ann");
     let file = world.put(NodeId::ROOT, "f", &random(32 << 20));
     let ids = world.chunk_ids(&file);
     let faults = world.faults.clone();
-    // Every read after the first 16 fails, so a response that prefetches too much fails
+    // Every read after the first 16 fails, so a response that reads too far ahead fails
     // immediately.
     faults.fail(StoreCall::Get, 16, u64::MAX, ErrorKind::Corrupt);
     let response = world.send_streaming(

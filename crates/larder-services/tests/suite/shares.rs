@@ -1137,13 +1137,13 @@ fn links_have_a_budget_for_offloaded_files() {
     };
     visit(&link).read(0, 5).expect("local files are free");
 
-    // A small chunk costs 1 MiB. Prefetching pays for it once, whether or not the visitor stays to
+    // A small chunk costs 1 MiB. Read-ahead pays for it once, whether or not the visitor stays to
     // read it.
     set_offloaded(true);
-    visit(&link).prefetch(0..5);
+    visit(&link).read_ahead(0..5);
     let reader = visit(&link);
-    reader.prefetch(0..5);
-    reader.prefetch(0..5);
+    reader.read_ahead(0..5);
+    reader.read_ahead(0..5);
     let reads = (0..200_000)
         .take_while(|_| reader.stream(0, 5).is_ok())
         .count();

@@ -189,7 +189,7 @@ impl Engine {
     }
 
     /// Asks the kernel to read ahead the bodies of `ids`. Adjacent records are requested together.
-    pub(crate) fn prefetch(&self, ids: &[ChunkId]) {
+    pub(crate) fn read_ahead(&self, ids: &[ChunkId]) {
         let mut run: Option<Range<LogPosition>> = None;
         for location in ids.iter().filter_map(|id| self.location(id).ok().flatten()) {
             let end = LogPosition(location.position.0 + location.record_bytes());
@@ -197,11 +197,11 @@ impl Engine {
                 Some(run) if run.end == location.position => run.end = end,
                 _ => {
                     run.replace(location.position..end)
-                        .inspect(|run| self.segments.prefetch(run));
+                        .inspect(|run| self.segments.read_ahead(run));
                 }
             }
         }
-        run.inspect(|run| self.segments.prefetch(run));
+        run.inspect(|run| self.segments.read_ahead(run));
     }
 
     /// Stores `body` as chunk `id`.

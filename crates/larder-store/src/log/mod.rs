@@ -525,9 +525,9 @@ impl ChunkStore for LogStore {
         self.engine.cached_chunk(id)
     }
 
-    fn prefetch(&self, ids: &[ChunkId]) {
-        self.engine.prefetch(ids);
-        self.backup.iter().for_each(|backup| backup.prefetch(ids));
+    fn read_ahead(&self, ids: &[ChunkId]) {
+        self.engine.read_ahead(ids);
+        self.backup.iter().for_each(|backup| backup.read_ahead(ids));
     }
 
     fn has_offloaded(&self) -> bool {

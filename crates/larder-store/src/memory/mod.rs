@@ -54,7 +54,7 @@ impl ChunkStore for MemoryChunks {
         self.get(id).ok()
     }
 
-    fn prefetch(&self, _ids: &[ChunkId]) {}
+    fn read_ahead(&self, _ids: &[ChunkId]) {}
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         lease.protect(id);

@@ -72,8 +72,8 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
         }
     }
 
-    fn prefetch(&self, ids: &[ChunkId]) {
-        self.shared().prefetch(ids);
+    fn read_ahead(&self, ids: &[ChunkId]) {
+        self.shared().read_ahead(ids);
     }
 
     fn has_offloaded(&self) -> bool {

@@ -68,8 +68,8 @@ impl<S: ChunkStore> ChunkStore for Faulty<S> {
         self.inner.try_get(id)
     }
 
-    fn prefetch(&self, ids: &[ChunkId]) {
-        self.inner.prefetch(ids);
+    fn read_ahead(&self, ids: &[ChunkId]) {
+        self.inner.read_ahead(ids);
     }
 
     fn is_offloaded(&self, id: &ChunkId) -> bool {

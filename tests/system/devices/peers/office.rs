@@ -110,7 +110,7 @@ impl Office {
         speed
     }
 
-    /// Returns the server's speed in MiB/s, including readahead. No other device may be running.
+    /// Returns the server's speed in MiB/s, including read-ahead. No other device may be running.
     fn sample_server(&mut self) -> f64 {
         let (running, lone_device) = self.device(&[]);
         let started = Instant::now();

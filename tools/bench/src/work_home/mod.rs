@@ -126,7 +126,7 @@ impl<'a> DataSet<'a> {
     }
 
     /// Returns the uncompressed content that a device has received. Its cache would not show unread
-    /// guesses.
+    /// prefetched files.
     fn fetched_bytes(&self, dir: &Path) -> io::Result<u64> {
         let mut stats = command(&self.options.larder, dir);
         let metrics = output(

@@ -36,7 +36,7 @@ const REMAINDER_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Assumed chunk length in bytes (the average chunk size).
 const ASSUMED_CHUNK_BYTES: u32 = chunker::AVG_BYTES as u32;
 /// Number of chunks to read ahead in a folder that is shown in place, about 2 MiB. A local disk
-/// outruns most clients, so a longer read-ahead would overflow the prefetch buffer and be read
+/// outruns most clients, so a longer read-ahead would overflow the fetch buffer and be read
 /// twice.
 const IN_PLACE_READ_AHEAD_CHUNKS: usize = 8;
 
@@ -278,7 +278,7 @@ impl HostedContents {
     }
 
     /// Fetches the missing chunks in `needed` and then calls `on_done`, so that a subsequent read
-    /// does not block. The chunks in `upcoming` are prefetched afterward. Returns false without
+    /// does not block. The chunks in `upcoming` are read ahead afterward. Returns false without
     /// calling `on_done` if nothing in `needed` has to be fetched from a device or the backup.
     ///
     /// # Errors
@@ -291,7 +291,7 @@ impl HostedContents {
         on_done: impl FnOnce(Result<()>) + Send + 'static,
     ) -> bool {
         let Some(on_done) = self.deps.chunks.fetch(needed, Box::new(on_done)) else {
-            self.deps.chunks.prefetch(upcoming);
+            self.deps.chunks.read_ahead(upcoming);
             return true;
         };
         let Some(fetcher) = self.fetcher().filter(|_| self.is_enabled()) else {

@@ -44,7 +44,7 @@ impl Base {
                         (located, clamp_u32(located.extent.len_bytes))
                     }
                     // An unloaded manifest page is treated as a chunk of impossible length. Readers
-                    // load pages first, while readahead requests them like chunks.
+                    // load pages first, while read-ahead requests them like chunks.
                     ManifestEntry::Page(located) => (located, u32::MAX),
                 };
                 let end = (located.start + located.extent.len_bytes).min(base_end);

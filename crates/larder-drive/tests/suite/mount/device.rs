@@ -299,8 +299,8 @@ impl ChunkStore for HookedChunks {
         self.memory.try_get(id)
     }
 
-    fn prefetch(&self, ids: &[larder_core::ChunkId]) {
-        self.memory.prefetch(ids);
+    fn read_ahead(&self, ids: &[larder_core::ChunkId]) {
+        self.memory.read_ahead(ids);
     }
 
     fn put(&self, lease: &Lease, id: &larder_core::ChunkId, body: &[u8]) -> Result<PutOutcome> {

@@ -84,8 +84,8 @@ impl ChunkStore for FaultyChunks {
         self.memory.try_get(id)
     }
 
-    fn prefetch(&self, ids: &[ChunkId]) {
-        self.memory.prefetch(ids);
+    fn read_ahead(&self, ids: &[ChunkId]) {
+        self.memory.read_ahead(ids);
     }
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {

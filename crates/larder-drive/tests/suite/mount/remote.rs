@@ -329,7 +329,7 @@ fn arrived_chunks_can_be_read_while_the_server_stalls() {
         assert!(started.elapsed() < TIMEOUT, "the first chunks arrive");
         std::thread::yield_now();
     }
-    // Read each chunk twice. After the first round, the prefetch buffer has dropped most of them.
+    // Read each chunk twice. After the first round, the fetch buffer has dropped most of them.
     for chunk in (0..ARRIVED).chain(0..ARRIVED) {
         let response = device
             .start_read(chunk, 1, ReadContext::default())
@@ -493,7 +493,7 @@ fn paused_requests_do_not_block_pinned_files() {
 #[test]
 fn panicking_callback_does_not_affect_other_reads() {
     let device = Device::new(12, TIMEOUT);
-    // Panic more times than there are threads. Read backwards, so that nothing is prefetched.
+    // Panic more times than there are threads. Read backwards, so that nothing is read ahead.
     for chunk in (1..12_usize).rev() {
         let context = ReadContext::default();
         let offset = (chunk * CHUNK_BYTES) as u64;

@@ -265,7 +265,7 @@ fn nothing_is_prefetched_while_paused_or_metered() {
 }
 
 #[test]
-fn a_guess_that_a_shared_call_leaves_out_is_dropped() {
+fn a_prefetch_that_a_shared_call_leaves_out_is_dropped() {
     let device = Device::new(4, "");
     device
         .server

@@ -55,7 +55,7 @@ fn step() -> impl Strategy<Value = Step> {
 fn urgency_for_rank(rank: u8) -> Urgency {
     match rank {
         0 => Urgency::Reader,
-        1 => Urgency::Readahead,
+        1 => Urgency::ReadAhead,
         2 => Urgency::Prefetch,
         3..=12 => requested(13 - rank),
         _ => Urgency::Pin,

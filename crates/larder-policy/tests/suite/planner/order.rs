@@ -25,7 +25,7 @@ fn urgent_jobs_go_first_and_equal_ones_in_order() {
     world.transfer(2, requested(1), 10..13);
     world.transfer(3, requested(10), 20..23);
     world.transfer(4, requested(10), 30..33);
-    world.transfer(5, Urgency::Readahead, 40..43);
+    world.transfer(5, Urgency::ReadAhead, 40..43);
     world.transfer(6, Urgency::Reader, 50..53);
     assert!(world.started_chunks().is_empty());
     world.handle(PlannerEvent::Resume(TransferScope::All));
@@ -71,7 +71,7 @@ fn chunk_loses_urgency_when_its_most_urgent_job_ends() {
     world.handle(PlannerEvent::Offline);
     world.transfer(1, Urgency::Pin, [1]);
     world.transfer(2, requested(3), [2]);
-    world.transfer(3, Urgency::Readahead, [1]);
+    world.transfer(3, Urgency::ReadAhead, [1]);
     world.handle(PlannerEvent::Cancel(JobId(3)));
     assert_eq!(world.finished_jobs(), [(3, JobOutcome::Cancelled)]);
     world.handle(PlannerEvent::Online);
@@ -477,7 +477,7 @@ fn choosing_among_a_million_chunks_takes_under_100_us() {
 
 #[test]
 fn read_abandons_a_grouped_call_only_once() {
-    for urgency in [Urgency::Reader, Urgency::Readahead] {
+    for urgency in [Urgency::Reader, Urgency::ReadAhead] {
         let mut world = World::with_settings(PlannerSettings {
             batch_size: 32,
             ..PlannerSettings::default()

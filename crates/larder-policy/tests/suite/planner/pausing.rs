@@ -108,7 +108,7 @@ fn pausing_everything_spares_readers_unless_configured() {
             pause_blocks_readers: blocks_readers,
             ..PlannerSettings::default()
         });
-        world.transfer(1, Urgency::Readahead, [1]);
+        world.transfer(1, Urgency::ReadAhead, [1]);
         world.handle(PlannerEvent::Pause(TransferScope::All));
         world.transfer(2, Urgency::Reader, [2]);
         assert_eq!(

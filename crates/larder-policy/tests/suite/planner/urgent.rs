@@ -233,7 +233,7 @@ fn small_reads_and_fast_connections_abandon_nothing() {
 fn urgency() -> impl Strategy<Value = Urgency> {
     prop_oneof![
         Just(Urgency::Reader),
-        Just(Urgency::Readahead),
+        Just(Urgency::ReadAhead),
         (1..=10_u8).prop_map(requested),
         Just(Urgency::Pin),
     ]

@@ -1,4 +1,4 @@
-//! Fetches offloaded chunks in the background, for prefetching and for readers that must not block
+//! Fetches offloaded chunks in the background, for read-ahead and for readers that must not block
 //! a thread.
 //!
 //! This is only an optimization. A read of a chunk that is still offloaded fetches the chunk
@@ -21,7 +21,7 @@ const MAX_THREADS: usize = 16;
 const MAX_RUN_BYTES: u64 = 4 << 20;
 /// Chunks separated by at most this many bytes share a request.
 const MAX_GAP_BYTES: u64 = 64 << 10;
-/// Prefetches are dropped once this many requests are queued.
+/// Read-ahead is dropped once this many requests are queued.
 const MAX_QUEUED_RUNS: usize = 256;
 /// The number of chunks that [`Queue::recently_fetched`] remembers.
 const MAX_RECENTLY_FETCHED: usize = 256;
@@ -97,7 +97,7 @@ impl Fetcher {
         None
     }
 
-    pub(super) fn prefetch(self: &Arc<Self>, ids: &[ChunkId]) {
+    pub(super) fn read_ahead(self: &Arc<Self>, ids: &[ChunkId]) {
         let offloaded = self.offloaded(ids);
         let mut queue = self.queue.lock();
         if queue.runs.len() < MAX_QUEUED_RUNS {

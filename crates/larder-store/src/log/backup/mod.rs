@@ -576,9 +576,9 @@ impl LogBackup {
     }
 
     /// Starts fetching the offloaded chunks among `ids`.
-    pub(super) fn prefetch(&self, ids: &[ChunkId]) {
+    pub(super) fn read_ahead(&self, ids: &[ChunkId]) {
         if self.has_offloaded() {
-            self.fetcher.prefetch(ids);
+            self.fetcher.read_ahead(ids);
         }
     }
 

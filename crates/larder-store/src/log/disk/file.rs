@@ -101,7 +101,7 @@ impl DiskFile {
 
     /// Asks the kernel to read a range ahead. This is only a hint, so errors are ignored. Source:
     /// posix_fadvise(2).
-    pub(crate) fn prefetch(&self, offset: u64, len: u64) {
+    pub(crate) fn read_ahead(&self, offset: u64, len: u64) {
         if let Some(len) = std::num::NonZeroU64::new(len) {
             let hinted = fs::fadvise(&self.file, offset, Some(len), fs::Advice::WillNeed);
             hinted.unwrap_or_else(|error| tracing::debug!(%error, "read-ahead hint failed"));

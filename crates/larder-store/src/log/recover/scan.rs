@@ -93,7 +93,7 @@ impl<'a> Scan<'a> {
             // If the first hint is not shortened, the others have no effect.
             let end = step.end;
             for start in step.step_by(MIN_HINT_BYTES) {
-                file.prefetch(start.into(), (end - start).into());
+                file.read_ahead(start.into(), (end - start).into());
             }
         }
     }

@@ -542,9 +542,9 @@ impl Segments {
     }
 
     /// Asks the kernel to read ahead a range within one segment.
-    pub(crate) fn prefetch(&self, range: &Range<LogPosition>) {
+    pub(crate) fn read_ahead(&self, range: &Range<LogPosition>) {
         if let Ok(file) = self.file(range.start.segment()) {
-            file.prefetch(range.start.offset().into(), range.end.0 - range.start.0);
+            file.read_ahead(range.start.offset().into(), range.end.0 - range.start.0);
         }
     }
 

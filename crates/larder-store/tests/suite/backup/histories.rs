@@ -83,8 +83,8 @@ impl ChunkStore for OffloadingStore {
         self.store.try_get(id)
     }
 
-    fn prefetch(&self, ids: &[ChunkId]) {
-        self.store.prefetch(ids);
+    fn read_ahead(&self, ids: &[ChunkId]) {
+        self.store.read_ahead(ids);
     }
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
@@ -304,7 +304,7 @@ fn fetch_calls_back_once_and_caches_its_chunks() {
     (5..14)
         .for_each(|seed| assert!(store.get(&id(seed)).expect("the chunk is local") == body(seed)));
     assert_eq!(machine.objects.counts().gets, gets);
-    store.prefetch(&ids);
+    store.read_ahead(&ids);
     assert_eq!(files(&store), drive);
 }
 
@@ -332,7 +332,7 @@ fn writes_reads_gc_and_offloading_run_concurrently() {
         &|| _ = offload(&store),
         &|| _ = machine.expire(&store).expect("expired objects are deleted"),
         &|| {
-            store.prefetch(&[id(103), id(104), id(105)]);
+            store.read_ahead(&[id(103), id(104), id(105)]);
             (100..106).for_each(|seed| {
                 assert!(store.get(&id(seed)).expect("the chunk is readable") == body(seed))
             });

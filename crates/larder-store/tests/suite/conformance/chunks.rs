@@ -67,7 +67,7 @@ fn stored_chunks_are_returned(store: &dyn ChunkStore) {
     let check = || {
         for body in bodies() {
             let id = ChunkId::from_body(&body);
-            store.prefetch(&[id]);
+            store.read_ahead(&[id]);
             let cached = store.try_get(&id);
             assert!(
                 cached.is_none_or(|found| found == body),
@@ -97,7 +97,7 @@ fn a_missing_chunk_is_not_found(store: &dyn ChunkStore) {
         ErrorKind::NotFound
     );
     assert_eq!(store.try_get(&ChunkId([9; 32])), None);
-    store.prefetch(&[ChunkId([9; 32]), ChunkId::HOLE]);
+    store.read_ahead(&[ChunkId([9; 32]), ChunkId::HOLE]);
     assert_eq!(
         store
             .get(&ChunkId::HOLE)

@@ -318,8 +318,8 @@ impl ChunkStore for SharedLog {
         self.chunks.try_get(id)
     }
 
-    fn prefetch(&self, ids: &[ChunkId]) {
-        self.chunks.prefetch(ids);
+    fn read_ahead(&self, ids: &[ChunkId]) {
+        self.chunks.read_ahead(ids);
     }
 
     fn put(

@@ -1,15 +1,15 @@
 //! Buffers fetched chunks until they are read.
 //!
 //! The drive's chunk cache is unsuitable for this. When full, it first evicts chunks that have
-//! never been used, which are exactly the prefetched chunks.
+//! never been used, which are exactly the chunks that were read ahead.
 
 use bytes::Bytes;
 use larder_core::ChunkId;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
-/// Buffer capacity in bytes, enough for the readahead of four sequential readers. The oldest chunks
-/// are evicted first and must then be read from disk.
+/// Buffer capacity in bytes, enough for the read-ahead of four sequential readers. The oldest
+/// chunks are evicted first and must then be read from disk.
 const CAPACITY_BYTES: usize = 32 << 20;
 /// Buffer capacity in chunks, which bounds the overhead of tiny files.
 const MAX_CHUNKS: usize = 16_384;
@@ -17,7 +17,7 @@ const MAX_CHUNKS: usize = 16_384;
 /// it arrived.
 const MAX_CONSUMED_CHUNKS: usize = 8;
 
-/// What became of the chunks that were prefetched on a guess, since startup. Bytes that are neither
+/// What became of the prefetched chunks since startup. Bytes that are neither
 /// used nor wasted are still in memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PrefetchCounts {
@@ -31,20 +31,20 @@ pub struct PrefetchCounts {
 
 /// Chunks that have arrived and that readers still need.
 #[derive(Default)]
-pub(super) struct PrefetchBuffer(Mutex<BufferState>);
+pub(super) struct FetchBuffer(Mutex<BufferState>);
 
 #[derive(Default)]
 struct BufferState {
     buffered: BufferedChunks,
-    /// Chunks that are not stored yet: about 1 MiB per call, plus the used guesses. They already
+    /// Chunks that are not stored yet: about 1 MiB per call, plus `used_prefetches`. They already
     /// count as local, because an application may have read them.
     unstored: HashMap<ChunkId, Bytes>,
     /// Chunks of files that nobody has opened yet. They have their own capacity, so that they never
-    /// displace the readahead of an open file.
-    guesses: BufferedChunks,
-    /// Guesses that have been read, and now have to be stored.
-    used_guesses: Vec<(ChunkId, Bytes)>,
-    guessed_bytes: u64,
+    /// displace the read-ahead of an open file.
+    prefetches: BufferedChunks,
+    /// Prefetched chunks that have been read, and now have to be stored.
+    used_prefetches: Vec<(ChunkId, Bytes)>,
+    prefetched_bytes: u64,
     used_bytes: u64,
 }
 
@@ -64,15 +64,15 @@ struct Chunk {
     unread_bytes: usize,
 }
 
-impl PrefetchBuffer {
+impl FetchBuffer {
     /// Adds a chunk of which readers still need `unread_bytes`. Pass `usize::MAX` to keep the chunk
     /// until it is evicted for space.
     pub(super) fn add(&self, id: &ChunkId, body: &Bytes, unread_bytes: usize) {
         self.0.lock().buffered.add(id, body, unread_bytes);
     }
 
-    /// Returns a chunk and marks up to `bytes` of it as read. For a guessed chunk, call
-    /// [`PrefetchBuffer::use_guess`] first.
+    /// Returns a chunk and marks up to `bytes` of it as read. For a prefetched chunk, call
+    /// [`FetchBuffer::use_prefetched`] first.
     pub(super) fn take(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
         let mut state = self.0.lock();
         // Also check the unstored chunks, because the buffer may have evicted a chunk that is still
@@ -87,14 +87,14 @@ impl PrefetchBuffer {
         let state = self.0.lock();
         state.buffered.chunks.contains_key(id)
             || state.unstored.contains_key(id)
-            || state.guesses.chunks.contains_key(id)
+            || state.prefetches.chunks.contains_key(id)
     }
 
-    /// Retains a chunk, regardless of capacity, until [`PrefetchBuffer::remove_unstored`] is
+    /// Retains a chunk, regardless of capacity, until [`FetchBuffer::remove_unstored`] is
     /// called.
     pub(super) fn insert_unstored(&self, id: ChunkId, body: Bytes) {
         let mut state = self.0.lock();
-        state.guesses.remove(&id);
+        state.prefetches.remove(&id);
         state.unstored.insert(id, body);
     }
 
@@ -107,53 +107,55 @@ impl PrefetchBuffer {
         self.0.lock().unstored.keys().copied().collect()
     }
 
-    /// Adds a chunk that was prefetched on a guess.
-    pub(super) fn add_guess(&self, id: &ChunkId, body: &Bytes) {
+    /// Adds a prefetched chunk.
+    pub(super) fn add_prefetched(&self, id: &ChunkId, body: &Bytes) {
         let mut state = self.0.lock();
-        state.guessed_bytes += body.len() as u64;
-        state.guesses.add(id, body, usize::MAX);
+        state.prefetched_bytes += body.len() as u64;
+        state.prefetches.add(id, body, usize::MAX);
     }
 
-    /// Counts a guessed chunk that was already needed when it arrived.
-    pub(super) fn count_awaited_guess(&self, bytes: usize) {
+    /// Counts a prefetched chunk that was already needed when it arrived.
+    pub(super) fn count_awaited_prefetch(&self, bytes: usize) {
         let mut state = self.0.lock();
-        state.guessed_bytes += bytes as u64;
+        state.prefetched_bytes += bytes as u64;
         state.used_bytes += bytes as u64;
     }
 
-    pub(super) fn is_guessed(&self, id: &ChunkId) -> bool {
-        self.0.lock().guesses.chunks.contains_key(id)
+    pub(super) fn is_prefetched(&self, id: &ChunkId) -> bool {
+        self.0.lock().prefetches.chunks.contains_key(id)
     }
 
-    /// Turns a guess into an ordinary unstored chunk. Returns false if the chunk is not a guess.
-    pub(super) fn use_guess(&self, id: &ChunkId) -> bool {
+    /// Turns a prefetched chunk into an ordinary unstored chunk. Returns false if the chunk is not
+    /// among the unread prefetched chunks.
+    pub(super) fn use_prefetched(&self, id: &ChunkId) -> bool {
         let mut state = self.0.lock();
-        let Some(body) = state.guesses.remove(id) else {
+        let Some(body) = state.prefetches.remove(id) else {
             return false;
         };
         state.used_bytes += body.len() as u64;
         state.buffered.add(id, &body, body.len());
         state.unstored.insert(*id, body.clone());
-        state.used_guesses.push((*id, body));
+        state.used_prefetches.push((*id, body));
         true
     }
 
-    /// Returns the guesses that were used since the last call. The caller stores them, and then
-    /// calls [`PrefetchBuffer::remove_unstored`].
-    pub(super) fn take_used_guesses(&self) -> Vec<(ChunkId, Bytes)> {
-        std::mem::take(&mut self.0.lock().used_guesses)
+    /// Returns the prefetched chunks that were used since the last call. The caller stores them,
+    /// and then calls [`FetchBuffer::remove_unstored`].
+    pub(super) fn take_used_prefetches(&self) -> Vec<(ChunkId, Bytes)> {
+        std::mem::take(&mut self.0.lock().used_prefetches)
     }
 
-    /// Frees the memory of all unused guesses.
-    pub(super) fn drop_guesses(&self) {
-        self.0.lock().guesses = BufferedChunks::default();
+    /// Frees the memory of all unused prefetched chunks.
+    pub(super) fn drop_prefetches(&self) {
+        self.0.lock().prefetches = BufferedChunks::default();
     }
 
     pub(super) fn counts(&self) -> PrefetchCounts {
         let state = self.0.lock();
-        let wasted_bytes = state.guessed_bytes - state.used_bytes - state.guesses.bytes as u64;
+        let wasted_bytes =
+            state.prefetched_bytes - state.used_bytes - state.prefetches.bytes as u64;
         PrefetchCounts {
-            received_bytes: state.guessed_bytes,
+            received_bytes: state.prefetched_bytes,
             used_bytes: state.used_bytes,
             wasted_bytes,
         }
@@ -226,7 +228,7 @@ mod tests {
 
     #[test]
     fn keeps_chunks_until_they_are_fully_read() {
-        let buffer = PrefetchBuffer::default();
+        let buffer = FetchBuffer::default();
         let chunks: Vec<_> = (0..100).map(|number| chunk(number, 1000)).collect();
         chunks
             .iter()
@@ -257,7 +259,7 @@ mod tests {
 
     #[test]
     fn keeps_unstorable_chunks_for_other_readers() {
-        let buffer = PrefetchBuffer::default();
+        let buffer = FetchBuffer::default();
         let chunks: Vec<_> = (0..100).map(|number| chunk(number, 1000)).collect();
         chunks
             .iter()
@@ -272,15 +274,15 @@ mod tests {
     }
 
     #[test]
-    fn guesses_displace_only_guesses_and_are_then_counted_as_wasted() {
-        let buffer = PrefetchBuffer::default();
+    fn prefetches_displace_only_prefetches_and_are_then_counted_as_wasted() {
+        let buffer = FetchBuffer::default();
         let chunks: Vec<_> = (0..=40).map(|number| chunk(number, 1 << 20)).collect();
         buffer.add(&chunks[0].0, &chunks[0].1, 1 << 20);
         chunks[1..]
             .iter()
-            .for_each(|(id, body)| buffer.add_guess(id, body));
+            .for_each(|(id, body)| buffer.add_prefetched(id, body));
         assert!(buffer.contains(&chunks[0].0));
-        assert!(buffer.use_guess(&chunks[40].0) && !buffer.use_guess(&chunks[1].0));
+        assert!(buffer.use_prefetched(&chunks[40].0) && !buffer.use_prefetched(&chunks[1].0));
         assert_eq!(
             buffer.counts(),
             PrefetchCounts {
@@ -289,13 +291,13 @@ mod tests {
                 wasted_bytes: 8 << 20
             }
         );
-        buffer.drop_guesses();
+        buffer.drop_prefetches();
         assert_eq!(buffer.counts().wasted_bytes, 39 << 20);
     }
 
     #[test]
     fn memory_for_unread_chunks_is_bounded() {
-        let buffer = PrefetchBuffer::default();
+        let buffer = FetchBuffer::default();
         let chunks: Vec<_> = (0..40).map(|number| chunk(number, 1 << 20)).collect();
         chunks
             .iter()

@@ -1,4 +1,4 @@
-//! Decides how far to prefetch: a sequential reader gets a growing readahead window, random access
+//! Decides how far to read ahead: a sequential reader gets a growing window, random access
 //! gets none.
 
 use std::ops::Range;
@@ -18,12 +18,12 @@ pub struct ReadAhead {
     read_end: u64,
     /// Bytes read sequentially.
     sequential_bytes: u64,
-    /// The end of the range prefetched so far.
+    /// The end of the range requested so far.
     requested_end: u64,
 }
 
 impl ReadAhead {
-    /// Records a read of `range` in a file of `size_bytes`. Returns the range to prefetch after it,
+    /// Records a read of `range` in a file of `size_bytes`. Returns the range to read ahead,
     /// if any.
     ///
     /// The window is half as long as the sequential run so far, up to 8 MiB, so reading only the
@@ -59,14 +59,14 @@ mod tests {
     const STEP: u64 = 128 << 10;
 
     #[test]
-    fn prefetch_stays_ahead_and_requests_nothing_twice() {
+    fn window_stays_ahead_and_requests_nothing_twice() {
         let mut ahead = ReadAhead::default();
         let mut requested = 0;
         for offset in (0..SIZE).step_by(STEP as usize) {
             if offset > 2 << 20 {
                 assert!(
                     requested >= (offset + STEP).min(SIZE),
-                    "offset {offset} was not prefetched"
+                    "offset {offset} was not read ahead"
                 );
             }
             if let Some(range) = ahead.read(&(offset..offset + STEP), SIZE) {
@@ -88,19 +88,19 @@ mod tests {
             .step_by(STEP as usize)
             .filter_map(|offset| ahead.read(&(offset..offset + STEP), SIZE));
         let end = requested.last().expect("a window was requested").end;
-        assert_eq!(end, 3 << 19, "reading 1 MiB prefetches half as much again");
+        assert_eq!(end, 3 << 19, "reading 1 MiB requests half as much again");
     }
 
     #[test]
-    fn random_reads_get_no_prefetch() {
+    fn random_reads_get_no_read_ahead() {
         let mut ahead = ReadAhead::default();
         for i in 1..1000 {
             let offset = (i * 7_919 * STEP) % (SIZE - STEP);
             assert_eq!(ahead.read(&(offset..offset + STEP), SIZE), None, "{offset}");
         }
-        // Prefetching resumes as soon as the reader stops seeking.
-        let prefetched = (0..16).any(|i| ahead.read(&(i * STEP..(i + 1) * STEP), SIZE).is_some());
-        assert!(prefetched);
+        // Read-ahead resumes as soon as the reader stops seeking.
+        let has_resumed = (0..16).any(|i| ahead.read(&(i * STEP..(i + 1) * STEP), SIZE).is_some());
+        assert!(has_resumed);
     }
 
     #[test]
