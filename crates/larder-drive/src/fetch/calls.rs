@@ -43,11 +43,13 @@ impl FetchState {
     pub(super) fn run_call(&self, call: &Call) {
         let _span = tracing::debug_span!("fetch", node = %call.file, chunks = call.requests.len())
             .entered();
-        let lease = self
-            .source
-            .should_store(call.file)
-            .then(|| self.chunks.lease());
+        let lease = if self.source.should_store(call.file) {
+            Some(self.chunks.lease())
+        } else {
+            None
+        };
         let ids: Vec<ChunkId> = call.requests.iter().map(|(_, chunk)| chunk.id).collect();
+
         let mut unstored = UnstoredChunks::default();
         let mut last_arrival = None;
         let mut on_chunk = |index: usize, body| {
@@ -58,20 +60,25 @@ impl FetchState {
             if call.is_prefetch && self.hold_prefetched(call.requests[index], &body) {
                 return Ok(());
             }
+
             self.fetch_buffer.insert_unstored(id, body.clone());
             self.deliver(node, &id, &body, lease.is_some());
             unstored.requests.push(request);
             unstored.chunks.push((id, body));
+
             // A batch of small files can take seconds to fill, although they arrive in quick
             // succession.
-            let is_quick = !call.is_shared
-                && !call.is_prefetch
-                && self.expects_quick_arrival(&mut last_arrival);
+            let is_quick = if call.is_shared || call.is_prefetch {
+                false
+            } else {
+                self.expects_quick_arrival(&mut last_arrival)
+            };
             if !is_quick || lease.is_none() || unstored.bytes() >= BATCH_BYTES {
                 self.store(call.file, lease.as_ref(), std::mem::take(&mut unstored));
             }
             Ok(())
         };
+
         let result = if call.is_focused {
             self.fetch_slices(call, &ids, &mut on_chunk)
         } else if call.is_shared
@@ -84,6 +91,7 @@ impl FetchState {
                 .chunks(call.file, &ids, &call.cancel, &mut on_chunk)
         };
         self.store(call.file, lease.as_ref(), unstored);
+
         match result {
             Err(error) if call.is_focused => {
                 tracing::debug!(%error, "focused sync failed");
@@ -103,6 +111,7 @@ impl FetchState {
             self.fetch_buffer.count_awaited_prefetch(body.len());
             return false;
         }
+
         self.fetch_buffer.add_prefetched(&chunk.id, body);
         let reader = scheduler
             .prefetches
@@ -115,6 +124,7 @@ impl FetchState {
         self.causes
             .lock()
             .record(chunk.node, reason, body.len() as u64, self.clock.now());
+
         let is_in_flight = scheduler.close_request(request);
         let event = if is_in_flight {
             PlannerEvent::Arrived(request)
@@ -159,6 +169,7 @@ impl FetchState {
                 chunk_gone_error(&id),
             ),
         };
+
         let mut scheduler = self.scheduler.lock();
         if scheduler.close_request(request) {
             let event = PlannerEvent::Failed(request, failure, jitter(self.random));
@@ -172,30 +183,37 @@ impl FetchState {
     /// are reported as not stored.
     fn store(&self, file: NodeId, lease: Option<&Lease>, unstored: UnstoredChunks) {
         let UnstoredChunks { requests, chunks } = unstored;
-        let are_stored = chunks.len() > 1
-            && lease.is_some_and(|lease| self.chunks.put_all(lease, &chunks).is_ok());
+        let is_batch_stored = match lease {
+            Some(lease) if chunks.len() > 1 => self.chunks.put_all(lease, &chunks).is_ok(),
+            _ => false,
+        };
+
         for (request, (id, body)) in requests.into_iter().zip(chunks) {
             // If the batch failed, try each chunk individually.
-            let put = |lease| {
-                if are_stored {
-                    Ok(())
-                } else {
-                    self.chunks.put(lease, &id, &body).map(drop)
-                }
+            let is_stored = match lease {
+                None => Ok(false),
+                Some(_) if is_batch_stored => Ok(true),
+                Some(lease) => self.chunks.put(lease, &id, &body).map(|_| true),
             };
-            let stored = lease.map(put).transpose();
             self.fetch_buffer.remove_unstored(&id);
-            let (event, error) = match stored {
-                Ok(Some(())) => (PlannerEvent::Arrived(request), None),
-                Ok(None) => (
+
+            let (event, error) = match is_stored {
+                Ok(true) => (PlannerEvent::Arrived(request), None),
+                Ok(false) => (
                     PlannerEvent::NotStored(request, ErrorKind::Unsupported),
                     None,
                 ),
                 Err(error) => {
-                    tracing::warn!(node = %file, chunk = %id, %error, "failed to store a fetched chunk");
+                    tracing::warn!(
+                        node = %file,
+                        chunk = %id,
+                        %error,
+                        "failed to store a fetched chunk"
+                    );
                     (PlannerEvent::NotStored(request, error.kind()), Some(error))
                 }
             };
+
             let mut scheduler = self.scheduler.lock();
             // Deliver the chunk again, for reads that began while it was being stored, even if
             // storing it failed.
@@ -276,21 +294,25 @@ impl FetchState {
             ErrorKind::Corrupt => RequestFailure::HashMismatch,
             kind => RequestFailure::Rejected(kind),
         };
+
         // Use the same jitter for all requests, so that they are retried together.
         let jitter = jitter(self.random);
         let now = self.now();
         let mut scheduler = self.scheduler.lock();
-        let unsatisfied = call
-            .requests
-            .iter()
-            .filter(|(request, _)| scheduler.close_request(*request));
-        let unsatisfied: Vec<_> = unsatisfied.copied().collect();
+        let mut unsatisfied = Vec::new();
+        for &(request, chunk) in &call.requests {
+            if scheduler.close_request(request) {
+                unsatisfied.push((request, chunk));
+            }
+        }
+
         let is_unreachable = error.is_hosted_elsewhere() && self.server.is_some();
         for (request, FileChunk { id, .. }) in &unsatisfied {
             tracing::debug!(chunk = %id, %error, "failed to fetch a chunk");
             scheduler.readers.record_failure(id, is_unreachable);
             scheduler.dispatch(now, PlannerEvent::Failed(*request, failure, jitter));
         }
+
         if !unsatisfied.is_empty() && scheduler.outage.update(now, self.received()).is_active() {
             scheduler.fail_reads(now, Some(error), |_| true);
         }

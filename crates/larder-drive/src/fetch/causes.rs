@@ -69,6 +69,7 @@ impl Causes {
     /// Records that a chunk of `file` arrived, whose length is `bytes`.
     pub(super) fn record(&mut self, file: NodeId, reason: FetchReason, bytes: u64, at: Timestamp) {
         self.received_bytes += bytes;
+
         let position = self
             .recent
             .iter()
@@ -83,7 +84,10 @@ impl Causes {
                 at,
             },
         };
-        (cause.bytes, cause.chunks, cause.at) = (cause.bytes + bytes, cause.chunks + 1, at);
+        cause.bytes += bytes;
+        cause.chunks += 1;
+        cause.at = at;
+
         if self.recent.len() >= MAX_CAUSES {
             self.recent.pop_front();
         }

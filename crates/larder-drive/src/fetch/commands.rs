@@ -140,11 +140,11 @@ impl Fetcher {
 impl Scheduler {
     /// Applies a command to one file. Returns the record update if anything changed.
     fn apply_command(&mut self, now: Tick, command: FetchCommand, id: NodeId) -> Option<Op> {
-        let file = self
-            .requested
-            .files
-            .get_mut(&id)
-            .filter(|file| !file.phase.is_finished())?;
+        let file = self.requested.files.get_mut(&id)?;
+        if file.phase.is_finished() {
+            return None;
+        }
+
         let was_paused = file.phase == Phase::Paused;
         let phase = match command {
             FetchCommand::Pause if !was_paused => Phase::Paused,
@@ -154,9 +154,12 @@ impl Scheduler {
         };
         file.request.is_paused = command == FetchCommand::Pause;
         let record = (command != FetchCommand::Cancel).then_some(file.request);
+
         if let Phase::Transferring { job, are_pages, .. } = file.phase {
-            let progress = self.planner.progress(job, now).filter(|_| !are_pages);
-            if let (Some((_, local)), Some(progress)) = (&mut file.total_and_local, progress) {
+            if !are_pages
+                && let Some(progress) = self.planner.progress(job, now)
+                && let Some((_, local)) = &mut file.total_and_local
+            {
                 *local = progress.done;
             }
             self.requested.set_phase(id, phase, now);
@@ -164,14 +167,15 @@ impl Scheduler {
         } else {
             self.requested.set_phase(id, phase, now);
         }
-        let readers = match command {
+
+        let events = match command {
             FetchCommand::Pause if self.settings.pause_blocks_readers => self.readers.pause(id),
             FetchCommand::Pause => Vec::new(),
             FetchCommand::Resume | FetchCommand::Cancel => self.readers.resume(id),
         };
-        readers
-            .into_iter()
-            .for_each(|event| self.dispatch(now, event));
+        for event in events {
+            self.dispatch(now, event);
+        }
         Some(records::file_op(id, record.as_ref()))
     }
 }
@@ -272,6 +276,7 @@ impl Fetcher {
         let urgency = Urgency::Requested(Priority::new(request.priority)?);
         let _guard = shared.records.lock();
         let now = shared.now();
+
         let mut added = Vec::with_capacity(files_to_request.len());
         {
             let requested = &shared.scheduler.lock().requested;
@@ -283,28 +288,25 @@ impl Fetcher {
                 added.push((*id, FetchRecord { order, ..request }));
             }
         }
-        shared.records.store(
-            added
-                .iter()
-                .map(|(id, record)| records::file_op(*id, Some(record)))
-                .collect(),
-        )?;
+
+        let ops = added
+            .iter()
+            .map(|(id, record)| records::file_op(*id, Some(record)));
+        shared.records.store(ops.collect())?;
+
         let mut scheduler = shared.scheduler.lock();
         for (id, record) in added {
             // A new request for a paused file resumes it.
             scheduler.apply_command(shared.now(), FetchCommand::Resume, id);
-            match scheduler.requested.replace_request(id, record, now) {
-                Some(Some(job)) if scheduler.requested.is_waiting(id) => scheduler.cancel(now, job),
-                Some(Some(job)) => {
-                    scheduler.dispatch(now, PlannerEvent::Reprioritize(job, urgency))
-                }
-                Some(None) => {}
-                None => scheduler.requested.add(
-                    id,
-                    record,
-                    files_to_request.get(&id).copied().flatten(),
-                    now,
-                ),
+            let Some(job) = scheduler.requested.replace_request(id, record, now) else {
+                let amounts = files_to_request.get(&id).copied().flatten();
+                scheduler.requested.add(id, record, amounts, now);
+                continue;
+            };
+            match job {
+                Some(job) if scheduler.requested.is_waiting(id) => scheduler.cancel(now, job),
+                Some(job) => scheduler.dispatch(now, PlannerEvent::Reprioritize(job, urgency)),
+                None => {}
             }
         }
         shared.pump(&mut scheduler, None);
@@ -329,22 +331,25 @@ struct IncompleteFiles {
 impl IncompleteFiles {
     fn visit(&mut self, chunks: &dyn ChunkStore, node: &Node) -> Result<()> {
         let Some(root) = node.manifest_root() else {
-            self.unlisted_folders
-                .extend(node.is_folder().then_some(node.id));
+            if node.is_folder() {
+                self.unlisted_folders.push(node.id);
+            }
             return Ok(());
         };
+
         let file_scan = scan(chunks, root, None)?;
         self.summary.local_bytes += file_scan.local.bytes;
         if file_scan.missing.is_empty() {
             self.summary.local_files += 1;
-        } else if self
-            .files_to_request
-            .insert(node.id, Some((file_scan.total, file_scan.local)))
-            .is_none()
-        {
-            self.summary.files += 1;
-            self.summary.missing_bytes += file_scan.total.bytes - file_scan.local.bytes;
+        } else {
+            let amounts = Some((file_scan.total, file_scan.local));
+            let previous = self.files_to_request.insert(node.id, amounts);
+            if previous.is_none() {
+                self.summary.files += 1;
+                self.summary.missing_bytes += file_scan.total.bytes - file_scan.local.bytes;
+            }
         }
+
         if self.files_to_request.len() > MAX_REQUESTED_FILES {
             Err(too_many_files_error())
         } else {

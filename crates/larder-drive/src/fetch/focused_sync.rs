@@ -90,12 +90,11 @@ impl FetchState {
             |page| local_page(&*self.chunks, page),
             |extents, levels| {
                 if levels == 0 {
-                    slices.extend(
-                        extents
-                            .iter()
-                            .map(|extent| extent.id)
-                            .filter(|id| !id.is_hole() && seen.insert(*id)),
-                    );
+                    for extent in extents.iter().filter(|extent| !extent.id.is_hole()) {
+                        if seen.insert(extent.id) {
+                            slices.push(extent.id);
+                        }
+                    }
                 }
                 Ok(slices.len() < BloomFilter::MAX_CHUNKS)
             },

@@ -77,6 +77,7 @@ impl Fetcher {
         let shared = &*self.shared;
         let process = shared.permitted_reader(missing.context);
         let upcoming = shared.filter_missing(missing.upcoming);
+
         let mut scheduler = shared.scheduler.lock();
         match shared.admit(&mut scheduler, process) {
             Ok((process, deadline)) => {
@@ -227,6 +228,7 @@ impl FetchState {
             return Err(rejection);
         }
         let process = process?;
+
         let now = self.now();
         let is_requesting = scheduler.has_requests_in_flight();
         let outage = scheduler.outage.update(now, self.received());
@@ -252,23 +254,26 @@ impl FetchState {
             callback,
         } = read;
         let now = self.now();
-        let mut bodies = ChunkBodies::new();
+
         // Some chunks may have arrived since the caller checked.
-        chunks.retain(|(id, _)| {
-            let body = self.take_fetched(id, 0);
-            let is_missing = body.is_none();
-            bodies.extend(body.map(|body| (*id, body)));
-            is_missing
-        });
+        let mut bodies = ChunkBodies::new();
+        for (id, _) in &chunks {
+            if let Some(body) = self.take_fetched(id, 0) {
+                bodies.insert(*id, body);
+            }
+        }
+        chunks.retain(|(id, _)| !bodies.contains_key(id));
         if chunks.is_empty() {
             return scheduler.readers.complete(callback, Ok(bodies));
         }
+
         let missing_ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
         let mut latest = self.read_deadline();
         if scheduler.readers.is_retry(&missing_ids, now) {
             latest = latest.min(now.after(RETRIED_READ_TIMEOUT));
         }
         let deadline = deadline.min(latest);
+
         let transfer = TransferRequest {
             job: scheduler.new_job(),
             urgency: Urgency::Reader,

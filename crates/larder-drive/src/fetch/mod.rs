@@ -183,6 +183,7 @@ impl Fetcher {
             feed_cv: Condvar::new(),
             shutdown: Stop::new(),
         });
+
         let mut workers = Vec::new();
         for number in 0..MAX_IN_FLIGHT {
             let run = move |state: &FetchState| {
@@ -212,6 +213,7 @@ impl Fetcher {
                 FetchState::run_prefetcher,
             )?);
         }
+
         Ok(Self {
             shared,
             _workers: workers,

@@ -18,18 +18,19 @@ impl Fetcher {
         let mut scheduler = shared.scheduler.lock();
         let previous = std::mem::replace(&mut scheduler.network_mode, mode);
         let now = shared.now();
+
         match (previous == NetworkMode::Offline, mode.rejection(false)) {
             (false, Some(rejection)) => {
                 scheduler.dispatch(now, PlannerEvent::Offline);
                 scheduler.fail_reads(now, Some(&rejection), |_| true);
-                let events = scheduler.readers.cancel(|_| true);
-                events
-                    .into_iter()
-                    .for_each(|event| scheduler.dispatch(now, event));
+                for event in scheduler.readers.cancel(|_| true) {
+                    scheduler.dispatch(now, event);
+                }
             }
             (true, None) => scheduler.dispatch(now, PlannerEvent::Online),
             _ => {}
         }
+
         scheduler.apply_settings(now);
         scheduler.update_pause(now);
         shared.pump(&mut scheduler, None);
@@ -54,6 +55,7 @@ impl Fetcher {
         let mut scheduler = shared.scheduler.lock();
         scheduler.settings.pause_blocks_readers = enabled;
         scheduler.apply_settings(now);
+
         let files = scheduler.requested.files.keys().copied();
         let paused: Vec<_> = files
             .filter(|file| scheduler.requested.is_paused(*file))
@@ -64,9 +66,9 @@ impl Fetcher {
             } else {
                 scheduler.readers.resume(file)
             };
-            events
-                .into_iter()
-                .for_each(|event| scheduler.dispatch(now, event));
+            for event in events {
+                scheduler.dispatch(now, event);
+            }
         }
         shared.pump(&mut scheduler, None);
     }

@@ -34,6 +34,7 @@ impl Fetcher {
         let Some(scan) = scan.filter(|scan| !scan.missing.is_empty()) else {
             return Ok(PinOutcome::Local);
         };
+
         let mut scheduler = shared.scheduler.lock();
         let now = shared.now();
         let requested = &mut scheduler.requested;
@@ -47,6 +48,7 @@ impl Fetcher {
         if is_queue_full || requested.unfinished_count() >= MAX_REQUESTED_FILES {
             return Ok(PinOutcome::QueueFull);
         }
+
         let request = FetchRecord {
             order: requested.next_order,
             ..FetchRecord::new(PRIORITY, None, None)
@@ -87,8 +89,9 @@ impl Fetcher {
     /// `NotFound`; store errors.
     pub fn resident_chunks(&self, id: NodeId) -> Result<Vec<(ChunkId, u64)>> {
         let node = self.shared.catalog.node(id)?;
-        node.manifest_root().map_or(Ok(Vec::new()), |root| {
-            residency::resident_chunks(&*self.shared.chunks, root)
-        })
+        match node.manifest_root() {
+            Some(root) => residency::resident_chunks(&*self.shared.chunks, root),
+            None => Ok(Vec::new()),
+        }
     }
 }

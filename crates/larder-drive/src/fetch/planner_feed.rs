@@ -81,14 +81,11 @@ impl FetchState {
         scan: Result<ScanResult>,
     ) {
         let now = self.now();
-        let Some(file) = scheduler
-            .requested
-            .files
-            .get_mut(&id)
-            .filter(|file| file.phase == Phase::Scanning)
-        else {
-            return;
+        let file = match scheduler.requested.files.get_mut(&id) {
+            Some(file) if file.phase == Phase::Scanning => file,
+            _ => return,
         };
+
         let scan = match scan {
             Ok(scan) => scan,
             Err(error) => {
@@ -101,11 +98,13 @@ impl FetchState {
                     .set_phase(id, Phase::failed(reason), now);
             }
         };
+
         file.total_and_local = Some((scan.total, scan.local));
         if scan.missing.is_empty() {
             return scheduler.requested.finish_scan(id, now);
         }
         file.scanned_prefix = scan.scanned_prefix;
+
         let request = file.request;
         let urgency = match request.priority {
             pinned_files::PRIORITY => Urgency::Pin,
@@ -116,6 +115,7 @@ impl FetchState {
         let chunks = scan.missing.len();
         let are_pages = scan.are_pages;
         let is_focused = urgency != Urgency::Pin && self.should_use_focused_sync(&scan);
+
         let job = scheduler.new_job();
         let transfer = TransferRequest {
             job,
@@ -138,6 +138,7 @@ impl FetchState {
             // The planner is full; the file is scanned again later.
             Err(_) => Phase::Backoff,
         };
+
         if is_focused {
             scheduler.dispatch(now, PlannerEvent::Group(job));
         }

@@ -58,8 +58,13 @@ impl PrefetchQueue {
         state.is_working = false;
         self.changed
             .wait_while_for(&mut state, |state| !state.has_work, MAX_IDLE);
-        state.is_working = std::mem::take(&mut state.has_work);
-        state.is_working.then(|| std::mem::take(&mut state.reads))
+        if !state.has_work {
+            return None;
+        }
+
+        state.has_work = false;
+        state.is_working = true;
+        Some(std::mem::take(&mut state.reads))
     }
 }
 
@@ -177,6 +182,7 @@ impl FetchState {
         if prefetches.is_empty() {
             return;
         }
+
         let mut scheduler = self.scheduler.lock();
         let now = self.now();
         for (chunks, node) in prefetches {
@@ -194,15 +200,11 @@ impl FetchState {
             let Ok(job) = scheduler.transfer(now, transfer) else {
                 break;
             };
-            scheduler.prefetches.add(
-                job,
-                Reader {
-                    file: node.id,
-                    ..reader.clone()
-                },
-                ids,
-                None,
-            );
+            let reader = Reader {
+                file: node.id,
+                ..reader.clone()
+            };
+            scheduler.prefetches.add(job, reader, ids, None);
         }
         self.pump(&mut scheduler, None);
     }
@@ -214,6 +216,7 @@ impl FetchState {
         let Some(root) = file.manifest_root().filter(|root| root.depth == 0) else {
             return Chunks::new();
         };
+
         let mut chunks = Chunks::new();
         let mut offset = 0;
         for extent in &root.extents {
@@ -225,6 +228,7 @@ impl FetchState {
             }
             offset = extent.len_bytes.saturating_add(offset);
         }
+
         // A chunk moves from the planner to memory to the store, so checking in that order cannot
         // miss it.
         let scheduler = self.scheduler.lock();
@@ -234,6 +238,7 @@ impl FetchState {
         }
         chunks.retain(|(id, _)| !scheduler.planner.is_needed(id));
         drop(scheduler);
+
         // Unlike `missing`, `lengths` does not mark chunks as recently used.
         let is_unstored = |id| {
             self.chunks
@@ -250,11 +255,8 @@ impl FetchState {
 impl Tree for FetchState {
     fn entries(&self, folder: NodeId, after: Option<&Name>) -> Vec<Entry> {
         let mut entries = Vec::new();
-        for entry in self
-            .catalog
-            .list_local(folder, after, PAGE_SIZE)
-            .unwrap_or_default()
-        {
+        let page = self.catalog.list_local(folder, after, PAGE_SIZE);
+        for entry in page.unwrap_or_default() {
             let size_bytes = (!entry.node.is_folder()).then(|| entry.node.size_bytes());
             entries.push(Entry {
                 name: entry.name,

@@ -78,14 +78,17 @@ impl Fetcher {
         report.files.retain(|file| {
             root == NodeId::ROOT || is_at_or_below(&*shared.catalog, file.node, root)
         });
+
         for FileFetch { node, progress, .. } in &mut report.files {
             // A file that was already paused at startup has not been scanned yet.
             if progress.total == Amount::default()
                 && let Ok(scan) = shared.scan_file(*node, None)
             {
-                (progress.total, progress.done) = (scan.total, scan.local);
+                progress.total = scan.total;
+                progress.done = scan.local;
             }
         }
+
         report.files.sort_by_key(|file| {
             (
                 file.progress.state,
@@ -133,8 +136,9 @@ impl Scheduler {
             _ if is_paused || file.phase == Phase::Paused => TransferState::Paused,
             _ => active.map_or(TransferState::Pending, |job| job.state),
         };
+
         // Manifest pages do not count toward the file's progress.
-        let active = active.filter(|_| !are_pages);
+        let active = if are_pages { None } else { active };
         let (total, local) = file.total_and_local.unwrap_or_default();
         let done = active.map_or(local, |job| job.done);
         let done = Amount {

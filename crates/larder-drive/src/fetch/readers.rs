@@ -123,20 +123,22 @@ impl Readers {
             let Some(job) = self.jobs.get_mut(&job_id) else {
                 continue;
             };
+
             job.missing.retain(|missing| missing != id);
             if reader.is_none() || job.waiting.is_some() {
                 reader = Some(job.reader.clone());
             }
             if let Some(waiting) = &mut job.waiting {
                 waiting.bodies.insert(*id, body.clone());
-                (waiting.deadline, waiting.max_deadline) = (max_deadline, max_deadline);
+                waiting.deadline = max_deadline;
+                waiting.max_deadline = max_deadline;
             }
-            if job.missing.is_empty()
-                && let Some(Job {
-                    waiting: Some(waiting),
-                    ..
-                }) = self.jobs.remove(&job_id)
-            {
+
+            if !job.missing.is_empty() {
+                continue;
+            }
+            let finished = self.jobs.remove(&job_id);
+            if let Some(waiting) = finished.and_then(|job| job.waiting) {
                 self.completed.push((waiting.callback, Ok(waiting.bodies)));
             }
         }

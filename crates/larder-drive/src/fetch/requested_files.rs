@@ -93,9 +93,9 @@ impl From<FetchRecords> for RequestedFiles {
             pause_flags,
             ..Self::default()
         };
-        files
-            .into_iter()
-            .for_each(|(id, request)| requested.add(id, request, None, Tick(0)));
+        for (id, request) in files {
+            requested.add(id, request, None, Tick(0));
+        }
         requested
     }
 }
@@ -137,10 +137,10 @@ impl RequestedFiles {
             self.finished.retain(|finished| *finished != id);
         }
         self.next_order = self.next_order.max(request.order + 1);
-        let phase = Phase::Paused;
+
         let file = RequestedFile {
             request,
-            phase,
+            phase: Phase::Paused,
             total_and_local,
             scanned_prefix: None,
             is_requested_again: false,
@@ -148,6 +148,7 @@ impl RequestedFiles {
             timer: None,
         };
         self.files.insert(id, file);
+
         let phase = if request.is_paused {
             Phase::Paused
         } else {
@@ -183,6 +184,7 @@ impl RequestedFiles {
         } else {
             file.phase.clone()
         };
+
         // Dequeue under the old priority, then requeue under the new priority.
         self.set_phase(id, Phase::Scanning, now);
         let file = self.files.get_mut(&id)?;
@@ -201,6 +203,8 @@ impl RequestedFiles {
         let Some(file) = self.files.get_mut(&id) else {
             return;
         };
+
+        // Leave the old phase.
         let queue_key = (Reverse(file.request.priority), file.request.order, id);
         self.waiting.remove(&queue_key);
         if let Some(timer) = file.timer.take() {
@@ -210,6 +214,8 @@ impl RequestedFiles {
             self.transferring.remove(&job);
             self.chunks_in_planner[usize::from(file.request.priority)] -= chunks;
         }
+
+        // Enter the new phase.
         file.timer = match &phase {
             Phase::Backoff => Some(now.after(RESCAN_DELAY)),
             Phase::Waiting | Phase::Paused => file
@@ -218,7 +224,9 @@ impl RequestedFiles {
                 .map(|ttl| now.after(Duration::from_millis(ttl))),
             _ => None,
         };
-        self.timers.extend(file.timer.map(|timer| (timer, id)));
+        if let Some(timer) = file.timer {
+            self.timers.insert((timer, id));
+        }
         match &phase {
             Phase::Waiting => _ = self.waiting.insert(queue_key),
             Phase::Transferring { job, chunks, .. } => {
@@ -234,6 +242,7 @@ impl RequestedFiles {
             _ => {}
         }
         file.phase = phase;
+
         if self.finished.len() > MAX_FINISHED_FILES
             && let Some(oldest) = self.finished.pop_front()
         {
@@ -255,6 +264,7 @@ impl RequestedFiles {
         let Some(file) = self.files.get_mut(&id) else {
             return false;
         };
+
         let phase = match outcome {
             JobOutcome::Done => {
                 file.rescans = 0;
@@ -270,10 +280,10 @@ impl RequestedFiles {
                 Phase::failed(timeout_message(&file.request))
             }
             JobOutcome::Cancelled => Phase::CANCELLED,
-            JobOutcome::Corrupt | JobOutcome::Rejected(_) => Phase::failed(cause.map_or_else(
-                || "the server sent wrong content".to_owned(),
-                ToString::to_string,
-            )),
+            JobOutcome::Corrupt | JobOutcome::Rejected(_) => match cause {
+                Some(error) => Phase::failed(error.to_string()),
+                None => Phase::failed("the server sent wrong content".to_owned()),
+            },
         };
         self.set_phase(id, phase, now);
         true

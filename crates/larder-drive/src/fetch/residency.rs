@@ -104,6 +104,7 @@ pub(super) fn scan(
         ..Scanner::new(chunks, &[])
     };
     let result = scanner.scan_file(root)?;
+
     if !scanner.missing_pages.is_empty() {
         let missing = scanner
             .missing_pages
@@ -122,6 +123,7 @@ pub(super) fn scan(
             scanned_prefix: None,
         });
     }
+
     let missing = scanner.missing;
     let total = scanned_prefix.map_or(result.total, |prefix| prefix.total);
     let local = match scanned_prefix {
@@ -131,6 +133,7 @@ pub(super) fn scan(
         Some(prefix) => prefix.local,
         None => result.local,
     };
+
     let requested = missing.iter().map(|(_, len)| Amount {
         bytes: u64::from(*len),
         chunks: 1,
@@ -308,17 +311,18 @@ impl<'a> Scanner<'a> {
             missing = missing_ids(self.chunks, extents)?;
             missing.retain(|id| !self.unstored.contains(id));
         }
+
         let mut combined: Option<RangeResidency> = None;
         let mut end = start;
         for extent in extents {
             let start = end;
             end += extent.len_bytes;
-            if self
-                .resume_from
-                .is_some_and(|from| end <= from || self.end.is_some())
+            if let Some(from) = self.resume_from
+                && (end <= from || self.end.is_some())
             {
                 continue;
             }
+
             let result = if levels > 0 {
                 self.scan_page(extent, levels, start)?
             } else {
@@ -328,7 +332,10 @@ impl<'a> Scanner<'a> {
                 }
                 RangeResidency::extent(extent, is_local)
             };
-            combined = Some(combined.map_or(result, |combined| combined.followed_by(result)));
+            combined = match combined {
+                Some(earlier) => Some(earlier.followed_by(result)),
+                None => Some(result),
+            };
         }
         Ok(combined.unwrap_or_default())
     }

@@ -160,10 +160,9 @@ impl Scheduler {
         error: Option<&Error>,
         is_selected: impl Fn(JobId) -> bool,
     ) {
-        let events = self.readers.fail_reads(error, is_selected);
-        events
-            .into_iter()
-            .for_each(|event| self.dispatch(now, event));
+        for event in self.readers.fail_reads(error, is_selected) {
+            self.dispatch(now, event);
+        }
     }
 
     fn start(&mut self, request: ChunkRequest) {
@@ -175,35 +174,31 @@ impl Scheduler {
             urgency,
             is_grouped,
         } = request;
+
         self.in_flight.insert(id, call_id);
         let (cancel, in_flight) = self.calls.entry(call_id).or_default();
         *in_flight += 1;
         if has_reader(urgency) {
             cancel.mark_urgent();
         }
+
         let chunk = FileChunk {
             node: file,
             id: chunk,
         };
-        match self
-            .ready_calls
-            .back_mut()
-            .filter(|call| call.call_id == call_id)
-        {
-            Some(call) => {
+        match self.ready_calls.back_mut() {
+            Some(call) if call.call_id == call_id => {
                 call.requests.push((id, chunk));
                 call.is_shared |= file != call.file;
             }
-            None => {
-                let requests = vec![(id, chunk)];
-                let cancel = cancel.clone();
+            _ => {
                 self.ready_calls.push_back(Call {
                     call_id,
                     file,
-                    requests,
+                    requests: vec![(id, chunk)],
                     is_shared: false,
                     is_prefetch: urgency == Urgency::Prefetch,
-                    cancel,
+                    cancel: cancel.clone(),
                     is_focused: is_grouped,
                 });
             }
@@ -264,7 +259,9 @@ impl FetchState {
         while let Some(action) = scheduler.planner.poll(now) {
             match action {
                 PlannerAction::Start(request) => {
-                    started_calls += usize::from(request.call_id == request.id);
+                    if request.call_id == request.id {
+                        started_calls += 1;
+                    }
                     scheduler.start(request);
                 }
                 PlannerAction::Reprioritize(request, urgency) if has_reader(urgency) => {
@@ -275,24 +272,23 @@ impl FetchState {
                 PlannerAction::Finished(job, outcome) => {
                     if scheduler.prefetches.finish_job(job, outcome, cause) {
                         scheduler.has_lost_prefetches |= outcome == JobOutcome::TimedOut;
-                    } else if !scheduler.readers.finish_job(job, outcome, cause)
-                        && scheduler.requested.finish_job(job, outcome, cause, now)
-                    {
+                    } else if scheduler.readers.finish_job(job, outcome, cause) {
+                        // The read's callback runs below.
+                    } else if scheduler.requested.finish_job(job, outcome, cause, now) {
                         self.feed_cv.notify_one();
                     }
                 }
             }
         }
-        let wake_at = scheduler.wake_at(now);
-        if wake_at.is_some_and(|at| {
-            scheduler
-                .next_timer
-                .is_none_or(|next_timer| at < next_timer)
-        }) {
+
+        if let Some(wake_at) = scheduler.wake_at(now)
+            && scheduler.next_timer.is_none_or(|next| wake_at < next)
+        {
             self.timer_cv.notify_one();
         }
-        (0..started_calls.min(scheduler.ready_calls.len()))
-            .for_each(|_| self.idle_workers.wake_one());
+        for _ in 0..started_calls.min(scheduler.ready_calls.len()) {
+            self.idle_workers.wake_one();
+        }
         self.callback(scheduler);
     }
 
@@ -368,6 +364,7 @@ impl FetchState {
                 .filter(|(process, context)| context.has_exited(process));
             exited.map(|(process, _)| process.pid).collect()
         });
+
         let events = scheduler.readers.cancel(|reader| {
             reader
                 .process
@@ -375,9 +372,9 @@ impl FetchState {
                 .is_some_and(|process| exited.contains(&process.pid))
         });
         let now = self.now();
-        events
-            .into_iter()
-            .for_each(|event| scheduler.dispatch(now, event));
+        for event in events {
+            scheduler.dispatch(now, event);
+        }
     }
 }
 

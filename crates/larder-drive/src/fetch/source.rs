@@ -73,16 +73,15 @@ impl ChunkSource for ServerChunks {
                 Ok(())
             }
         });
+
         let absent: Vec<usize> = (0..ids.len())
             .filter(|index| !has_arrived[*index])
             .collect();
-        if absent.is_empty()
-            || outcome
-                .as_ref()
-                .is_err_and(|error| error.kind() != ErrorKind::NotFound)
-        {
+        let has_failed = matches!(&outcome, Err(error) if error.kind() != ErrorKind::NotFound);
+        if absent.is_empty() || has_failed {
             return outcome;
         }
+
         // The file may be a copy that has not been pushed yet. Its chunks are still available
         // through the project's root. See
         // `docs/decisions/0671-copy-online-only-files-by-reference.md`.
@@ -97,17 +96,23 @@ impl ChunkSource for ServerChunks {
                     Ok(())
                 }
             });
-        match retried {
-            Err(error) if error.is_transient() => Err(error),
-            _ if !has_arrived.contains(&false) => Ok(()),
-            _ => {
-                outcome?;
-                absent
-                    .into_iter()
-                    .filter(|index| !has_arrived[*index])
-                    .try_for_each(|index| on_chunk(index, None))
+
+        if let Err(error) = retried
+            && error.is_transient()
+        {
+            return Err(error);
+        }
+        if !has_arrived.contains(&false) {
+            return Ok(());
+        }
+
+        outcome?;
+        for index in absent {
+            if !has_arrived[index] {
+                on_chunk(index, None)?;
             }
         }
+        Ok(())
     }
 
     fn shut_down(&self) {
