@@ -33,6 +33,7 @@ impl History<'_> {
                 trashed.push((self.original_path(&deletion)?, deletion));
                 continue;
             }
+
             let Some(folder) = existing(self.tree.path_of(deletion.parent))? else {
                 let message = format!(
                     "the folder of {} was also deleted: restore it first",
@@ -51,10 +52,12 @@ impl History<'_> {
                 result.problems.add(path, Error::exists(message))?;
             }
         }
+
         self.commits.retry_rollbacks();
         let _pin = self.commits.pin_snapshot();
         let actor = &restore_actor(actor);
         let started_at = self.commits.now();
+
         // If a batch is rejected, bisect it to isolate the failing entries.
         let mut batches = vec![Vec::from_iter(by_path)];
         while let Some(mut batch) = batches.pop() {
@@ -74,6 +77,7 @@ impl History<'_> {
                 },
             }
         }
+
         // Restore folders before the files that were trashed from them.
         trashed.sort_by_key(|(path, _)| path.names().len());
         for (path, deletion) in trashed {
@@ -82,6 +86,7 @@ impl History<'_> {
                 Err(error) => result.problems.add(path, error)?,
             }
         }
+
         if !result.paths.is_empty() {
             self.save_last_undo(actor, started_at)?;
         }

@@ -61,12 +61,14 @@ impl History<'_> {
                 return Ok(page);
             };
             after = Some(last.clone());
+
             for deletion in deletions {
                 if let Some(node) = self.deleted_node(&deletion)? {
                     page.entries.push(DeletedEntry { deletion, node });
                 }
             }
         }
+
         page.next = after;
         Ok(page)
     }
@@ -121,6 +123,7 @@ impl History<'_> {
         let is_of_node = |deletion: &Deleted| {
             deletion.node == node.id && deletion.name == *name && !deletion.had_other_links
         };
+
         // The name may have been deleted many times. Seek by the node's ctime, which equals the
         // deletion time unless the node has changed since.
         let Node {
@@ -140,8 +143,10 @@ impl History<'_> {
         {
             return Ok(Some(deletion_of_node));
         }
+
         let location = (parent, name.clone());
         let deletions = paginate(|last| self.catalog().deletions_at(&location, last, PAGE_SIZE));
+        // An error passes the filter, so that it is returned.
         deletions
             .filter(|deletion| deletion.as_ref().map_or(true, is_of_node))
             .last()
@@ -159,9 +164,12 @@ impl History<'_> {
     /// it.
     pub fn purge_deleted(&self, actor: &Actor, deletion: &Deleted) -> Result<()> {
         if self.is_trashed(deletion)? {
-            let deleted = self.delete_trashed(actor, deletion)?;
-            return deleted.map_or(Ok(()), |deleted| self.purge_deleted(actor, &deleted));
+            return match self.delete_trashed(actor, deletion)? {
+                Some(deleted) => self.purge_deleted(actor, &deleted),
+                None => Ok(()),
+            };
         }
+
         let node = self
             .still_deleted(deletion)?
             .ok_or_else(|| Error::not_found(format!("{} is no longer deleted", deletion.name)))?;
@@ -176,15 +184,11 @@ impl History<'_> {
             let message = format!("{} may still be in use by a reader", deletion.name);
             return Err(Error::new(ErrorKind::Locked, message).with_hint("try again later"));
         }
+
         let expect = vec![Expect::Version(node.id, node.version)];
-        self.commits
-            .commit(
-                actor,
-                expect,
-                vec![Op::Expire { node: node.id }],
-                Durability::Power,
-            )
-            .map(drop)
+        let ops = vec![Op::Expire { node: node.id }];
+        self.commits.commit(actor, expect, ops, Durability::Power)?;
+        Ok(())
     }
 
     /// Permanently deletes the next 1,000 deleted nodes after `after`, across all folders, in one
@@ -233,19 +237,17 @@ impl History<'_> {
             let deletions = self.catalog().all_deleted(after, PAGE_SIZE)?;
             let mut expect = Vec::new();
             let mut ops = Vec::new();
-            for deletion in deletions
-                .iter()
-                .filter(|deletion| self.commits.cap_at_oldest_reader(deletion.at) >= deletion.at)
-            {
-                if let Some(Node {
-                    id: node, version, ..
-                }) = self.visible_deleted(deletion)?
+            for deletion in &deletions {
+                let may_be_in_use = self.commits.cap_at_oldest_reader(deletion.at) < deletion.at;
+                if !may_be_in_use
+                    && let Some(node) = self.visible_deleted(deletion)?
                     && self.was_in(path, deletion)?
                 {
-                    expect.push(Expect::Version(node, version));
-                    ops.push(Op::Expire { node });
+                    expect.push(Expect::Version(node.id, node.version));
+                    ops.push(Op::Expire { node: node.id });
                 }
             }
+
             let count = ops.len();
             if count > 0 {
                 self.commits.commit(actor, expect, ops, Durability::Power)?;

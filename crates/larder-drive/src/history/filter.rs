@@ -127,6 +127,7 @@ impl<'a> DeletionSearch<'a> {
                     at: node.ctime,
                     had_other_links: false,
                 };
+
                 let author = self.author(deletion.at)?;
                 let path = history.original_path(&deletion)?;
                 if filter.matches_time(deletion.at)
@@ -215,7 +216,7 @@ impl History<'_> {
         limit: usize,
     ) -> Result<Vec<DeletionMatch>> {
         let mut newest: Vec<DeletionMatch> = Vec::new();
-        let sort = |found: &mut Vec<DeletionMatch>| {
+        let keep_newest = |found: &mut Vec<DeletionMatch>| {
             found.sort_unstable_by_key(|found| std::cmp::Reverse(found.sort_key()));
             found.truncate(limit);
         };
@@ -223,15 +224,16 @@ impl History<'_> {
             if before.is_none_or(|before| found.sort_key() < before) {
                 newest.push(found);
                 if newest.len() > 2 * limit.max(PAGE_SIZE) {
-                    sort(&mut newest);
+                    keep_newest(&mut newest);
                 }
             }
             Ok(())
         };
+
         let mut search = DeletionSearch::new(*self, filter);
         search.for_each(&mut add)?;
         search.for_each_trashed(add)?;
-        sort(&mut newest);
+        keep_newest(&mut newest);
         Ok(newest)
     }
 

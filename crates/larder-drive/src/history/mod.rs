@@ -179,6 +179,7 @@ impl<'a> History<'a> {
         let not_found =
             || Error::not_found(format!("{path}: no version was replaced at that time"));
         let (last, earlier) = replaced.ok_or_else(not_found)?;
+
         let file = last.node.id;
         let entry_versions: HashSet<u64> = earlier
             .iter()
@@ -190,6 +191,7 @@ impl<'a> History<'a> {
             // The file was moved away from this path and still has this content.
             return Err(not_found());
         }
+
         let ops = purged
             .into_iter()
             .map(|version| Op::ExpireVersion {
@@ -212,6 +214,7 @@ impl<'a> History<'a> {
         if !file.is_file() {
             return Err(Error::invalid("only the versions of a file can be purged"));
         }
+
         let mut count = 0;
         let mut after = None;
         loop {
@@ -225,6 +228,7 @@ impl<'a> History<'a> {
                 // Ignore newer versions, so that an application that keeps saving cannot prolong
                 // the loop.
                 page.retain(|old| old.node.version < file.version);
+
                 // Tombstones are empty, and so are the placeholders that many clients create.
                 let with_content = page.iter().filter(|old| old.node.size_bytes() > 0);
                 let ops: Vec<Op> = with_content
@@ -259,10 +263,14 @@ impl<'a> History<'a> {
         while let Some(old) = contents.next() {
             let old = old?;
             identical_run.push(old.node.version);
+
             let next = contents.peek().and_then(|next| next.as_ref().ok());
             if next.is_none_or(|next| next.node.content != old.node.content) {
                 let is_wanted = identical_run.iter().any(|version| wanted.contains(version));
-                found.extend(identical_run.drain(..).filter(|_| is_wanted));
+                if is_wanted {
+                    found.extend_from_slice(&identical_run);
+                }
+                identical_run.clear();
             }
         }
         Ok(found)
@@ -319,13 +327,13 @@ impl<'a> History<'a> {
         // If two periods seem to overlap, the one that ended first is right, because the other
         // replaced it.
         periods.sort_by_key(|period| period.end());
+
         for period in periods {
             let mut found = None;
             self.for_each_state(period, |state| {
-                if found.is_none()
-                    && state.since <= time
-                    && state.until.is_none_or(|until| until > time)
-                {
+                let covers_time =
+                    state.since <= time && state.until.is_none_or(|until| until > time);
+                if covers_time && found.is_none() {
                     found = Some(state);
                 }
                 stop::check()
@@ -370,6 +378,7 @@ impl<'a> History<'a> {
         let Some(node) = self.retained_node(at_path.node)?.filter(|node| !node.draft) else {
             return Ok(());
         };
+
         let predates = |old: &OldVersion| at_path.since.is_some_and(|since| since.is_after(old));
         let contents = versions(self.catalog(), node.id);
         let mut contents = contents
@@ -380,9 +389,11 @@ impl<'a> History<'a> {
         } else {
             &node
         };
-        let mut since = at_path
-            .since
-            .map_or_else(|| self.earliest_known_time(first), |since| since.at);
+        let mut since = match at_path.since {
+            Some(since) => since.at,
+            None => self.earliest_known_time(first),
+        };
+
         let mut last = node;
         let entry = |node, since, until, deleted| VersionEntry {
             number: 0,
@@ -394,9 +405,8 @@ impl<'a> History<'a> {
         for old in contents {
             let old = old?;
             let is_empty = old.node.size_bytes() == 0;
-            if at_path
-                .until
-                .is_some_and(|until| old.ended_at > until || (is_empty && old.ended_at == until))
+            if let Some(until) = at_path.until
+                && (old.ended_at > until || (is_empty && old.ended_at == until))
             {
                 // This is the state that the node had when it lost the path.
                 last = old.node;

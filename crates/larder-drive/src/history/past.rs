@@ -101,10 +101,13 @@ impl History<'_> {
         let mut present = present
             .map(|entry| entry.map(|entry| entry.name))
             .peekable();
+
         // Read the present names first. A name that is removed meanwhile is then in both lists, not
         // in none.
         present.peek();
         let mut former = self.catalog().next_removed_name(folder, after)?;
+
+        // Merge the present and the former names, which are both sorted.
         let mut last = after.cloned();
         for _ in 0..limit {
             stop::check()?;
@@ -127,6 +130,7 @@ impl History<'_> {
             if former.as_ref() == Some(&name) {
                 former = self.catalog().next_removed_name(folder, Some(&name))?;
             }
+
             if let Some(state) = self.state_or_tombstone_at(folder, &name, time)? {
                 entries.push(DirEntry {
                     name: name.clone(),
@@ -135,10 +139,11 @@ impl History<'_> {
             }
             last = Some(name);
         }
+
         let is_last_page = present.peek().is_none() && former.is_none();
         Ok(PastPage {
             entries,
-            next: last.filter(|_| !is_last_page),
+            next: if is_last_page { None } else { last },
         })
     }
 
@@ -202,15 +207,14 @@ impl History<'_> {
             }
             Ok(())
         })?;
+
         let mut moments: Vec<Moment> = Vec::new();
         let mut next_change_at = until;
         for (at, changes) in changes_by_time.into_iter().rev() {
             let author = self.author_at(at)?;
+            let is_close = next_change_at.0.saturating_sub(at.0) < MOMENT_GAP_NS;
             match moments.last_mut() {
-                Some(last)
-                    if last.author == author
-                        && next_change_at.0.saturating_sub(at.0) < MOMENT_GAP_NS =>
-                {
+                Some(last) if is_close && last.author == author => {
                     last.changes += changes;
                 }
                 _ => moments.push(Moment {

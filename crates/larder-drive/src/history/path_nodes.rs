@@ -62,14 +62,14 @@ impl NodeAtPath {
     /// Intersects this interval with the interval during which `folder` had its own path. Returns
     /// `None` if they do not overlap.
     fn intersect(self, folder: NodeAtPath) -> Option<NodeAtPath> {
-        let ends_before = |until: Option<Timestamp>, since: Option<PathStart>| {
-            until
-                .zip(since)
-                .is_some_and(|(until, since)| until < since.at)
+        let ends_before = |a: &Self, b: &Self| match (a.until, b.since) {
+            (Some(until), Some(since)) => until < since.at,
+            _ => false,
         };
-        if ends_before(self.until, folder.since) || ends_before(folder.until, self.since) {
+        if ends_before(&self, &folder) || ends_before(&folder, &self) {
             return None;
         }
+
         let since = match (self.since, folder.since) {
             (Some(own), Some(parent)) if own.at >= parent.at => Some(own),
             (own, None) => own,
@@ -151,6 +151,7 @@ impl History<'_> {
             }
             Err(error) => return Err(error),
         };
+
         let location = (folder, name.clone());
         let lost = |node, until| NodeAtPath {
             until: Some(until),
@@ -165,6 +166,7 @@ impl History<'_> {
         });
         let moved = paginate(|last| self.catalog().former_names(&location, last, PAGE_SIZE));
         let moved = moved.map(|former| former.map(|former| lost(former.node, former.moved_at)));
+
         let mut found = Vec::from(nearest(deleted, time)?);
         found.extend(nearest(moved, time)?);
         found.extend(current);
@@ -229,7 +231,9 @@ fn nearest(
         if near.len() > MAX_NODES_PER_PATH {
             near.pop_front();
         }
-        later_count += usize::from(at_path.end() > time);
+        if at_path.end() > time {
+            later_count += 1;
+        }
         if later_count == MAX_NODES_PER_PATH / 2 {
             break;
         }

@@ -84,27 +84,28 @@ impl History<'_> {
         if self.is_already_done(actor)? {
             return self.previous_result(to.unwrap_or(path).clone());
         }
+
         self.commits.retry_rollbacks();
         let _pin = self.commits.pin_snapshot();
         let op_id = actor.op_id;
         let actor = &restore_actor(actor);
         let mut tree = TreeRestore::new(*self, actor);
+
         if let RestorePoint::At(time) = point
             && path.is_root()
             && to.is_none()
         {
-            let root = NodeId::ROOT;
-            tree.roll_back(
-                FolderPair {
-                    path: path.clone(),
-                    past: root,
-                    target: root,
-                    origin: Origin::Existing,
-                },
-                time,
-            )?;
-            return self.result(root, path.clone(), tree.finish(op_id)?);
+            let root = FolderPair {
+                path: path.clone(),
+                past: NodeId::ROOT,
+                target: NodeId::ROOT,
+                origin: Origin::Existing,
+            };
+            tree.roll_back(root, time)?;
+            let outcome = tree.finish(op_id)?;
+            return self.result(NodeId::ROOT, path.clone(), outcome);
         }
+
         let state = self.state_to_restore(path, point)?;
         // A copy of a folder is as expensive as any other, so it counts as the user's one large
         // copy.
@@ -114,6 +115,7 @@ impl History<'_> {
         } else {
             None
         };
+
         let request = RestoreRequest {
             state: &state,
             point,
@@ -125,7 +127,8 @@ impl History<'_> {
             Ok(occupant) => self.restore_to_occupied(&mut tree, &request, target, &occupant)?,
             Err(_) => self.restore_to_vacant(&mut tree, &request, target)?,
         };
-        self.result(id, to.unwrap_or(path).clone(), tree.finish(op_id)?)
+        let outcome = tree.finish(op_id)?;
+        self.result(id, to.unwrap_or(path).clone(), outcome)
     }
 
     fn result(&self, id: NodeId, path: DrivePath, outcome: Outcome) -> Result<Restored> {
@@ -205,32 +208,29 @@ impl History<'_> {
         };
         if self.is_already_done(actor)? {
             // `path` is not where an entry of a desktop's trash was restored to.
-            let is_at_path = path
-                .as_ref()
-                .is_ok_and(|path| self.tree.resolve(path).is_ok());
-            return self.previous_result(if is_at_path {
-                path?
-            } else {
-                self.tree.path_of(deletion.node)?
-            });
+            let restored_path = match path {
+                Ok(path) if self.tree.resolve(&path).is_ok() => path,
+                _ => self.tree.path_of(deletion.node)?,
+            };
+            return self.previous_result(restored_path);
         }
+
         if self.is_trashed(deletion)? {
             let path = self.restore_trashed(actor, deletion, to)?;
-            return self.result(
-                deletion.node,
-                path,
-                Outcome {
-                    recreated: 1,
-                    ..Outcome::default()
-                },
-            );
+            let outcome = Outcome {
+                recreated: 1,
+                ..Outcome::default()
+            };
+            return self.result(deletion.node, path, outcome);
         }
+
         self.commits.retry_rollbacks();
         let _pin = self.commits.pin_snapshot();
         let op_id = actor.op_id;
         let actor = &restore_actor(actor);
-        let node = self.still_deleted(deletion)?;
-        let node = node
+
+        let node = self
+            .still_deleted(deletion)?
             .ok_or_else(|| Error::not_found(format!("{} is no longer deleted", deletion.name)))?;
         let path = path.map_err(|error| deleted_parent_error(deletion, error))?;
         let target = self.target(&path, to)?;
@@ -239,6 +239,7 @@ impl History<'_> {
                 Error::exists(format!("{path} already exists")).with_hint("choose another path")
             );
         }
+
         let state = VersionEntry {
             number: 0,
             node,
@@ -254,14 +255,16 @@ impl History<'_> {
         };
         let mut tree = TreeRestore::new(*self, actor);
         let id = self.restore_to_vacant(&mut tree, &request, target)?;
-        self.result(id, path, tree.finish(op_id)?)
+        let outcome = tree.finish(op_id)?;
+        self.result(id, path, outcome)
     }
 
     /// Returns true if a restore with the idempotency key of `actor` has already completed.
     fn is_already_done(&self, actor: &Actor) -> Result<bool> {
-        actor
-            .op_id
-            .map_or(Ok(false), |op_id| self.catalog().is_applied(op_id))
+        match actor.op_id {
+            Some(op_id) => self.catalog().is_applied(op_id),
+            None => Ok(false),
+        }
     }
 
     fn previous_result(&self, path: DrivePath) -> Result<Restored> {
@@ -271,27 +274,17 @@ impl History<'_> {
     /// Returns the error for a missing version. It includes a hint if the file was moved to this
     /// path, and says so if the file or folder was never deleted.
     fn no_such_version(&self, path: &DrivePath, point: RestorePoint) -> Error {
-        let current_node = self
-            .tree
-            .resolve(path)
-            .ok()
-            .filter(|_| point == RestorePoint::Latest);
+        let current_node = match point {
+            RestorePoint::Latest => self.tree.resolve(path).ok(),
+            _ => None,
+        };
         if current_node.as_ref().is_some_and(Node::is_folder) {
             return Error::not_found(format!("the folder {path} was not deleted")).with_hint(
                 "specify a deleted file inside it, or a time when its contents were different",
             );
         }
-        let was_moved = || -> Result<bool> {
-            let node = self.tree.resolve(path)?;
-            let Some(name) = node.name else {
-                return Ok(false);
-            };
-            let location = (node.parent, name);
-            let mut arrivals = paginate(|last| self.catalog().arrivals(&location, last, PAGE_SIZE));
-            let is_move = |arrival: Arrival| arrival.node == node.id && arrival.version > 0;
-            Ok(arrivals.any(|arrival| arrival.is_ok_and(is_move)))
-        };
-        let hint = match was_moved() {
+
+        let hint = match self.was_moved_to(path) {
             Ok(true) => {
                 "; for its content before it was moved here, see the versions of its old path"
             }
@@ -305,18 +298,34 @@ impl History<'_> {
         Error::not_found(format!("{path} {reason}{hint}"))
     }
 
+    /// Returns true if the node at `path` got there by a move.
+    fn was_moved_to(&self, path: &DrivePath) -> Result<bool> {
+        let node = self.tree.resolve(path)?;
+        let Some(name) = node.name else {
+            return Ok(false);
+        };
+        let location = (node.parent, name);
+        let mut arrivals = paginate(|last| self.catalog().arrivals(&location, last, PAGE_SIZE));
+        let is_move = |arrival: Arrival| arrival.node == node.id && arrival.version > 0;
+        Ok(arrivals.any(|arrival| arrival.is_ok_and(is_move)))
+    }
+
     /// Returns the folder and the name that the restored node gets.
     pub(super) fn target(&self, path: &DrivePath, to: Option<&DrivePath>) -> Result<Location> {
         let location = to.unwrap_or(path);
         let (parent, name) = location
             .split()
             .ok_or_else(|| Error::invalid("the root has no versions"))?;
-        let folder = self.tree.resolve(&parent).map_err(|error| match (error.kind(), to) {
-            (ErrorKind::NotFound, None) => Error::not_found(format!(
-                "{parent} does not exist: restore that folder first, or choose another path with --to"
-            )),
-            _ => error,
-        })?;
+        let folder = self
+            .tree
+            .resolve(&parent)
+            .map_err(|error| match (error.kind(), to) {
+                (ErrorKind::NotFound, None) => Error::not_found(format!(
+                    "{parent} does not exist: restore that folder first, or choose another path \
+                 with --to"
+                )),
+                _ => error,
+            })?;
         Ok((folder.id, name.clone()))
     }
 
@@ -334,24 +343,23 @@ impl History<'_> {
             path,
             to,
         } = *request;
+
         let is_same_node = state.node.id == occupant.id;
         let is_same_kind = to.is_none() && state.node.kind == occupant.kind;
         if is_same_kind
             && occupant.is_folder()
             && let RestorePoint::At(time) = point
         {
-            let origin = Origin::Existing;
-            tree.roll_back(
-                FolderPair {
-                    path: path.clone(),
-                    past: state.node.id,
-                    target: occupant.id,
-                    origin,
-                },
-                time,
-            )?;
+            let pair = FolderPair {
+                path: path.clone(),
+                past: state.node.id,
+                target: occupant.id,
+                origin: Origin::Existing,
+            };
+            tree.roll_back(pair, time)?;
             return Ok(occupant.id);
         }
+
         if !is_same_kind || (occupant.is_folder() && !is_same_node) {
             let location = to.unwrap_or(path);
             return Err(Error::exists(format!(
@@ -361,6 +369,7 @@ impl History<'_> {
         if state.node.content == occupant.content {
             return Ok(occupant.id);
         }
+
         self.check_content_is_available(&state.node)?;
         tree.outcome.reverted += 1;
         if let Some(op) = set_content_op(occupant, &state.node)
@@ -369,6 +378,7 @@ impl History<'_> {
             tree.batches.push(op)?;
             return Ok(occupant.id);
         }
+
         // The occupant is a symlink, or its other hard links never had this content.
         let id = self.catalog().new_id()?;
         tree.batches.push(Op::Unlink {
@@ -396,6 +406,7 @@ impl History<'_> {
         if current.is_folder() {
             return self.restore_folder(tree, request, &current, target);
         }
+
         self.check_content_is_available(&state.node)?;
         if !is_copy && current.nlink == 0 {
             tree.undelete(&state.node, target)?;
@@ -412,6 +423,7 @@ impl History<'_> {
             })?;
             return Ok(current.id);
         }
+
         // The file lives elsewhere, or inside a deleted folder. Leave it there.
         let id = self.catalog().new_id()?;
         tree.copy(&state.node, id, target)?;
@@ -432,6 +444,7 @@ impl History<'_> {
             path,
             to,
         } = *request;
+
         let is_deleted = folder.nlink == 0;
         let (time, origin) = match point {
             RestorePoint::At(time) if to.is_some() => (time, Origin::Copy),
@@ -460,6 +473,7 @@ impl History<'_> {
                 None => (END_OF_HISTORY, Origin::Copy),
             },
         };
+
         let id = if origin == Origin::Undeleted {
             folder.id
         } else {
@@ -471,16 +485,14 @@ impl History<'_> {
         } else {
             tree.copy(folder, id, target)?;
         }
-        let path = to.unwrap_or(path).clone();
-        tree.roll_back(
-            FolderPair {
-                path,
-                past: folder.id,
-                target: id,
-                origin,
-            },
-            time,
-        )?;
+
+        let pair = FolderPair {
+            path: to.unwrap_or(path).clone(),
+            past: folder.id,
+            target: id,
+            origin,
+        };
+        tree.roll_back(pair, time)?;
         Ok(id)
     }
 }

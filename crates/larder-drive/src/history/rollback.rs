@@ -47,7 +47,8 @@ impl TreeRestore<'_> {
     /// Gives `root.target` the descendants that `root.past` had at `time`.
     pub(super) fn roll_back(&mut self, root: FolderPair, time: Timestamp) -> Result<()> {
         if time < self.history.start() {
-            let message = "the history does not go back that far, so files that changed soon after are missing";
+            let message = "the history does not go back that far, so files that changed soon \
+                           after are missing";
             self.outcome
                 .problems
                 .add(root.path.clone(), Error::not_found(message))?;
@@ -83,12 +84,11 @@ impl Rollback<'_, '_> {
             let error = Error::denied(
                 "the folder was private, but the folder that has its path now is not",
             );
-            return self
-                .restore
-                .outcome
-                .problems
-                .add(folder.path.clone(), error);
+            let path = folder.path.clone();
+            return self.restore.outcome.problems.add(path, error);
         }
+
+        // An undeleted folder comes back with its last entries, some of which may be too new.
         if folder.origin == Origin::Undeleted {
             for entry in history.tree.entries(folder.target) {
                 let name = entry?.name;
@@ -102,6 +102,7 @@ impl Rollback<'_, '_> {
                 }
             }
         }
+
         for entry in history.entries_with_tombstones_at(folder.past, self.time) {
             let entry = entry?;
             if entry.node.draft {
@@ -111,6 +112,7 @@ impl Rollback<'_, '_> {
                     .add(folder.path.join(entry.name), purged_version_error())?;
                 continue;
             }
+
             let at = (folder.target, entry.name);
             let present = match folder.origin {
                 Origin::Existing | Origin::Undeleted => {
@@ -122,11 +124,10 @@ impl Rollback<'_, '_> {
                 Some(present) => self.compare_entry(folder, at, &present, entry.node)?,
                 None => match self.check_recreatable(folder, &at, &entry.node) {
                     Ok(()) => self.recreate(folder, at, entry.node)?,
-                    Err(error) => self
-                        .restore
-                        .outcome
-                        .problems
-                        .add(folder.path.join(at.1), error)?,
+                    Err(error) => {
+                        let path = folder.path.join(at.1);
+                        self.restore.outcome.problems.add(path, error)?;
+                    }
                 },
             }
         }
@@ -140,7 +141,8 @@ impl Rollback<'_, '_> {
             return Ok(false);
         }
         let catalog = self.restore.history.catalog();
-        let (past, present) = (catalog.node(folder.past)?, catalog.node(folder.target)?);
+        let past = catalog.node(folder.past)?;
+        let present = catalog.node(folder.target)?;
         let is_private = |folder: &Node| folder.mode & 0o001 == 0;
         Ok(is_private(&past) && (!is_private(&present) || past.uid != present.uid))
     }
@@ -173,7 +175,9 @@ impl Rollback<'_, '_> {
         let is_same = present.kind == state.kind && present.content == state.content;
         let path = folder.path.join(at.1.clone());
         if is_same {
-            self.restore.outcome.recreated += u64::from(!is_visible);
+            if !is_visible {
+                self.restore.outcome.recreated += 1;
+            }
             if present.is_folder() {
                 self.pending.push(FolderPair {
                     path,
@@ -184,6 +188,7 @@ impl Rollback<'_, '_> {
             }
             return Ok(());
         }
+
         let mode = if present.is_folder() {
             Unlink::Tree
         } else {
@@ -202,6 +207,7 @@ impl Rollback<'_, '_> {
         if is_visible && let Err(error) = self.check_replaceable(present, &state, &change) {
             return self.restore.outcome.problems.add(path, error);
         }
+
         if matches!(change, Op::Unlink { .. }) {
             self.restore.batches.push(change)?;
             return self.recreate(folder, at, state);
@@ -240,6 +246,7 @@ impl Rollback<'_, '_> {
         let is_copy = folder.origin == Origin::Copy;
         let is_deleted = !is_copy && catalog.node(state.id)?.nlink == 0;
         self.restore.outcome.recreated += 1;
+
         if state.is_folder() {
             let path = folder.path.join(at.1.clone());
             let (target, origin) = if is_deleted {
@@ -248,14 +255,11 @@ impl Rollback<'_, '_> {
             } else {
                 let id = catalog.new_id()?;
                 self.restore.copy(&state, id, at)?;
-                (
-                    id,
-                    if is_copy {
-                        Origin::Copy
-                    } else {
-                        Origin::Recreated
-                    },
-                )
+                if is_copy {
+                    (id, Origin::Copy)
+                } else {
+                    (id, Origin::Recreated)
+                }
             };
             self.pending.push(FolderPair {
                 path,
@@ -265,7 +269,9 @@ impl Rollback<'_, '_> {
             });
             return Ok(());
         }
-        if is_deleted && self.undeleted.insert(state.id) {
+
+        if is_deleted && !self.undeleted.contains(&state.id) {
+            self.undeleted.insert(state.id);
             return self.restore.undelete(&state, at);
         }
         let past_name = (folder.past, at.1.clone());

@@ -27,6 +27,7 @@ impl History<'_> {
             .tree
             .list(NodeId::ROOT, Some(&shared_name), MAX_TRASHES)?;
         trashes.retain(|entry| is_trash_name(entry.name.as_bytes()));
+
         if let Some(shared) =
             existing(self.tree.lookup(NodeId::ROOT, &shared_name))?.filter(Node::is_folder)
         {
@@ -37,10 +38,15 @@ impl History<'_> {
                     .filter(|entry| is_uid(entry.name.as_bytes())),
             );
         }
+
         let mut folders = Vec::new();
         for DirEntry { node, .. } in trashes.iter().filter(|trash| trash.node.is_folder()) {
             let files = existing(self.tree.lookup(node.id, &Name::new("files")?))?;
-            folders.extend(files.filter(Node::is_folder).map(|files| files.id));
+            if let Some(files) = files
+                && files.is_folder()
+            {
+                folders.push(files.id);
+            }
         }
         Ok(folders)
     }
@@ -81,34 +87,34 @@ impl History<'_> {
         trashed: &Deleted,
         to: Option<&DrivePath>,
     ) -> Result<DrivePath> {
-        let mut path = to
-            .cloned()
-            .map_or_else(|| self.original_path(trashed), Ok)?;
+        let mut path = match to {
+            Some(to) => to.clone(),
+            None => self.original_path(trashed)?,
+        };
         if to.is_none()
             && let Some((folder, name)) = path.split()
             && existing(self.tree.resolve(&folder))?.is_none()
         {
             path = vec![name.clone()].into();
         }
+
         let to = self.target(&path, to)?;
         if self.tree.lookup(to.0, &to.1).is_ok() {
             return Err(
                 Error::exists(format!("{path} already exists")).with_hint("choose another path")
             );
         }
+
         let rename = Op::Rename {
             from: (trashed.parent, trashed.name.clone()),
             to,
             replace: Replace::Nothing,
         };
-        self.remove_from_trash(
-            &Actor {
-                op_id: actor.op_id,
-                ..restore_actor(actor)
-            },
-            trashed,
-            rename,
-        )?;
+        let actor = Actor {
+            op_id: actor.op_id,
+            ..restore_actor(actor)
+        };
+        self.remove_from_trash(&actor, trashed, rename)?;
         Ok(path)
     }
 

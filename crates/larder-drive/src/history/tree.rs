@@ -42,6 +42,7 @@ impl History<'_> {
         let end = self
             .last_deletion(root)?
             .map_or(root.ctime, |deletion| deletion.at);
+
         let mut times = Vec::new();
         let mut folders = vec![root.id];
         while let Some(folder) = folders.pop() {
@@ -52,11 +53,14 @@ impl History<'_> {
             self.for_each_deleted(folder, |deletion, node| {
                 if deletion.at <= end {
                     times.push(deletion.at);
-                    folders.extend(node.is_folder().then_some(node.id));
+                    if node.is_folder() {
+                        folders.push(node.id);
+                    }
                 }
                 Ok(())
             })?;
         }
+
         times.sort_unstable();
         let mut start = end;
         for at in times.into_iter().rev() {
@@ -150,12 +154,14 @@ impl<'a> TreeRestore<'a> {
         } else {
             None
         };
+
         if !self.restore_name(deletion.clone(), node, &mut Vec::new())? {
             return Err(Error::exists(format!("{} already exists", deletion.name)));
         }
-        scope.map_or(Ok(()), |scope| {
-            self.restore_descendants(deletion.node, scope)
-        })
+        if let Some(scope) = scope {
+            self.restore_descendants(deletion.node, scope)?;
+        }
+        Ok(())
     }
 
     /// Restores the descendants of the given folder that `scope` selects.
@@ -168,23 +174,23 @@ impl<'a> TreeRestore<'a> {
                     // atomically. In that case, earlier deletions were separate operations.
                     let present = self.count_entries(folder)?;
                     self.outcome.recreated += present;
-                    self.restore_deleted_between(
-                        folder,
-                        (present == 0).then_some((start, end)),
-                        &mut folders,
-                    )?;
+                    let time_range = (present == 0).then_some((start, end));
+                    self.restore_deleted_between(folder, time_range, &mut folders)?;
                 }
                 RestoreScope::Resume(start) => {
                     for entry in self.history.tree.entries(folder) {
                         let node = entry?.node;
                         self.outcome.recreated += 1;
-                        folders.extend(node.is_folder().then_some(node.id));
+                        if node.is_folder() {
+                            folders.push(node.id);
+                        }
                     }
                     let time = (start, Timestamp(i64::MAX));
                     self.restore_deleted_between(folder, Some(time), &mut folders)?;
                 }
             }
         }
+
         self.restore_links()
     }
 
@@ -216,8 +222,11 @@ impl<'a> TreeRestore<'a> {
             }
             Ok(())
         })?;
+
         for (deletion, node) in to_restore {
-            skipped -= u64::from(self.restore_name(deletion, node, folders)?);
+            if self.restore_name(deletion, node, folders)? {
+                skipped -= 1;
+            }
         }
         self.outcome.skipped += skipped;
         Ok(())
@@ -230,22 +239,20 @@ impl<'a> TreeRestore<'a> {
         state: Node,
         folders: &mut Vec<NodeId>,
     ) -> Result<bool> {
-        if existing(
-            self.history
-                .catalog()
-                .lookup(deletion.parent, &deletion.name),
-        )?
-        .is_some()
-        {
+        let catalog = self.history.catalog();
+        if existing(catalog.lookup(deletion.parent, &deletion.name))?.is_some() {
             return Ok(false);
         }
+
         self.outcome.recreated += 1;
         let to = (deletion.parent, deletion.name);
         if deletion.had_other_links {
             self.links.push((to, state));
             return Ok(true);
         }
-        folders.extend(state.is_folder().then_some(state.id));
+        if state.is_folder() {
+            folders.push(state.id);
+        }
         self.undelete(&state, to)?;
         Ok(true)
     }
@@ -254,7 +261,10 @@ impl<'a> TreeRestore<'a> {
     pub(super) fn undelete(&mut self, state: &Node, to: Location) -> Result<()> {
         let current = self.history.catalog().node(state.id)?;
         self.batches.push(Op::Undelete { node: state.id, to })?;
-        set_content_op(&current, state).map_or(Ok(()), |op| self.batches.push(op))
+        if let Some(op) = set_content_op(&current, state) {
+            self.batches.push(op)?;
+        }
+        Ok(())
     }
 
     /// Creates node `id` as a copy of `state`, without the members of a folder. The copy keeps the
@@ -274,18 +284,15 @@ impl<'a> TreeRestore<'a> {
         } else {
             (state.uid, state.gid)
         };
-        let Node {
-            kind, mode, mtime, ..
-        } = *state;
-        let content = state.content.clone();
+
         let node = NewNode {
             id,
-            kind,
-            mode,
+            kind: state.kind,
+            mode: state.mode,
             uid,
             gid,
-            content,
-            mtime: Some(mtime),
+            content: state.content.clone(),
+            mtime: Some(state.mtime),
             draft: false,
         };
         self.batches.push(Op::Create {
@@ -293,6 +300,7 @@ impl<'a> TreeRestore<'a> {
             name,
             node: Box::new(node),
         })?;
+
         for name in catalog.xattrs(state.id)? {
             // The attribute may have been removed since it was listed.
             if let Some(value) = existing(catalog.xattr(state.id, &name))? {
@@ -314,13 +322,13 @@ impl<'a> TreeRestore<'a> {
             return Ok(());
         }
         self.batches.commit_pending()?;
+
         links.sort_by_key(|(_, state)| state.id);
         let mut undeleted = None;
         for (to, state) in links {
             let current = self.history.catalog().node(state.id)?;
-            if undeleted == Some(current.id)
-                || (current.nlink > 0 && current.content == state.content)
-            {
+            let is_unchanged = current.nlink > 0 && current.content == state.content;
+            if is_unchanged || undeleted == Some(current.id) {
                 self.batches.push(Op::Link {
                     node: current.id,
                     parent: to.0,

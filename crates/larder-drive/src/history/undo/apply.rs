@@ -47,12 +47,14 @@ pub(super) fn apply(plan: &Plan<'_>, batches: &mut RestoreBatches<'_>) -> Result
         name_counts: HashMap::new(),
         displaced: HashSet::new(),
     };
+
     let mut order = Vec::new();
     for (id, reversal) in &plan.reversals {
         applier
             .to_remove
             .extend(reversal.remove.iter().map(|name| (name.clone(), *id)));
         applier.name_counts.insert(*id, name_count(&reversal.node));
+
         // A folder is removed with all its contents, so nothing in it may have changed since the
         // plan was made.
         if reversal.ends_deleted() && reversal.node.nlink > 0 {
@@ -60,6 +62,7 @@ pub(super) fn apply(plan: &Plan<'_>, batches: &mut RestoreBatches<'_>) -> Result
                 .ops
                 .push(Op::Expect(Expect::Version(*id, reversal.node.version)));
         }
+
         let turn = match reversal.add.first() {
             None if reversal.ends_deleted() => Turn::Removal,
             Some(((folder, _), _)) if reversal.node.is_folder() => match plan.position(*folder)? {
@@ -71,6 +74,7 @@ pub(super) fn apply(plan: &Plan<'_>, batches: &mut RestoreBatches<'_>) -> Result
         order.push((turn, reversal));
     }
     order.sort_by_key(|(turn, _)| *turn);
+
     for (_, reversal) in order {
         applier.reverse(reversal)?;
         applier.displaced.remove(&reversal.node.id);
@@ -157,6 +161,7 @@ impl Applier<'_> {
             }
             self.remove(from);
         }
+
         let count = self.name_counts.entry(node).or_default();
         self.ops.push(match count {
             0 => Op::Undelete { node, to },

@@ -131,6 +131,7 @@ impl History<'_> {
         } = postcard::from_bytes(&record).map_err(|error| {
             Error::corrupt("invalid record of the last undo").with_source(error)
         })?;
+
         let filter = ChangeFilter {
             path: DrivePath::default(),
             user: Some(actor.user.clone()),
@@ -157,6 +158,7 @@ impl History<'_> {
         self.commits.retry_rollbacks();
         let _pin = self.commits.pin_snapshot();
         let actor = &restore_actor(actor);
+
         let cursor = self.catalog().latest_cursor()?;
         let plan = Plan::new(*self, actor, filter)?;
         let report = plan.report()?;
@@ -165,6 +167,7 @@ impl History<'_> {
         }
         self.check_unchanged_since(cursor, &plan)
             .map_err(with_retry_hint)?;
+
         let started_at = self.commits.now();
         let mut batches = RestoreBatches::new(self.commits, actor);
         let applied = apply::apply(&plan, &mut batches);
@@ -200,6 +203,7 @@ impl History<'_> {
                     ));
                 }
             }
+
             if changes.len() < PAGE_SIZE {
                 return Ok(());
             }

@@ -74,9 +74,11 @@ impl<'a> Plan<'a> {
             problems: Problems::default(),
             folders: RefCell::default(),
         };
+
         plan.report_overtaken(&overtaken, filter)?;
         plan.drop_hidden_names()?;
         plan.restrict_to_path(filter)?;
+
         stop::start_phase("checking", plan.reversals.len());
         for id in plan.ids() {
             stop::step()?;
@@ -90,8 +92,20 @@ impl<'a> Plan<'a> {
                 plan.give_up(id, error)?;
             }
         }
+
         plan.assign_names()?;
-        while plan.break_cycles()? || plan.keep_needed_folders()? || plan.drop_unreachable()? {}
+        loop {
+            // Start over after every change, until the plan is stable.
+            if plan.break_cycles()? {
+                continue;
+            }
+            if plan.keep_needed_folders()? {
+                continue;
+            }
+            if !plan.drop_unreachable()? {
+                break;
+            }
+        }
         Ok(plan)
     }
 
@@ -274,13 +288,14 @@ impl<'a> Plan<'a> {
     /// Keeps the new folders that contain protected nodes, and restores them if they have been
     /// deleted again. Returns true if there were any.
     fn keep_needed_folders(&mut self) -> Result<bool> {
-        if !self
+        let removes_folders = self
             .reversals
             .values()
-            .any(|reversal| reversal.node.is_folder() && reversal.ends_deleted())
-        {
+            .any(|reversal| reversal.node.is_folder() && reversal.ends_deleted());
+        if !removes_folders {
             return Ok(false);
         }
+
         let mut protected_folders: BTreeMap<NodeId, Timestamp> = BTreeMap::new();
         for (id, at) in &self.protected {
             stop::check()?;
@@ -289,19 +304,19 @@ impl<'a> Plan<'a> {
                 *newest = (*at).max(*newest);
             }
         }
+
         let mut needed = BTreeMap::new();
         for (folder, at) in protected_folders {
             needed.extend(self.removed_ancestors(folder, at)?);
         }
+
         for (id, location) in &needed {
             let Some(reversal) = self.reversals.get_mut(id) else {
                 continue;
             };
             if reversal.node.nlink > 0 {
-                self.give_up(
-                    *id,
-                    Error::conflict("the folder contains changes that are not undone"),
-                )?;
+                let error = Error::conflict("the folder contains changes that are not undone");
+                self.give_up(*id, error)?;
             } else {
                 reversal.add.push((location.clone(), reversal.since));
                 self.protected.insert(*id, Timestamp(i64::MAX));
@@ -319,23 +334,20 @@ impl<'a> Plan<'a> {
         mut time: Timestamp,
     ) -> Result<Vec<(NodeId, Location)>> {
         let ancestors = self.ancestors_after(folder)?;
-        if ancestors
-            .last()
-            .is_some_and(|(_, top)| top.location.0 != NodeId::ROOT)
+        if let Some((_, top)) = ancestors.last()
+            && top.location.0 != NodeId::ROOT
         {
             return Ok(Vec::new());
         }
+
         let mut removed = Vec::new();
         for (id, ancestor) in ancestors {
             if !ancestor.is_deleted {
                 continue;
             }
-            let Some(reversal) = self
-                .reversals
-                .get(&id)
-                .filter(|reversal| reversal.since <= time)
-            else {
-                return Ok(Vec::new());
+            let reversal = match self.reversals.get(&id) {
+                Some(reversal) if reversal.since <= time => reversal,
+                _ => return Ok(Vec::new()),
             };
             // A later move of this folder may have taken the protected work into newer folders.
             time = time.max(reversal.until);
@@ -378,33 +390,35 @@ impl<'a> Plan<'a> {
             let Some(reversal) = self.leave_alone(id) else {
                 continue;
             };
+
             let node = &reversal.node;
             let name = match reversal.add.first() {
                 Some((name, _)) if node.nlink == 0 => Some(name.clone()),
                 _ => self.present_names(node)?.pop(),
             };
-            let path = name.map_or(Ok(DrivePath::default()), |name| self.path_now(&name))?;
+            let path = match name {
+                Some(name) => self.path_now(&name)?,
+                None => DrivePath::default(),
+            };
             self.problems.add(path, error)?;
+
             for location in &reversal.remove {
-                pending.extend(
-                    self.claims
-                        .get(location)
-                        .map(|claimant| (*claimant, name_taken())),
-                );
+                if let Some(claimant) = self.claims.get(location) {
+                    pending.push((*claimant, name_taken()));
+                }
             }
+
             let had_name_changes = !reversal.add.is_empty() || !reversal.remove.is_empty();
             if had_name_changes
                 && reversal.content.is_some()
                 && is_in_tree(self.history.catalog(), id)?
             {
-                self.reversals.insert(
-                    id,
-                    Reversal {
-                        add: Vec::new(),
-                        remove: Vec::new(),
-                        ..reversal
-                    },
-                );
+                let content_only = Reversal {
+                    add: Vec::new(),
+                    remove: Vec::new(),
+                    ..reversal
+                };
+                self.reversals.insert(id, content_only);
             }
         }
         Ok(())
@@ -440,6 +454,7 @@ impl<'a> Plan<'a> {
                 UndoAction::Move => report.moved += 1,
                 UndoAction::Remove => report.removed += 1,
             }
+
             if report.changes.len() == MAX_LISTED {
                 continue;
             }
@@ -452,6 +467,7 @@ impl<'a> Plan<'a> {
             };
             report.changes.push(UndoneChange { action, path, from });
         }
+
         report.changes.sort_by(|a, b| a.path.cmp(&b.path));
         Ok(report)
     }

@@ -77,7 +77,7 @@ impl History<'_> {
         for node_changes in all.chunk_by(|a, b| a.node == b.node) {
             let id = node_changes[0].node;
             let mut has_selected = false;
-            // The index of the first change after the last other one.
+            // The index of the first change after the last one that is not selected.
             let mut run_start = 0;
             for (index, change) in node_changes.iter().enumerate() {
                 stop::step()?;
@@ -95,14 +95,14 @@ impl History<'_> {
                     *last = change.at.max(*last);
                 }
             }
+
             if run_start < node_changes.len() {
                 if changes.reversals.len() == MAX_REVERSALS {
                     return Err(too_many_changes());
                 }
-                changes.reversals.extend(
-                    self.reversal(&node_changes[run_start..])?
-                        .map(|found| (id, found)),
-                );
+                if let Some(reversal) = self.reversal(&node_changes[run_start..])? {
+                    changes.reversals.insert(id, reversal);
+                }
             } else if has_selected {
                 changes.overtaken.push(id);
             }
@@ -131,24 +131,23 @@ impl History<'_> {
         let Some(node) = self.retained_node(run[0].node)?.filter(|node| !node.draft) else {
             return Ok(None);
         };
-        let (since, until) = (run[0].at, run[run.len() - 1].at);
         let mut reversal = Reversal {
             node,
-            since,
-            until,
+            since: run[0].at,
+            until: run[run.len() - 1].at,
             remove: Vec::new(),
             add: Vec::new(),
             content: None,
         };
-        if run
-            .iter()
-            .any(|change| change.kind == PastChangeKind::Created)
-        {
+
+        let has_change = |kind: PastChangeKind| run.iter().any(|change| change.kind == kind);
+        if has_change(PastChangeKind::Created) {
             if reversal.node.nlink > 0 {
                 reversal.remove = self.catalog().names(reversal.node.id)?;
             }
             return Ok(Some(reversal));
         }
+
         // For each name, whether the node had it before the run, and the last change of it.
         let mut names: BTreeMap<Location, (bool, &PastChange)> = BTreeMap::new();
         for change in run {
@@ -157,10 +156,9 @@ impl History<'_> {
                 PastChangeKind::Unlinked(name) => (name, true),
                 PastChangeKind::Created | PastChangeKind::Replaced => continue,
             };
-            names
-                .entry((change.folder, name.clone()))
-                .or_insert((had_name, change))
-                .1 = change;
+            let location = (change.folder, name.clone());
+            let (_, last) = names.entry(location).or_insert((had_name, change));
+            *last = change;
         }
         for (location, (had_name, last)) in names {
             let has_name = self.occupant(&location)? == Some(reversal.node.id);
@@ -170,15 +168,14 @@ impl History<'_> {
                 reversal.remove.push(location);
             }
         }
-        if run
-            .iter()
-            .any(|change| change.kind == PastChangeKind::Replaced)
-        {
+
+        if has_change(PastChangeKind::Replaced) {
             for old in versions(self.catalog(), reversal.node.id) {
                 let old = old?;
                 if old.ended_at >= reversal.since {
-                    let differs = old.is_expired() || old.node.content != reversal.node.content;
-                    reversal.content = differs.then_some(old);
+                    if old.is_expired() || old.node.content != reversal.node.content {
+                        reversal.content = Some(old);
+                    }
                     break;
                 }
             }

@@ -106,17 +106,22 @@ impl PastCatalog {
         if let Some(links) = self.link_counts.lock().get(&id) {
             return Ok(Some(links.clone()));
         }
+
         let mut candidates = self.candidate_names(id)?;
-        candidates.extend(known.cloned());
-        if let Some(known) = known.filter(|_| candidates.len() == 1) {
-            return Ok(Some((known.clone(), 1)));
+        if let Some(known) = known {
+            candidates.insert(known.clone());
+            if candidates.len() == 1 {
+                return Ok(Some((known.clone(), 1)));
+            }
         }
+
         let should_cache = candidates.len() > MAX_UNCACHED_NAMES;
         let names = self.actual_names(id, candidates)?;
         let Some(first) = names.first().or(known) else {
             return Ok(None);
         };
         let links = (first.clone(), names.len().max(1) as u32);
+
         if should_cache {
             let mut link_counts = self.link_counts.lock();
             if link_counts.len() >= MAX_CACHED_FILES {
@@ -193,6 +198,7 @@ impl PastCatalog {
         limit: usize,
     ) -> Result<Vec<DirEntry>> {
         self.check_folder(parent)?;
+
         let mut entries = Vec::new();
         let mut after = after.cloned();
         // Fill the page, because callers treat a short page as the last one.
@@ -209,6 +215,7 @@ impl PastCatalog {
                     name,
                 });
             }
+
             if page.next.is_none() {
                 break;
             }

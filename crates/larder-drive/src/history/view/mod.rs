@@ -31,12 +31,14 @@ impl Drive {
                 "only a server can open the past of a project",
             ));
         }
+
         let holds = self.retention().holds();
         holds.check_complete(time)?;
         let mut open = self.past_views().lock();
         if let Some(view) = open.views.get(&time).and_then(Weak::upgrade) {
             return Ok(view);
         }
+
         if time >= self.now() {
             return Err(
                 Error::invalid("that time is in the future").with_hint("choose an earlier time")
@@ -50,6 +52,7 @@ impl Drive {
                 "a change from that time is still being saved",
             ));
         }
+
         let hold = holds.hold(time)?;
         let removed_names = open.removed_names.upgrade().unwrap_or_else(|| {
             RemovedNames::new(
@@ -59,10 +62,9 @@ impl Drive {
             )
         });
         open.removed_names = Arc::downgrade(&removed_names);
-        let view = self.past_view(
-            Arc::new(PastCatalog::new(self.clone(), hold, removed_names)),
-            time,
-        );
+
+        let catalog = PastCatalog::new(self.clone(), hold, removed_names);
+        let view = self.past_view(Arc::new(catalog), time);
         open.views.retain(|_, view| view.strong_count() > 0);
         open.views.insert(time, Arc::downgrade(&view));
         Ok(view)
