@@ -22,7 +22,11 @@ impl WorkingFile {
         let is_new = self.live.lock().is_new();
         // Take the lock, because a commit that has already read the deferred attributes would
         // otherwise drop the new ones.
-        let _guard = is_new.then(|| self.publish_lock.lock());
+        let _guard = if is_new {
+            Some(self.publish_lock.lock())
+        } else {
+            None
+        };
         self.live.lock().defer(attrs, self.shared.drive.now())
     }
 
@@ -65,21 +69,19 @@ impl Mount {
     /// # Errors
     /// `NotFound`.
     pub fn node(&self, id: NodeId) -> Result<Node> {
-        let committed_node = self
-            .table
-            .find(id)
-            .is_none()
-            .then(|| self.drive.catalog().node(id));
+        let committed_node = match self.table.find(id) {
+            Some(_) => None,
+            None => Some(self.drive.catalog().node(id)),
+        };
         match self.table.live_node(id) {
             Ok(Some(node)) => Ok(node),
             // The node was read from the catalog before the table of open files was consulted, so
             // no handle can have older content open.
             Ok(None) => committed_node.unwrap_or_else(|| self.drive.catalog().node(id)),
-            Err(error) if error.kind() == ErrorKind::NotFound => self
-                .table
-                .find(id)
-                .map(|file| file.live.lock().unlinked_node())
-                .ok_or(error),
+            Err(error) if error.kind() == ErrorKind::NotFound => match self.table.find(id) {
+                Some(file) => Ok(file.live.lock().unlinked_node()),
+                None => Err(error),
+            },
             Err(error) => Err(error),
         }
     }
@@ -93,20 +95,26 @@ impl Mount {
         if attrs == Attrs::default() {
             return self.node(id);
         }
-        let op = Op::SetAttrs { node: id, attrs };
+
         let file = self.table.find(id);
         // Wait for any content or atime commit in progress, which would otherwise overwrite the new
         // times.
         let sets_times = attrs.mtime.is_some() || attrs.atime.is_some();
-        let _guard = file
-            .as_ref()
-            .filter(|_| sets_times)
-            .map(|file| file.commit_lock.lock());
+        let _guard = match &file {
+            Some(file) if sets_times => Some(file.commit_lock.lock()),
+            _ => None,
+        };
+
         // Copy tools set the times, owner and mode before closing a file. Committing each
         // separately would take longer than committing a small file's content.
-        if file.as_ref().is_some_and(|file| file.defer_attrs(&attrs)) {
-            return self.node(id);
+        if let Some(file) = &file {
+            let is_deferred = file.defer_attrs(&attrs);
+            if is_deferred {
+                return self.node(id);
+            }
         }
+
+        let op = Op::SetAttrs { node: id, attrs };
         let result = self
             .drive
             .commit(actor, Vec::new(), vec![op], Durability::Process);
@@ -116,10 +124,8 @@ impl Mount {
             // A file that lost its name before it was ever published has its attributes only in
             // memory.
             (Err(error), Some(file)) if error.kind() == ErrorKind::NotFound => {
-                return Ok(file
-                    .live
-                    .lock()
-                    .set_unlinked_attrs(&attrs, self.drive.now()));
+                let mut live = file.live.lock();
+                return Ok(live.set_unlinked_attrs(&attrs, self.drive.now()));
             }
             (Err(error), _) => return Err(error),
         }

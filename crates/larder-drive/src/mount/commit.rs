@@ -72,11 +72,12 @@ impl ChunkIo for SnapshotIo<'_> {
                 }
                 fetched => fetched?,
             }
-            bytes
-                .iter()
-                .for_each(|bytes| buffer.extend_from_slice(bytes));
+            for part in &bytes {
+                buffer.extend_from_slice(part);
+            }
             return Ok(());
         }
+
         let from = buffer.len();
         buffer.resize(from + fragment.len as usize, 0);
         self.snapshot
@@ -144,25 +145,31 @@ impl WorkingFile {
         if self.is_published(durability) {
             return Ok(false);
         }
+
         // Pin before checking for removal, so that the versions that are current at the time of the
         // check are not purged.
         let pin = self.shared.drive.commits().pin_snapshot();
         if self.is_removed()? {
             return Ok(false);
         }
+
         let snapshot = self.snapshot()?;
         let published = self.store_chunks(&snapshot, remote).and_then(|manifest| {
             let root = self.store_manifest(&snapshot, &manifest)?;
             let exists = self.publish(&snapshot, &root, durability)?;
             Ok((manifest, exists.then_some(root)))
         });
-        let (manifest, root) = published.inspect_err(|_| self.unfreeze())?;
+        if published.is_err() {
+            self.unfreeze();
+        }
+        let (manifest, root) = published?;
         let Some(root) = root else {
             // The file was removed, so the catalog does not refer to the new chunks. The changes
             // stay uncommitted, and the lease protects their chunks.
             self.set_base(&snapshot, manifest);
             return Ok(false);
         };
+
         *self.pin.lock() = pin;
         self.finish_commit(snapshot, manifest, root);
         self.data.lock().interim_since =
@@ -223,19 +230,23 @@ impl WorkingFile {
             return Ok(None);
         }
         let mut node = catalog.node(self.id)?;
-        let mut first_number = name_conflicts;
         let Some(name) = node.name.clone() else {
             return Ok(None);
         };
-        if !catalog
+
+        let mut first_number = name_conflicts;
+        let parent_exists = catalog
             .node(node.parent)
-            .is_ok_and(|folder| folder.nlink > 0)
-        {
+            .is_ok_and(|folder| folder.nlink > 0);
+        if !parent_exists {
             node.parent = NodeId::ROOT;
             // The file is revived in the root, where this device's rules may hide its old name. In
             // that case, start with a numbered name.
-            first_number = first_number.max(u32::from(self.shared.drive.tree().is_hidden(&node)));
+            if self.shared.drive.tree().is_hidden(&node) {
+                first_number = first_number.max(1);
+            }
         }
+
         for number in first_number..=MAX_NUMBERED_NAMES {
             let candidate = if number == 0 {
                 name.clone()
@@ -285,6 +296,7 @@ impl WorkingFile {
             remote,
         };
         let mut rechunker = Rechunker::new(io);
+
         let (tail_at, tail) = &snapshot.stream_tail;
         let walked = walk(
             &[&snapshot.layer],
@@ -300,10 +312,16 @@ impl WorkingFile {
                 } else {
                     rechunker.add(fragment)
                 };
-                result.map_or_else(ControlFlow::Break, ControlFlow::Continue)
+                match result {
+                    Ok(()) => ControlFlow::Continue(()),
+                    Err(error) => ControlFlow::Break(error),
+                }
             },
         );
-        walked.break_value().map_or(Ok(()), Err)?;
+        if let ControlFlow::Break(error) = walked {
+            return Err(error);
+        }
+
         rechunker.add_bytes(tail)?;
         let manifest = rechunker.finish()?.manifest;
         if manifest.size_bytes() != snapshot.size {
@@ -342,8 +360,10 @@ impl WorkingFile {
                     root,
                     mtime: snapshot.mtime,
                 };
-                return self.publish_separately(&edit, durability).map(|()| true);
+                self.publish_separately(&edit, durability)?;
+                return Ok(true);
             }
+
             let revival = self.revive_op(name_conflicts)?;
             let is_revived = revival.is_some();
             let _publishing = self.publish_lock.lock();
@@ -358,21 +378,13 @@ impl WorkingFile {
                 interim: self.data.lock().interim(self.shared.drive.now()),
                 base: Some(snapshot.root.clone()),
             };
-            let ops = self
-                .preserve_ctime_op()?
-                .into_iter()
-                .chain(revival)
-                .chain(deferred)
-                .chain([content])
-                .collect();
+            let ops = [self.preserve_ctime_op()?, revival, deferred, Some(content)];
+            let ops = ops.into_iter().flatten().collect();
+
             // Locks were checked when the file was opened for writing, and no lock can have been
             // acquired since then.
-            match self
-                .shared
-                .drive
-                .commits()
-                .commit_unchecked(&actor, Vec::new(), ops, durability)
-            {
+            let commits = self.shared.drive.commits();
+            match commits.commit_unchecked(&actor, Vec::new(), ops, durability) {
                 Ok(committed) => {
                     self.live.lock().mark_published();
                     if is_revived {
@@ -396,6 +408,7 @@ impl WorkingFile {
                 Err(error) => return Err(error),
             }
         }
+
         Err(Error::unavailable(format!(
             "node {}: its name keeps changing",
             self.id
@@ -419,12 +432,13 @@ impl WorkingFile {
         data.set_manifest(manifest.clone().into());
         data.frozen = None;
         data.staged_since_recount = 0;
+
         if has_newer_changes {
             let size = data.size;
             data.hole_bytes = data.holes_in(0, size);
             return true;
         }
-        let last = manifest.extents().last();
+
         let holes = manifest
             .extents()
             .iter()
@@ -432,8 +446,10 @@ impl WorkingFile {
         data.hole_bytes = holes.map(|extent| extent.len_bytes).sum();
         data.live = Layer::default();
         data.staging.clear();
+
         if let Some(stream) = &mut data.stream {
             stream.dirty = false;
+            let last = manifest.extents().last();
             let start = snapshot.size - last.map_or(0, |extent| extent.len_bytes);
             if start >= stream.start() && snapshot.size - start <= MAX_RETAINED_TAIL_BYTES {
                 stream.trim(start);

@@ -29,13 +29,10 @@ impl Mount {
     ) -> Result<(Node, Handle)> {
         let (parent, name) = location;
         let NewMode { mode, umask } = mode.into();
-        let new_node = NewNode {
-            draft: flags.write,
-            ..self.new_node(actor, parent, NodeKind::File, mode)?
-        };
         let mut new_node = NewNode {
+            draft: flags.write,
             content: NodeContent::File(Default::default()),
-            ..new_node
+            ..self.new_node(actor, parent, NodeKind::File, mode)?
         };
         let id = new_node.id;
         let ops = acl::create_ops(
@@ -44,13 +41,17 @@ impl Mount {
             &mut new_node,
             umask,
         )?;
+
         // Mark the file as in use before the commit. If another frontend replaced the draft, it
         // would be lost permanently.
-        let _writing = flags
-            .is_modifying()
-            .then(|| self.drive.files_in_use().mark_writing(id));
+        let _writing = if flags.is_modifying() {
+            Some(self.drive.files_in_use().mark_writing(id))
+        } else {
+            None
+        };
         self.drive
             .commit(actor, Vec::new(), ops, Durability::Process)?;
+
         let files_in_use = flags.is_modifying().then(|| self.drive.files_in_use());
         let file = self.table.open(id, files_in_use, || {
             let pin = self.drive.commits().pin_snapshot();
@@ -68,6 +69,7 @@ impl Mount {
             self.table.unregister_writer(&file, flags.is_modifying());
             self.table.close(&file);
         })?;
+
         if node.draft {
             // Mark the file dirty, so that closing publishes it even if nothing is written.
             let mut data = file.data.lock();
@@ -89,6 +91,7 @@ impl Mount {
         if flags.is_modifying() {
             self.drive.check_writable()?;
         }
+
         let mut tries = 0;
         loop {
             tries += 1;
@@ -97,7 +100,9 @@ impl Mount {
                 Ok(true) => return Ok(handle),
                 // Another frontend just replaced the file, and other handles may be keeping the old
                 // content. Open it again.
-                Ok(false) => drop(self.release(handle)),
+                Ok(false) => {
+                    let _ = self.release(handle);
+                }
                 Err(error) => {
                     // The caller gets no handle, so release it here. The original error is more
                     // useful than a release error.
@@ -121,6 +126,7 @@ impl Mount {
             if !is_last_attempt && file.is_replaced() {
                 return Ok(false);
             }
+
             // Such a commit may also have removed the file or an ancestor, in which case later
             // writes would be lost. A device only finds out later, and then revives the file. Read
             // `unlinked_locally` last, because that flag is set before this mount removes the file.
@@ -129,9 +135,11 @@ impl Mount {
             if is_gone && !file.unlinked_locally.load(Ordering::Acquire) {
                 return Err(Error::conflict(format!("node {} was removed", file.id)));
             }
+
             file.stale.store(true, Ordering::Release);
             file.writer_uid.store(actor.uid, Ordering::Relaxed);
         }
+
         if open.flags.truncate {
             file.resize(0)?;
         }
@@ -258,19 +266,24 @@ impl Mount {
         let Ok(open) = self.table.handle(handle) else {
             return false;
         };
-        // Any later change comes through another handle, whose close will publish it.
-        let is_published = || {
-            open.file
-                .data
-                .try_lock()
-                .is_some_and(|data| data.is_clean())
-        };
-        let closed =
-            !open.flags.is_modifying() && is_published() && self.table.remove(handle).is_ok();
-        if closed {
-            self.close(open);
+        if open.flags.is_modifying() {
+            return false;
         }
-        closed
+        // Any later change comes through another handle, whose close will publish it.
+        let is_published = open
+            .file
+            .data
+            .try_lock()
+            .is_some_and(|data| data.is_clean());
+        if !is_published {
+            return false;
+        }
+
+        if self.table.remove(handle).is_err() {
+            return false;
+        }
+        self.close(open);
+        true
     }
 
     /// Closes the file of a handle that has been removed from the table of open files.
@@ -322,11 +335,13 @@ impl Mount {
         if !node.draft {
             return Ok(());
         }
-        if let Some(file) = self.table.find(node.id)
-            && file.commit(Durability::Process)?
-        {
-            return Ok(());
+        if let Some(file) = self.table.find(node.id) {
+            let is_published = file.commit(Durability::Process)?;
+            if is_published {
+                return Ok(());
+            }
         }
+
         // There are no local changes. Either the file was published after `node` was read, or its
         // creator has not opened it yet, or its last close failed and the changes were discarded.
         let node = match self.drive.catalog().node(node.id) {
@@ -334,6 +349,7 @@ impl Mount {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             _ => return Ok(()),
         };
+
         let expect = vec![Expect::Version(node.id, node.version)];
         let root = node.manifest_root().cloned().unwrap_or_default();
         let op = Op::SetContent {

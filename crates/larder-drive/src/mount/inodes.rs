@@ -149,6 +149,7 @@ impl Inodes {
         let node = file.replaced_node();
         let was_writable = !file.is_read_only();
         let original = Inode(self.id_blocks.number(id));
+
         let mut state = self.state.write();
         let old = state.current.get(&id).copied().unwrap_or(original);
         let replaced = ReplacedContent {
@@ -160,6 +161,7 @@ impl Inodes {
         };
         state.replaced.insert(old, replaced);
         state.replaced_by_node.entry(id).or_default().push(old);
+
         let new = Inode(REPLACEMENT_RANGE.start + state.allocated_count);
         state.allocated_count += 1;
         if let Some(previous) = state.current.insert(id, new) {
@@ -167,6 +169,7 @@ impl Inodes {
         }
         state.nodes.insert(new, id);
         state.needs_lookup.insert(id);
+
         state.enforce_limit(|id| Inode(self.id_blocks.number(id)));
         self.renumbered
             .store(state.current.len(), Ordering::Release);
@@ -206,7 +209,9 @@ impl Inodes {
         }
         let mut state = self.state.write();
         let inodes = state.replaced_by_node.get(&id).cloned().unwrap_or_default();
-        inodes.into_iter().for_each(|inode| state.sweep(inode));
+        for inode in inodes {
+            state.sweep(inode);
+        }
     }
 }
 

@@ -91,8 +91,10 @@ impl LiveAttrs {
 
     /// Registers a change of the content.
     pub fn record_write(&mut self, size_bytes: u64, allocated_bytes: u64, now: Timestamp) {
-        (self.size_bytes, self.allocated_bytes) = (size_bytes, allocated_bytes);
-        (self.mtime, self.ctime) = (now, now);
+        self.size_bytes = size_bytes;
+        self.allocated_bytes = allocated_bytes;
+        self.mtime = now;
+        self.ctime = now;
         self.external_mtime = None;
         self.dirty = true;
     }
@@ -138,7 +140,8 @@ impl LiveAttrs {
     /// Keeps a copy of `node`, which is about to lose a name. If that is its last name, `xattrs`
     /// holds its extended attributes.
     pub fn store_unlinked(&mut self, node: Node, xattrs: UnlinkedXattrs) {
-        (self.node, self.xattrs) = (node, xattrs);
+        self.node = node;
+        self.xattrs = xattrs;
     }
 
     /// Returns the modification time for a commit.
@@ -267,10 +270,11 @@ impl UnlinkedXattrs {
     /// name or value that is too long; `NoSpace` if the total size would exceed
     /// [`MAX_UNLINKED_XATTR_BYTES`].
     pub fn set(&mut self, Xattr { name, value, mode }: Xattr<'_>) -> Result<()> {
-        let exists = self.0.contains_key(name);
         let Some(value) = value else {
             return self.0.remove(name).map(drop).ok_or_else(|| not_found(name));
         };
+
+        let exists = self.0.contains_key(name);
         if exists && mode == XattrMode::Create {
             let message = format!("attribute {} already exists", String::from_utf8_lossy(name));
             return Err(Error::exists(message));
@@ -281,6 +285,7 @@ impl UnlinkedXattrs {
         if name.len() > MAX_XATTR_NAME_BYTES || value.len() > MAX_XATTR_BYTES {
             return Err(Error::invalid("the attribute name or value is too long"));
         }
+
         let others = self.0.iter().filter(|(other, _)| *other != name);
         let bytes: usize = others.map(|(name, value)| name.len() + value.len()).sum();
         if bytes + name.len() + value.len() > MAX_UNLINKED_XATTR_BYTES {
@@ -289,6 +294,7 @@ impl UnlinkedXattrs {
             );
             return Err(Error::new(ErrorKind::NoSpace, message));
         }
+
         self.0.insert(name.to_vec(), value);
         Ok(())
     }

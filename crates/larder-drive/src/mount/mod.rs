@@ -234,6 +234,7 @@ impl Drive {
     pub fn mount(self: &Arc<Self>) -> Mount {
         let (worker, queue) = Queue::start(WorkingFile::chunk_on_worker);
         let table = Arc::new(OpenFileTable::new(self));
+
         let commit_table = table.clone();
         let mark_stale = move |event: &CommitEvent<'_>| {
             for change in event.changes {
@@ -253,20 +254,23 @@ impl Drive {
         let subscription =
             self.subscribers()
                 .add(Box::new(mark_stale), None, Some(Box::new(expect_attrs)));
+
         let retry_table = Arc::downgrade(&table);
         self.unsaved().add_retry(Box::new(move || {
-            retry_table
-                .upgrade()
-                .inspect(|table| table.retry_unsaved())
-                .is_some()
+            let Some(table) = retry_table.upgrade() else {
+                return false;
+            };
+            table.retry_unsaved();
+            true
         }));
+
         let manifest_table = Arc::downgrade(&table);
         let evict_manifests = move || {
-            manifest_table
-                .upgrade()
-                .iter()
-                .for_each(|table| table.evict_manifests())
+            if let Some(table) = manifest_table.upgrade() {
+                table.evict_manifests();
+            }
         };
+
         let staging_dir = temp_file::staging_dir(self.settings());
         let shared = Arc::new(SharedMountState {
             drive: self.clone(),

@@ -96,6 +96,7 @@ impl Mount {
         } else {
             0
         };
+
         Ok(NewNode {
             id: self.drive.catalog().new_id()?,
             kind,
@@ -145,6 +146,7 @@ impl Mount {
             MakeKind::CharDevice(number) => (NodeKind::CharDevice, NodeContent::Device(number)),
             MakeKind::BlockDevice(number) => (NodeKind::BlockDevice, NodeContent::Device(number)),
         };
+
         let NewMode { mode, umask } = mode.into();
         let mut new_node = NewNode {
             content,
@@ -256,16 +258,17 @@ impl Mount {
         let file = removed.and_then(|node| self.table.find(node.id));
         if let (Some(file), Some(node)) = (&file, removed) {
             let is_last = node.nlink <= 1;
-            let xattrs = is_last
-                .then(|| UnlinkedXattrs::read(self.drive.catalog(), node.id))
-                .transpose()?;
+            let xattrs = if is_last {
+                UnlinkedXattrs::read(self.drive.catalog(), node.id)?
+            } else {
+                UnlinkedXattrs::default()
+            };
             // Keep a copy of the node and its attributes, because the catalog deletes a draft
             // together with its name.
-            file.live
-                .lock()
-                .store_unlinked(node.clone(), xattrs.unwrap_or_default());
+            file.live.lock().store_unlinked(node.clone(), xattrs);
             file.unlinked_locally.store(is_last, Ordering::Release);
         }
+
         let result = self.drive.commit(actor, expect, ops, Durability::Process);
         if let (Some(file), Err(_)) = (&file, &result) {
             file.unlinked_locally.store(false, Ordering::Release);
@@ -306,11 +309,12 @@ impl Mount {
     ) -> Result<(NodeId, Option<NodeId>)> {
         let node = self.lookup(from.0, &from.1)?;
         let target = existing(self.lookup(to.0, &to.1))?;
-        let node_ids = (node.id, target.as_ref().map(|target| target.id));
+        let target_id = target.as_ref().map(|target| target.id);
         let expect = vec![
-            Expect::Name(from.0, from.1.clone(), Some(node_ids.0)),
-            Expect::Name(to.0, to.1.clone(), node_ids.1),
+            Expect::Name(from.0, from.1.clone(), Some(node.id)),
+            Expect::Name(to.0, to.1.clone(), target_id),
         ];
+
         self.publish_draft(&node)?;
         let replace = if flags.replace() {
             Replace::Posix
@@ -320,9 +324,9 @@ impl Mount {
         let ops = match flags {
             RenameFlags::Replace | RenameFlags::NoReplace => vec![Op::Rename { from, to, replace }],
             RenameFlags::Exchange => {
-                target
-                    .as_ref()
-                    .map_or(Ok(()), |target| self.publish_draft(target))?;
+                if let Some(target) = &target {
+                    self.publish_draft(target)?;
+                }
                 vec![Op::Exchange { a: from, b: to }]
             }
             RenameFlags::Whiteout { .. } => {
@@ -330,9 +334,10 @@ impl Mount {
                 vec![Op::Rename { from, to, replace }, whiteout]
             }
         };
+
         let replaced = target.filter(|target| flags.replace() && target.id != node.id);
         self.commit_removal(actor, replaced.as_ref(), expect, ops)?;
-        Ok(node_ids)
+        Ok((node.id, target_id))
     }
 
     /// Returns the operation that creates a whiteout. Source: WHITEOUT_MODE and WHITEOUT_DEV of the

@@ -106,28 +106,25 @@ impl WorkingFile {
                 data.update_reservation();
                 return Ok(data);
             }
+
             // A sequential reader must not accumulate the whole manifest of a large file.
             let is_long = manifest.entry_count() > MAX_LOADED_EXTENTS && *range != WHOLE_FILE;
-            if is_long && data.is_clean() && !std::mem::replace(&mut has_unloaded, true) {
+            if is_long && data.is_clean() && !has_unloaded {
+                has_unloaded = true;
                 data.unload_pages()?;
                 continue;
             }
-            if !self.reserve_memory(
-                &mut data,
-                charged_bytes(manifest.entry_count_after_expanding(range)),
-                range,
-                &mut has_unloaded,
-            )? {
+
+            let bytes = charged_bytes(manifest.entry_count_after_expanding(range));
+            if !self.reserve_memory(&mut data, bytes, range, &mut has_unloaded)? {
                 continue;
             }
+
             let pages = unlocked(&mut data, || {
-                self.with_source_node(|node| {
-                    self.shared
-                        .drive
-                        .contents()
-                        .pages(node, &manifest, range, context)
-                })
+                let contents = self.shared.drive.contents();
+                self.with_source_node(|node| contents.pages(node, &manifest, range, context))
             });
+
             // The lock was released in the meantime, so the file may have switched to another
             // version, or more of its pages may have been loaded.
             drop(manifest);
@@ -137,7 +134,10 @@ impl WorkingFile {
                 }
                 None => Ok(()),
             });
-            expanded.inspect_err(|_| data.update_reservation())?;
+            if let Err(error) = expanded {
+                data.update_reservation();
+                return Err(error);
+            }
         }
     }
 
@@ -156,21 +156,22 @@ impl WorkingFile {
         if data.manifest_memory.grow_to(bytes) {
             return Ok(true);
         }
-        let is_whole_file = *range == WHOLE_FILE;
-        if is_whole_file {
+
+        if *range == WHOLE_FILE {
             unlocked(data, || (self.shared.evict_manifests)());
             if data.manifest_memory.grow_to(bytes) {
                 return Ok(true);
             }
-        }
-        if data.is_clean() && (is_whole_file || !std::mem::replace(has_unloaded, true)) {
+            if data.is_clean() {
+                data.unload_pages()?;
+                return Err(out_of_memory_error());
+            }
+        } else if data.is_clean() && !*has_unloaded {
+            *has_unloaded = true;
             data.unload_pages()?;
-            return if is_whole_file {
-                Err(out_of_memory_error())
-            } else {
-                Ok(false)
-            };
+            return Ok(false);
         }
+
         // Exceed the budget, because written bytes must be saved, and because a read needs only a
         // few pages.
         data.manifest_memory.set(bytes);

@@ -150,15 +150,11 @@ impl WorkingFile {
         let data = self.lock_range_with_context(&range, context)?;
         let mut read = self.gather(data, range, context)?;
         let chunks = std::mem::take(&mut read.missing);
-        let Some(fetcher) = self
-            .shared
-            .drive
-            .contents()
-            .fetcher()
-            .filter(|_| !chunks.is_empty())
-        else {
-            return self.complete(read, context);
+        let fetcher = match self.shared.drive.contents().fetcher() {
+            Some(fetcher) if !chunks.is_empty() => fetcher,
+            _ => return self.complete(read, context),
         };
+
         let missing_chunks = |node| MissingChunks {
             file: node,
             file_bytes: Some(read.file_bytes),
@@ -215,12 +211,12 @@ impl WorkingFile {
         let end = data.size.min(range.end);
         let mut fragments = Vec::new();
         data.for_each_fragment(offset..end, |fragment| fragments.push(fragment));
+
         let mut staged = Vec::new();
-        for fragment in fragments
-            .iter()
-            .filter(|fragment| fragment.backing == BackingStore::Staged)
-        {
-            staged.push(data.staging.slice(fragment.offset, fragment.len)?);
+        for fragment in &fragments {
+            if fragment.backing == BackingStore::Staged {
+                staged.push(data.staging.slice(fragment.offset, fragment.len)?);
+            }
         }
         let tail = match &data.stream {
             Some(stream) if offset < end && end > stream.start() => stream
@@ -228,6 +224,7 @@ impl WorkingFile {
                 .map(Bytes::copy_from_slice),
             _ => Default::default(),
         };
+
         let drive = &self.shared.drive;
         let should_read_ahead = offset < end
             && (drive.contents().fetcher().is_some() || drive.chunks().has_offloaded());
@@ -236,20 +233,21 @@ impl WorkingFile {
         } else {
             Chunks::new()
         };
-        let file = self.clone();
         let lease = data.lease.clone();
         let file_bytes = data.size;
         drop(data);
-        let parts = Vec::with_capacity(fragments.len() + 2);
+
         let mut read = PartialRead {
-            file,
+            file: self.clone(),
             node: self.source_node(),
             file_bytes,
-            parts,
+            parts: Vec::with_capacity(fragments.len() + 2),
             missing: Chunks::new(),
             upcoming,
             _lease: lease,
         };
+
+        // Check this first, because a chunk no longer counts as prefetched once it has been read.
         let fetcher = self.shared.drive.contents().fetcher();
         let was_prefetched = fetcher.is_some_and(|fetcher| {
             fragments
@@ -257,6 +255,7 @@ impl WorkingFile {
                 .filter_map(|fragment| fragment.chunk())
                 .any(|id| fetcher.is_prefetched(&id))
         });
+
         let mut staged = staged.into_iter();
         for fragment in fragments {
             match fragment.backing {
@@ -275,14 +274,14 @@ impl WorkingFile {
                 .filter(|bytes| !bytes.is_empty())
                 .map(ReadPart::Bytes),
         );
-        let is_remote = was_prefetched || !read.missing.is_empty();
-        if let Some(fetcher) = fetcher
-            && self
-                .read_progress
-                .lock()
-                .record(end.saturating_sub(offset), file_bytes, is_remote)
-        {
-            fetcher.record_file_read(read.node, context);
+
+        if let Some(fetcher) = fetcher {
+            let is_remote = was_prefetched || !read.missing.is_empty();
+            let len = end.saturating_sub(offset);
+            let counts_as_read = self.read_progress.lock().record(len, file_bytes, is_remote);
+            if counts_as_read {
+                fetcher.record_file_read(read.node, context);
+            }
         }
         Ok(read)
     }

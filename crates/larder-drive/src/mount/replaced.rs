@@ -50,13 +50,16 @@ impl WorkingFile {
     /// Returns the node with its live attributes, or [`OpenFileState::Replaced`] if the node has
     /// new content that the open handles will not see.
     pub fn state(&self, writers: usize) -> Result<OpenFileState> {
-        let data = self
-            .keeps_replaced_content(writers)
-            .then(|| self.data.lock());
+        let data = if self.keeps_replaced_content(writers) {
+            Some(self.data.lock())
+        } else {
+            None
+        };
         // Lock the live attributes before reading the node. A commit between the two steps is then
         // harmless, because it only moves those attributes into the catalog.
         let live = self.live.lock();
         let mut node = self.shared.drive.catalog().node(self.id)?;
+
         let is_replaced = self.replaced.load(Ordering::Acquire);
         if is_replaced || data.is_some_and(|data| data.is_clean() && content_differs(&node, &data))
         {
@@ -143,9 +146,13 @@ impl Mount {
                         continue;
                     };
                     // Handles that still write to the replaced content may have changed it since.
-                    node = file.map_or(node, |file| file.replaced_node());
+                    if let Some(file) = file {
+                        node = file.replaced_node();
+                    }
                     if let Ok(current) = self.drive.catalog().node(id) {
-                        (node.mode, node.uid, node.gid) = (current.mode, current.uid, current.gid);
+                        node.mode = current.mode;
+                        node.uid = current.uid;
+                        node.gid = current.gid;
                     }
                     return Ok(node);
                 }

@@ -116,6 +116,7 @@ impl WorkingFile {
                 self.set_separate_file(created.id, &created.committed);
                 return Ok(());
             };
+
             let interim = self.data.lock().interim(self.shared.drive.now());
             let op = Op::SetContent {
                 node: copy.id,
@@ -125,19 +126,20 @@ impl WorkingFile {
                 base: None,
             };
             let expect = vec![Expect::Version(copy.id, copy.version)];
-            match self
-                .shared
-                .drive
-                .commits()
-                .commit_unchecked(&actor, expect, vec![op], durability)
-            {
+
+            let commits = self.shared.drive.commits();
+            match commits.commit_unchecked(&actor, expect, vec![op], durability) {
+                Ok(committed) => {
+                    self.set_separate_file(copy.id, &committed);
+                    return Ok(());
+                }
                 Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {
+                    // The copy changed after it was found.
                 }
-                result => {
-                    return result.map(|committed| self.set_separate_file(copy.id, &committed));
-                }
+                Err(error) => return Err(error),
             }
         }
+
         Err(Error::unavailable(format!(
             "node {}: the separate copy of its changes keeps changing",
             self.id
@@ -196,13 +198,14 @@ impl WorkingFile {
         let catalog = self.shared.drive.catalog();
         let mut node = catalog
             .node(self.id)
-            .or_else(|_| Ok::<_, Error>(self.live.lock().unlinked_node()))?;
+            .unwrap_or_else(|_| self.live.lock().unlinked_node());
         // The catalog does not yet have a new file's deferred owner and mode.
         self.live.lock().overlay(&mut node);
-        let name = node
-            .name
-            .clone()
-            .map_or_else(|| Name::new(node.id.to_string()), Ok)?;
+
+        let name = match &node.name {
+            Some(name) => name.clone(),
+            None => Name::new(node.id.to_string())?,
+        };
         let parent_exists = catalog
             .node(node.parent)
             .is_ok_and(|folder| folder.nlink > 0);
@@ -213,15 +216,15 @@ impl WorkingFile {
         };
         let actor = self.commit_actor();
         let id = catalog.new_id()?;
+
         // On a server, the unchanged chunks may exist only on a host device, so register the new
         // content as derived from device-hosted content.
         let drive = &self.shared.drive;
         drive.hosted().register_derived(root, || {
-            Ok(drive
-                .hosted()
-                .newest_record(self.id)?
-                .map_or_else(Vec::new, |record| record.hosts))
+            let record = drive.hosted().newest_record(self.id)?;
+            Ok(record.map(|record| record.hosts).unwrap_or_default())
         })?;
+
         for number in 1..=MAX_NUMBERED_NAMES {
             let name = numbered_name(&name, number)?;
             let new_node = NewNode {
@@ -251,22 +254,21 @@ impl WorkingFile {
                 };
                 ops.push(conflict.record_op());
             }
-            match self
-                .shared
-                .drive
-                .commits()
-                .commit_unchecked(&actor, Vec::new(), ops, durability)
-            {
-                Err(error) if error.kind() == ErrorKind::Exists => {}
-                result => {
-                    return result.map(|committed| SeparateFile {
+
+            let commits = drive.commits();
+            match commits.commit_unchecked(&actor, Vec::new(), ops, durability) {
+                Ok(committed) => {
+                    return Ok(SeparateFile {
                         id,
                         name,
                         committed,
                     });
                 }
+                Err(error) if error.kind() == ErrorKind::Exists => {}
+                Err(error) => return Err(error),
             }
         }
+
         Err(Error::exists(format!(
             "cannot save a copy of {name}: {MAX_NUMBERED_NAMES} copies already exist"
         )))

@@ -78,32 +78,28 @@ impl Mount {
         if target_offset >= MAX_FILE_BYTES {
             return Err(too_large_error("copy"));
         }
+
         // Callers may request more bytes than a file can hold, so clamp the length.
         let len = len.min(MAX_FILE_BYTES - target_offset);
         let source_end = from
             .checked_add(len)
             .ok_or_else(|| too_large_error("copy"))?;
         let target_end = target_offset + len;
-        if Arc::ptr_eq(&source.file, &target.file)
-            && from < target_end
-            && target_offset < source_end
-        {
+        let overlaps = from < target_end && target_offset < source_end;
+        if overlaps && Arc::ptr_eq(&source.file, &target.file) {
             return Err(Error::invalid("copy: the ranges overlap"));
         }
+
         let (parts, _lease) = source.file.copy_parts(from, source_end)?;
         let on_server = self.confirm_on_server(source.file.source_node(), &parts)?;
         let mut copied = 0;
         for part in parts {
             let len = part.len();
+            let at = target_offset + copied;
             let written = match part {
-                CopyPart::Bytes(bytes) => target
-                    .file
-                    .write(Some(target_offset + copied), &bytes)
-                    .map(|len| len as u64),
+                CopyPart::Bytes(bytes) => target.file.write(Some(at), &bytes).map(|len| len as u64),
                 CopyPart::Fragment(fragment) => {
-                    target
-                        .file
-                        .insert_reference(target_offset + copied, fragment, &on_server)
+                    target.file.insert_reference(at, fragment, &on_server)
                 }
             };
             match written {
@@ -134,10 +130,13 @@ impl Mount {
         if bytes < MIN_REMOTE_COPY_BYTES {
             return Ok(confirmed);
         }
+
         let mut ids = Vec::new();
         for part in parts {
-            if let CopyPart::Fragment(fragment) = part {
-                ids.extend(fragment.chunk());
+            if let CopyPart::Fragment(fragment) = part
+                && let Some(id) = fragment.chunk()
+            {
+                ids.push(id);
             }
         }
         ids.sort_unstable();
@@ -146,12 +145,14 @@ impl Mount {
         if remote.is_empty() || server.check_quota(bytes).is_err() {
             return Ok(confirmed);
         }
+
         // The server may merely have cached the chunks of a published file.
         if let Some(source) = existing(drive.catalog().node(source))?
             && !drive.host_names(&source)?.is_empty()
         {
             return Ok(confirmed);
         }
+
         for ids in remote.chunks(MAX_MISSING_QUERY_IDS) {
             // If the server is unreachable, the read that replaces the copy reports the error.
             if !server.missing(ids).is_ok_and(|missing| missing.is_empty()) {
@@ -196,6 +197,7 @@ impl WorkingFile {
             self.shared.drive.quota().check_room(needed)?;
             self.shared.drive.chunks().check_space(needed)?;
         }
+
         let mut data = self.lock_for_change()?;
         self.wait_for_chunking(&mut data);
         let grows = matches!(
@@ -210,31 +212,34 @@ impl WorkingFile {
         if is_longer {
             data.resize(end)?;
         }
+
         let mut ranges = Vec::new();
         let end_in_file = end.min(data.size);
         if clears && offset < end_in_file {
             ranges.push((offset, end_in_file - offset));
         } else if !clears {
             data.for_each_fragment(offset..end_in_file, |part| {
-                ranges
-                    .extend((part.backing == BackingStore::Hole).then_some((part.offset, part.len)))
+                if part.backing == BackingStore::Hole {
+                    ranges.push((part.offset, part.len));
+                }
             });
         }
         if ranges.is_empty() && !is_longer {
             return Ok(());
         }
+
         let backing = if mode == Allocate::PunchHole {
             BackingStore::Hole
         } else {
             BackingStore::Unwritten
         };
-        ranges.into_iter().for_each(|(offset, len)| {
+        for (offset, len) in ranges {
             data.overlay(Fragment {
                 offset,
                 len,
                 backing,
-            })
-        });
+            });
+        }
         self.record_change(&mut data);
         Ok(())
     }
@@ -246,17 +251,18 @@ impl WorkingFile {
             drop(data);
             data = self.lock_range_with_context(&WHOLE_FILE, context)?;
         }
+
         let no_data = || Error::invalid(format!("seek: no data at or after offset {offset}"));
         if offset >= data.size {
             return Err(no_data());
         }
         if data.hole_bytes == 0 {
-            return Ok(if target == Seek::Data {
-                offset
-            } else {
-                data.size
-            });
+            return match target {
+                Seek::Data => Ok(offset),
+                Seek::Hole => Ok(data.size),
+            };
         }
+
         let stream_start = data.stream_start();
         let found = data.walk(offset..stream_start, |fragment| {
             let is_match = (fragment.backing == BackingStore::Hole) == (target == Seek::Hole);
@@ -281,6 +287,7 @@ impl WorkingFile {
         self.wait_for_chunking(&mut data);
         let lease = data.lease.clone();
         let to = to.min(data.size);
+
         let mut parts = Vec::new();
         let mut remaining = MAX_STAGED_COPY_BYTES;
         let stopped = data.walk(from..to, |fragment| {
@@ -288,15 +295,16 @@ impl WorkingFile {
                 parts.push(CopyPart::Fragment(fragment));
                 return ControlFlow::Continue(());
             }
+
             let len = fragment.len.min(remaining);
             remaining -= len;
-            let read = data
-                .staging
-                .slice(fragment.offset, len)
-                .and_then(|part| part.bytes());
-            let read = read.map(|bytes| parts.push(CopyPart::Bytes(bytes)));
-            if remaining == 0 || read.is_err() {
-                ControlFlow::Break(read)
+            let staged = data.staging.slice(fragment.offset, len);
+            match staged.and_then(|part| part.bytes()) {
+                Ok(bytes) => parts.push(CopyPart::Bytes(bytes)),
+                Err(error) => return ControlFlow::Break(Err(error)),
+            }
+            if remaining == 0 {
+                ControlFlow::Break(Ok(()))
             } else {
                 ControlFlow::Continue(())
             }
@@ -304,10 +312,9 @@ impl WorkingFile {
         if let Some(read) = stopped {
             return read.map(|()| (parts, lease));
         }
-        if let Some(stream) = data
-            .stream
-            .as_ref()
-            .filter(|stream| to > from.max(stream.start()))
+
+        if let Some(stream) = &data.stream
+            && to > from.max(stream.start())
         {
             for bytes in stream.slices(from.max(stream.start()), to) {
                 parts.push(CopyPart::Bytes(Bytes::copy_from_slice(bytes)));
@@ -328,6 +335,7 @@ impl WorkingFile {
     ) -> Result<u64> {
         let mut data = self.lock_for_change()?;
         self.wait_for_chunking(&mut data);
+
         if let BackingStore::Chunk { id, .. } = fragment.backing {
             // Lease before the lookup, so that a chunk found to be present stays present.
             self.lease(&mut data).protect(&id);
@@ -341,6 +349,7 @@ impl WorkingFile {
                 ));
             }
         }
+
         if offset + fragment.len > data.stream_start() {
             data.close_stream()?;
         }

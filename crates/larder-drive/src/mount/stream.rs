@@ -106,7 +106,9 @@ impl AppendStream {
     /// file. Returns `None` if there is no memory.
     pub fn new(budget: &Arc<Budget>, start: u64, tail: &[u8]) -> Option<Self> {
         let mut filling = Block::new(budget, 0, 0)?;
-        filling.append(tail).then_some(())?;
+        if !filling.append(tail) {
+            return None;
+        }
         Some(Self {
             start,
             chunking: None,
@@ -201,7 +203,9 @@ impl AppendStream {
             Some(spare) => spare,
             None => Block::new(budget, BLOCK_CAPACITY, HEADROOM_BYTES)?,
         };
-        (next.from, next.to) = (HEADROOM_BYTES, HEADROOM_BYTES);
+        next.from = HEADROOM_BYTES;
+        next.to = HEADROOM_BYTES;
+
         let full = Arc::new(std::mem::replace(&mut self.filling, next));
         self.chunking = Some(full.clone());
         self.in_flight = true;
@@ -210,9 +214,12 @@ impl AppendStream {
 
     /// Returns the block whose chunking failed, for another attempt.
     pub fn retry(&mut self) -> Option<Arc<Block>> {
-        let block = self.chunking.clone().filter(|_| !self.in_flight);
-        self.in_flight |= block.is_some();
-        block
+        if self.in_flight {
+            return None;
+        }
+        let block = self.chunking.clone()?;
+        self.in_flight = true;
+        Some(block)
     }
 
     /// Chunks the current block in place. Used when there is no memory for a second block.
@@ -222,11 +229,14 @@ impl AppendStream {
     ) -> Result<ChunkList> {
         let chunks = split_into_chunks(self.filling.pending(), put)?;
         let chunked_bytes: usize = chunks.iter().map(|(_, len)| len).sum();
+
         let block = &mut self.filling;
+        let remaining_bytes = block.len() - chunked_bytes;
         block
             .bytes
             .copy_within(block.from + chunked_bytes..block.to, 0);
-        (block.from, block.to) = (0, block.len() - chunked_bytes);
+        block.from = 0;
+        block.to = remaining_bytes;
         self.start += chunked_bytes as u64;
         Ok(chunks)
     }

@@ -242,15 +242,15 @@ impl OpenFileTable {
         // `load_file` reads the node under the lock, and from now on every lookup takes the lock. A
         // later commit therefore finds the file in this table and marks it as stale.
         let mut files = self.shard(id).lock();
+
         // A read-only open is allowed to get the old content until the other frontend's commit
         // returns, so the cheap check in `may_be_replaced` is enough for it.
-        if files
-            .current
-            .get(&id)
-            .is_some_and(|slot| files_in_use.is_some() || slot.file.may_be_replaced())
+        if let Some(slot) = files.current.get(&id)
+            && (files_in_use.is_some() || slot.file.may_be_replaced())
         {
             self.detach_replaced(&mut files, id);
         }
+
         let slot = match files.current.entry(id) {
             Entry::Occupied(slot) => {
                 if slot.get().handles == 0 {
@@ -271,12 +271,14 @@ impl OpenFileTable {
                 })
             }
         };
+
         slot.handles += 1;
         if let Some(files_in_use) = files_in_use {
             slot.writers += 1;
             slot.file.writers.store(slot.writers, Ordering::Release);
-            slot.write_guard
-                .get_or_insert_with(|| files_in_use.mark_writing(id));
+            if slot.write_guard.is_none() {
+                slot.write_guard = Some(files_in_use.mark_writing(id));
+            }
         }
         Ok(slot.file.clone())
     }
@@ -288,7 +290,9 @@ impl OpenFileTable {
         let Some(slot) = files.slot_mut(file) else {
             return false;
         };
-        slot.writers = slot.writers.saturating_sub(usize::from(is_writer));
+        if is_writer {
+            slot.writers = slot.writers.saturating_sub(1);
+        }
         file.writers.store(slot.writers, Ordering::Release);
         slot.writers == 0
     }
@@ -335,9 +339,13 @@ impl OpenFileTable {
             .get_mut(&id)
             .into_iter()
             .chain(detached.iter_mut().filter(|slot| slot.file.id == id));
-        let saved: Vec<_> = slots
-            .filter_map(|slot| slot.drop_saved().then(|| slot.file.clone()))
-            .collect();
+        let mut saved = Vec::new();
+        for slot in slots {
+            if slot.drop_saved() {
+                saved.push(slot.file.clone());
+            }
+        }
+
         for file in saved {
             self.remove_file(&mut files, &file);
             self.unsaved.fetch_sub(1, Ordering::Relaxed);
@@ -370,7 +378,9 @@ impl OpenFileTable {
     /// Like [`OpenFileTable::save_unsaved`], but first unpins history that no open file needs. On a
     /// device, that history may be using the space that the unsaved files need.
     pub fn retry_unsaved(&self) {
-        self.all().iter().for_each(|file| file.renew_pin());
+        for file in &self.all() {
+            file.renew_pin();
+        }
         self.save_unsaved();
     }
 
@@ -401,7 +411,9 @@ impl OpenFileTable {
                 .values()
                 .map(|open| open.file.clone())
                 .collect();
-            files.iter().for_each(|file| file.evict_manifest());
+            for file in &files {
+                file.evict_manifest();
+            }
         }
     }
 

@@ -31,9 +31,10 @@ impl<Job: Send + 'static> Queue<Job> {
 
     /// Queues a job, or returns it if the queue is full.
     pub fn try_push(&self, job: Job) -> Result<(), Job> {
-        self.0.try_send(Some(job)).or_else(
-            |(TrySendError::Full(job) | TrySendError::Disconnected(job))| job.map_or(Ok(()), Err),
-        )
+        match self.0.try_send(Some(job)) {
+            Err(TrySendError::Full(Some(job)) | TrySendError::Disconnected(Some(job))) => Err(job),
+            _ => Ok(()),
+        }
     }
 }
 

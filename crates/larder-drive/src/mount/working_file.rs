@@ -124,6 +124,7 @@ impl WorkingFile {
             shared.budget.clone(),
             manifest_memory,
         );
+
         Self {
             id: node.id,
             data: Mutex::new(data),
@@ -304,16 +305,19 @@ impl WorkingFile {
             let at = at.unwrap_or(data.size);
             let end = at
                 .checked_add(bytes.len() as u64)
-                .filter(|end| *end <= MAX_FILE_BYTES);
-            let end = end.ok_or_else(|| too_large_error("write"))?;
+                .filter(|end| *end <= MAX_FILE_BYTES)
+                .ok_or_else(|| too_large_error("write"))?;
+
             if at > data.size {
                 self.wait_for_chunking(data);
+                // Waiting releases the lock, so the file may have grown.
                 if at > data.size {
                     data.close_stream()?;
                     return self.stage(data, at, bytes);
                 }
                 continue;
             }
+
             let Some(stream) = &data.stream else {
                 if has_memory && at == data.size {
                     has_memory = self.start_stream(data)?;
@@ -324,18 +328,17 @@ impl WorkingFile {
             if end <= stream.start() {
                 return self.stage(data, at, bytes);
             }
-            if stream.is_chunking()
-                && (at < stream.filling_start() || (stream.is_full() && end > stream.end()))
-            {
+
+            let overflows = stream.is_full() && end > stream.end();
+            if stream.is_chunking() && (at < stream.filling_start() || overflows) {
                 self.flush_stream(data)?;
-            } else if stream.is_full() && end > stream.end() {
+            } else if overflows {
                 self.chunk_full_block(data)?;
             } else if data.write_to_stream(at, bytes)? {
                 self.record_change(data);
-                if data
-                    .stream
-                    .as_ref()
-                    .is_some_and(|stream| stream.is_full() && !stream.is_chunking())
+                if let Some(stream) = &data.stream
+                    && stream.is_full()
+                    && !stream.is_chunking()
                 {
                     // If storing fails, the bytes are kept, and the next write or commit reports
                     // the error.
@@ -343,6 +346,7 @@ impl WorkingFile {
                 }
                 return Ok(());
             } else {
+                // The memory budget is exhausted, so the next round stages the bytes.
                 self.flush_stream(data)?;
                 data.close_stream()?;
                 has_memory = false;
@@ -366,6 +370,7 @@ impl WorkingFile {
         let Some(stream) = &mut data.stream else {
             return Ok(());
         };
+
         if let Some(block) = stream.rotate(&budget) {
             let job = ChunkJob {
                 file: self.clone(),
@@ -377,6 +382,7 @@ impl WorkingFile {
                 Err(ChunkJob { block, .. }) => self.chunk_inline(data, block),
             };
         }
+
         // There is no memory for a second block, so chunk in place while holding the lock.
         let at = stream.start();
         let chunks = self.shared.drive.chunks();

@@ -35,34 +35,28 @@ impl Layer {
         if from >= to {
             return;
         }
-        let previous = self
-            .runs
-            .range(..from)
-            .next_back()
-            .map(|(at, run)| (*at, *run));
-        if let Some((offset, (len, backing))) = previous
+
+        // A run that starts earlier may reach into the range, or even beyond it.
+        if let Some((&offset, &(len, backing))) = self.runs.range(..from).next_back()
             && offset + len > from
         {
             self.runs.insert(offset, (from - offset, backing));
-            self.keep_tail(
-                Fragment {
-                    offset,
-                    len,
-                    backing,
-                },
-                to,
-            );
+            let run = Fragment {
+                offset,
+                len,
+                backing,
+            };
+            self.keep_tail(run, to);
         }
+
         while let Some((&offset, &(len, backing))) = self.runs.range(from..to).next() {
             self.runs.remove(&offset);
-            self.keep_tail(
-                Fragment {
-                    offset,
-                    len,
-                    backing,
-                },
-                to,
-            );
+            let run = Fragment {
+                offset,
+                len,
+                backing,
+            };
+            self.keep_tail(run, to);
         }
     }
 
@@ -75,6 +69,7 @@ impl Layer {
 
     /// Inserts `fragment` over any existing ranges, merging it with contiguous neighbors.
     pub fn insert(&mut self, mut fragment: Fragment) {
+        // Nothing changes if a run with the same backing already covers the fragment.
         if let Some((at, (len, backing))) = self.runs.range(..=fragment.offset).next_back()
             && *backing == fragment.backing
             && !matches!(backing, BackingStore::Chunk { .. })
@@ -82,7 +77,9 @@ impl Layer {
         {
             return;
         }
+
         self.remove(fragment.offset, fragment.end());
+
         if let Some((&offset, &(len, backing))) = self.runs.range(..fragment.offset).next_back()
             && offset + len == fragment.offset
             && backing.is_continued_by(len, fragment.backing)
@@ -99,6 +96,7 @@ impl Layer {
             self.runs.remove(&fragment.end());
             fragment.len += len;
         }
+
         self.runs
             .insert(fragment.offset, (fragment.len, fragment.backing));
     }
@@ -118,8 +116,9 @@ impl Layer {
                 }
                 ControlFlow::Continue(())
             });
-            gaps.into_iter()
-                .for_each(|(from, to)| self.insert(run.slice(from, to)));
+            for (from, to) in gaps {
+                self.insert(run.slice(from, to));
+            }
         }
     }
 
@@ -130,13 +129,12 @@ impl Layer {
         to: u64,
         visit: &mut dyn FnMut(u64, u64, Option<BackingStore>) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
+        let start = match self.runs.range(..=from).next_back() {
+            Some((&run_at, &(len, _))) if run_at + len > from => run_at,
+            _ => from,
+        };
+
         let mut at = from;
-        let first = self
-            .runs
-            .range(..=from)
-            .next_back()
-            .filter(|(at, (len, _))| **at + len > from);
-        let start = first.map_or(from, |(at, _)| *at);
         for (&run_at, &(len, backing)) in self.runs.range(start..to.max(start)) {
             let run = Fragment {
                 offset: run_at,
@@ -151,6 +149,7 @@ impl Layer {
             visit(run_from, run_to, Some(run.slice(run_from, run_to).backing))?;
             at = run_to;
         }
+
         if at < to {
             visit(at, to, None)
         } else {

@@ -29,10 +29,8 @@ impl Base {
         range: Range<u64>,
         visit: &mut dyn FnMut(Fragment) -> ControlFlow<B>,
     ) -> ControlFlow<B> {
-        let Range {
-            start: mut offset,
-            end: to,
-        } = range;
+        let mut offset = range.start;
+        let to = range.end;
         let base_end = to.min(self.limit);
         if offset < base_end {
             for entry in self.manifest.locate(offset) {
@@ -47,6 +45,7 @@ impl Base {
                     // load pages first, while read-ahead requests them like chunks.
                     ManifestEntry::Page(located) => (located, u32::MAX),
                 };
+
                 let end = (located.start + located.extent.len_bytes).min(base_end);
                 let backing = BackingStore::from_chunk(
                     located.extent.id,
@@ -64,6 +63,7 @@ impl Base {
                 }
             }
         }
+
         if offset < to {
             visit(Fragment {
                 offset,
@@ -281,15 +281,21 @@ impl OpenFileData {
         let Some(stream) = &mut self.stream else {
             return Ok(false);
         };
+
         let start = stream.start();
         let end = stream.end();
         let split = |boundary: u64| boundary.saturating_sub(at).min(bytes.len() as u64) as usize;
         let before_stream = &bytes[..split(start)];
         let within_stream = &bytes[split(start)..split(end)];
         let after_stream = &bytes[split(end)..];
-        if !after_stream.is_empty() && !stream.append(after_stream) {
-            return Ok(false);
+
+        if !after_stream.is_empty() {
+            let has_memory = stream.append(after_stream);
+            if !has_memory {
+                return Ok(false);
+            }
         }
+
         let staged = if before_stream.is_empty() {
             Ok(())
         } else {
@@ -302,6 +308,7 @@ impl OpenFileData {
             stream.truncate(end);
             return Err(error);
         }
+
         if !within_stream.is_empty() {
             stream.overwrite(at.max(start), within_stream);
         }
@@ -421,11 +428,14 @@ impl OpenFileData {
             });
             return Ok(());
         }
+
         if size == 0 {
-            (self.hole_bytes, self.manifest) = (0, Some(Arc::default()));
+            self.hole_bytes = 0;
+            self.manifest = Some(Arc::default());
         } else if self.hole_bytes > 0 {
             self.hole_bytes -= self.holes_in(size, self.size);
         }
+
         match &mut self.stream {
             Some(stream) if size > stream.start() => stream.truncate(size),
             _ => self.stream = None,
@@ -434,6 +444,7 @@ impl OpenFileData {
         if let Some(frozen) = &mut self.frozen {
             Arc::make_mut(frozen).remove(size, u64::MAX);
         }
+
         self.limit = self.limit.min(size);
         self.min_size = self.min_size.min(size);
         self.size = size;
