@@ -254,9 +254,11 @@ fn inherit(
         node.mode &= !(umask & PERMISSIONS);
         return Ok(Vec::new());
     };
+
     let default = Acl::decode(value)?;
     let permissions = default.permissions() & node.mode;
     node.mode = node.mode & !PERMISSIONS | permissions;
+
     let mut acls = Vec::new();
     if !default.is_minimal() {
         acls.push((ACCESS, default.with_mode(permissions).encode()));

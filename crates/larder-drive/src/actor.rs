@@ -107,10 +107,9 @@ impl Authors {
 
     /// Appends the author to the operations of a commit.
     pub(crate) fn append_author(&self, actor: &Actor, mut ops: Vec<Op>) -> Vec<Op> {
-        ops.extend(
-            self.is_enabled
-                .then(|| Op::SetAuthor(Box::new(self.get(actor)))),
-        );
+        if self.is_enabled {
+            ops.push(Op::SetAuthor(Box::new(self.get(actor))));
+        }
         ops
     }
 

@@ -94,9 +94,9 @@ impl Caches {
     }
 
     pub(crate) fn peek(&self, id: &ChunkId) -> Option<Bytes> {
-        self.chunks
-            .get(id)
-            .inspect(|_| _ = self.hits.fetch_add(1, Ordering::Relaxed))
+        let chunk = self.chunks.get(id)?;
+        self.hits.fetch_add(1, Ordering::Relaxed);
+        Some(chunk)
     }
 
     pub(crate) fn insert(&self, id: &ChunkId, chunk: &Bytes) {
@@ -114,7 +114,9 @@ impl Caches {
             is_hit = false;
             load()
         });
-        self.hits.fetch_add(u64::from(is_hit), Ordering::Relaxed);
+        if is_hit {
+            self.hits.fetch_add(1, Ordering::Relaxed);
+        }
         chunk
     }
 }

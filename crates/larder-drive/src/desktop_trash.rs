@@ -50,43 +50,49 @@ pub fn should_delete(
 /// `.Trash/UID/files` or `.Trashes/UID`.
 fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location) -> Result<bool> {
     let catalog = drive.catalog();
+
     // Rule out most renames without reading a path.
-    if from.0 == to.0
-        || !catalog
-            .node(to.0)?
-            .name
-            .is_some_and(|name| name.as_bytes() == b"files" || is_uid(name.as_bytes()))
-    {
+    if from.0 == to.0 {
         return Ok(false);
     }
+    let folder_name = catalog.node(to.0)?.name;
+    if !folder_name.is_some_and(|name| name.as_bytes() == b"files" || is_uid(name.as_bytes())) {
+        return Ok(false);
+    }
+
     let path = drive.path_of(to.0)?;
     let names: Vec<&[u8]> = path.names().iter().map(Name::as_bytes).collect();
     let (volume, uid, needs_info) = match names.as_slice() {
         [volume @ .., b".Trash", uid, b"files"] => (volume, *uid, true),
-        [volume @ .., trash, b"files"] => (
-            volume,
-            trash.strip_prefix(b".Trash-").unwrap_or_default(),
-            true,
-        ),
+        [volume @ .., trash, b"files"] => {
+            let uid = trash.strip_prefix(b".Trash-").unwrap_or_default();
+            (volume, uid, true)
+        }
         [volume @ .., b".Trashes", uid] => (volume, *uid, false),
         _ => return Ok(false),
     };
+
     // A WebDAV client can mount any folder, and its uid is unknown.
     let is_own_trash = actor.frontend != Frontend::Mount
         || (needs_info && volume.is_empty() && uid == actor.uid.to_string().as_bytes());
     if !is_uid(uid) || !is_own_trash || existing(catalog.lookup(to.0, &to.1))?.is_some() {
         return Ok(false);
     }
-    if drive
-        .path_of(from.0)?
+
+    let source = drive.path_of(from.0)?;
+    let is_in_trash = source
         .names()
         .iter()
-        .any(|name| is_trash_name(name.as_bytes()))
-    {
+        .any(|name| is_trash_name(name.as_bytes()));
+    if is_in_trash {
         return Ok(false);
     }
-    Ok(!needs_info
-        || info_location(catalog, to)?.is_some_and(|info| catalog.lookup(info.0, &info.1).is_ok()))
+
+    if !needs_info {
+        return Ok(true);
+    }
+    let info = info_location(catalog, to)?;
+    Ok(info.is_some_and(|(folder, name)| catalog.lookup(folder, &name).is_ok()))
 }
 
 /// Returns true if the actor may delete everything at and below `from`, and the server could
@@ -105,10 +111,14 @@ fn is_safe_to_delete(
     if !keeps_history {
         return Ok(false);
     }
+
     let mut pending = vec![drive.catalog().lookup(from.0, &from.1)?];
     let mut count = 1;
     while let Some(node) = pending.pop() {
-        let is_unsent = outbox.map_or(Ok(false), |outbox| outbox.is_queued(node.id))?;
+        let is_unsent = match outbox {
+            Some(outbox) => outbox.is_queued(node.id)?,
+            None => false,
+        };
         if is_unsent || node.draft || drive.unsaved().contains(node.id) {
             return Ok(false);
         }
@@ -122,6 +132,7 @@ fn is_safe_to_delete(
             }
         }
     }
+
     // Check as another frontend would, to find files that are still being written through this
     // mount.
     let other = Actor {
@@ -139,10 +150,11 @@ fn is_safe_to_delete(
 /// Returns where a Linux desktop keeps its record of the file `trashed`, if the trash has such
 /// records.
 pub(crate) fn info_location(catalog: &dyn Catalog, trashed: &Location) -> Result<Option<Location>> {
-    let folder = existing(catalog.lookup(catalog.node(trashed.0)?.parent, &Name::new("info")?))?;
-    let name = Name::new([trashed.1.as_bytes(), INFO_SUFFIX].concat()).ok();
-    Ok(folder
-        .filter(Node::is_folder)
-        .map(|folder| folder.id)
-        .zip(name))
+    let trash = catalog.node(trashed.0)?.parent;
+    let folder = existing(catalog.lookup(trash, &Name::new("info")?))?;
+    let name = Name::new([trashed.1.as_bytes(), INFO_SUFFIX].concat());
+    match (folder, name) {
+        (Some(folder), Ok(name)) if folder.is_folder() => Ok(Some((folder.id, name))),
+        _ => Ok(None),
+    }
 }

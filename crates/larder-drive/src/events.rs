@@ -143,23 +143,23 @@ impl Subscribers {
     }
 
     fn broadcast(&self, event: CommitEvent<'_>) {
-        self.0
-            .read()
-            .subscribers
-            .iter()
-            .for_each(|subscriber| (subscriber.callback)(&event));
+        for subscriber in &self.0.read().subscribers {
+            (subscriber.callback)(&event);
+        }
     }
 
     /// Returns once all earlier notifications have taken effect.
     pub(crate) fn flush(&self) {
-        let settle: Vec<SettleFn> = self
+        let callbacks: Vec<SettleFn> = self
             .0
             .read()
             .subscribers
             .iter()
             .filter_map(|subscriber| subscriber.settle.clone())
             .collect();
-        settle.iter().for_each(|settle| settle());
+        for settle in &callbacks {
+            settle();
+        }
     }
 }
 

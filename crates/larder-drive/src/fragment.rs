@@ -120,6 +120,11 @@ impl Fragment {
 
     /// Returns true if the fragment is one entire chunk, so that a manifest can refer to it.
     pub(crate) fn is_whole_chunk(&self) -> bool {
-        matches!(self.backing, BackingStore::Chunk { skip: 0, chunk_len, .. } if u64::from(chunk_len) == self.len)
+        match self.backing {
+            BackingStore::Chunk {
+                skip, chunk_len, ..
+            } => skip == 0 && u64::from(chunk_len) == self.len,
+            _ => false,
+        }
     }
 }

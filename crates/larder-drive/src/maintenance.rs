@@ -195,6 +195,7 @@ impl Maintenance {
         // Check this before purging too, because an unreadable record may have restored something
         // that now appears deleted.
         self.store.check_complete()?;
+
         let stats_before = self.store.stats()?;
         let purged = match self.drive.retention().purge_history() {
             Err(error) if error.kind().is_full() => {
@@ -204,6 +205,7 @@ impl Maintenance {
             purged => purged?,
         };
         self.projects.evict_hosted();
+
         let mut pacer = self.pacer("Collecting", None, progress)?;
         let mark = |live: log::MarkFn<'_>| self.projects.mark(|id| live(id));
         let garbage = self.store.collect(mark, &mut |bytes| pacer.step(bytes))?;
@@ -214,18 +216,20 @@ impl Maintenance {
             }
             forgotten => forgotten?,
         }
+
         if garbage.unreadable_pages > 0 {
             let pages = garbage.unreadable_pages;
             tracing::warn!(
                 pages,
-                "no chunks were deleted because some manifest pages are unreadable; run `larder admin \
-                 scrub`"
+                "no chunks were deleted because some manifest pages are unreadable; run \
+                 `larder admin scrub`"
             );
         }
         if garbage.shortfall_bytes > 0 {
             let shortfall_bytes = garbage.shortfall_bytes;
             tracing::warn!(shortfall_bytes, "disk full; segments not compacted");
         }
+
         let freed_bytes = stats_before
             .log_bytes
             .saturating_sub(self.store.stats()?.log_bytes);
@@ -256,11 +260,9 @@ impl Maintenance {
         let mut pacer = self.pacer("Scrubbing", rate, progress)?;
         let mut stats = self.store.scrub(&mut |bytes| pacer.step(bytes))?;
         let mut nodes = self.nodes_using(&stats.damaged)?;
-        for project in nodes
-            .iter()
-            .map(|(project, _)| *project)
-            .collect::<BTreeSet<_>>()
-        {
+
+        let projects: BTreeSet<_> = nodes.iter().map(|(project, _)| *project).collect();
+        for project in projects {
             for id in self.store.missing(&stats.damaged)? {
                 stop::check()?;
                 // Only ask the devices of a project that possesses the chunk, because devices must
@@ -270,6 +272,7 @@ impl Maintenance {
                 }
             }
         }
+
         let damaged = self.store.missing(&stats.damaged)?;
         let healed_chunks = stats.damaged.len() - damaged.len();
         stats.damaged = damaged;
@@ -281,14 +284,18 @@ impl Maintenance {
             }
             nodes = self.nodes_using(&stats.damaged)?;
         }
+
         let _guard = self.lock.acquire();
         let recounted = self.recount()?;
+
         let damaged_chunks = stats.damaged.len();
-        let file = |(project, id)| DamagedFile {
-            project,
-            path: self.display_path(project, id),
-        };
-        let damaged = nodes.into_iter().map(file).collect();
+        let damaged = nodes
+            .into_iter()
+            .map(|(project, id)| DamagedFile {
+                project,
+                path: self.display_path(project, id),
+            })
+            .collect();
         Ok(ScrubReport {
             stats,
             healed_chunks,
@@ -326,18 +333,14 @@ impl Maintenance {
             let path = catalog.and_then(|catalog| newest_path(&*catalog, id));
             return path.map_or_else(|_| format!("node {id}"), |path| path.to_string());
         }
-        match self.drive.path_of(id) {
-            Ok(path) => path.to_string(),
-            Err(_) => match self
-                .drive
-                .catalog()
-                .node(id)
-                .ok()
-                .and_then(|node| node.name)
-            {
-                Some(name) => format!("{name} (deleted)"),
-                None => format!("node {id}"),
-            },
+        if let Ok(path) = self.drive.path_of(id) {
+            return path.to_string();
+        }
+
+        let node = self.drive.catalog().node(id).ok();
+        match node.and_then(|node| node.name) {
+            Some(name) => format!("{name} (deleted)"),
+            None => format!("node {id}"),
         }
     }
 
@@ -364,12 +367,16 @@ impl Maintenance {
     /// Counts the nodes and bytes of each project again.
     fn recount(&self) -> Result<Correction> {
         let corrected = self.projects.recount(self.drive.now())?;
+        if corrected.is_empty() {
+            return Ok(None);
+        }
+
         for (project, (before, after)) in &corrected {
             tracing::warn!(%project, ?before, ?after, "usage counters corrected");
         }
         let counts_by_project = corrected.into_iter().map(|(_, counts)| counts);
         let (before, after): (Vec<Counts>, Vec<Counts>) = counts_by_project.unzip();
-        Ok((!before.is_empty()).then(|| (before.into_iter().sum(), after.into_iter().sum())))
+        Ok(Some((before.into_iter().sum(), after.into_iter().sum())))
     }
 
     /// Measures where the space of a server went. This reads about as much as a garbage collection,
@@ -385,14 +392,11 @@ impl Maintenance {
                 .referenced_space(&*self.store, deleted_projects, &mut |id| {
                     inventory.claim(id)
                 })?;
-        let ReferencedSpace {
-            current_bytes,
-            version_bytes,
-            deleted_bytes,
-            upload_bytes,
-            ..
-        } = referenced;
-        let referenced_bytes = current_bytes + version_bytes + deleted_bytes + upload_bytes;
+
+        let referenced_bytes = referenced.current_bytes
+            + referenced.version_bytes
+            + referenced.deleted_bytes
+            + referenced.upload_bytes;
         let log::Inventory {
             log_bytes,
             metadata_bytes,

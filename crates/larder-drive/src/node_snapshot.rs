@@ -49,6 +49,7 @@ impl<'a> NodeSnapshot<'a> {
     pub fn remove_with(&self, actor: &Actor, mut ops: Vec<Op>) -> Result<()> {
         let Node { id, version, .. } = self.node;
         let (parent, name) = self.location.clone();
+
         // The commit checks again. Checking here first catches up with the change feed without
         // blocking others.
         if self.drive.change_tokens(&[id])? != self.change_tokens {
@@ -56,6 +57,7 @@ impl<'a> NodeSnapshot<'a> {
                 "{name} changed while it was being copied"
             )));
         }
+
         let expect = vec![
             Expect::Name(parent, name.clone(), Some(id)),
             Expect::Version(id, version),

@@ -118,6 +118,7 @@ impl Privileges {
         if actor.frontend == Frontend::Api {
             ops.iter().try_for_each(check_name)?;
         }
+
         let lock = if ops.iter().any(may_grant_privileges) {
             PrivilegeLock::Exclusive {
                 _guard: self.lock.write(),
@@ -132,16 +133,16 @@ impl Privileges {
         if actor.keeps_privileges {
             return Ok((lock, ops));
         }
-        let catalog = restored.catalog();
-        let allowed_ops = Vec::with_capacity(ops.len());
-        let files = HashMap::new();
+
         let mut allowed = AllowedOps {
-            catalog,
+            catalog: restored.catalog(),
             restored,
-            ops: allowed_ops,
-            files,
+            ops: Vec::with_capacity(ops.len()),
+            files: HashMap::new(),
         };
-        ops.into_iter().try_for_each(|op| allowed.add(op))?;
+        for op in ops {
+            allowed.add(op)?;
+        }
         Ok((lock, allowed.ops))
     }
 }
@@ -278,7 +279,9 @@ impl AllowedOps<'_> {
             } if from.0 != to.0 => {
                 let restored_node = restored::restored_by_move(self.catalog, from)?;
                 self.ops.push(op);
-                restored_node.map_or(Ok(()), |node| self.strip_subtree(node))?;
+                if let Some(node) = restored_node {
+                    self.strip_subtree(node)?;
+                }
             }
             op => self.ops.push(op),
         }
@@ -290,6 +293,7 @@ impl AllowedOps<'_> {
             self.ops.push(Op::SetAttrs { node, attrs });
             return Ok(());
         };
+
         let owner = (
             attrs.uid.unwrap_or(file.owner.0),
             attrs.gid.unwrap_or(file.owner.1),
@@ -304,23 +308,22 @@ impl AllowedOps<'_> {
             } else {
                 set_id_bits(file.mode)
             };
-            *mode &= !(set_id_bits(*mode) & !kept_bits);
+            let forbidden_bits = set_id_bits(*mode) & !kept_bits;
+            *mode &= !forbidden_bits;
         }
+
         let mode = attrs.mode.unwrap_or(file.mode);
-        self.files.insert(
-            node,
-            Some(FileSecurity {
-                mode,
-                owner,
-                ..file
-            }),
-        );
+        let updated = FileSecurity {
+            mode,
+            owner,
+            ..file
+        };
+        self.files.insert(node, Some(updated));
         self.ops.push(Op::SetAttrs { node, attrs });
         if drops_privileges {
-            self.strip_privileges(node)
-        } else {
-            Ok(())
+            self.strip_privileges(node)?;
         }
+        Ok(())
     }
 
     /// Removes all privileges of a file.

@@ -28,6 +28,7 @@ pub(crate) fn is_reachable(
         if current == NodeId::ROOT {
             return Ok(true);
         }
+
         walked.push(current);
         let Some(node) = existing(catalog.node(current))?.filter(|node| node.nlink > 0) else {
             break;
@@ -37,6 +38,7 @@ pub(crate) fn is_reachable(
         }
         current = node.parent;
     }
+
     unreachable.extend(walked);
     Ok(false)
 }

@@ -127,14 +127,13 @@ impl RemovedNames {
             Phase::Following { cursor } => {
                 if let Some((changes, cursor)) = changes_after(&*self.catalog, cursor, PAGE_SIZE)? {
                     let is_end = changes.len() < PAGE_SIZE;
-                    if self.add(
-                        index,
-                        changes.into_iter().filter_map(removed_name).collect(),
-                    )? {
+                    let names = changes.into_iter().filter_map(removed_name).collect();
+                    if self.add(index, names)? {
                         index.phase = Phase::Following { cursor };
                         return Ok(is_end);
                     }
                 }
+
                 // The feed has a gap, or the index is full. A new scan omits the names that have
                 // been purged.
                 self.clear(index);

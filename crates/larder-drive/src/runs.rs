@@ -85,6 +85,8 @@ impl RunWriter {
             self.direct_bytes += body.len();
             return store(id, body);
         }
+
+        // If the shared count has moved since the last call, another writer is active.
         let count = self.runs.chunk_count.fetch_add(1, Ordering::Relaxed);
         self.is_contended |= self.seen_count.is_some_and(|seen| seen != count);
         self.seen_count = Some(count + 1);
@@ -98,6 +100,7 @@ impl RunWriter {
                 _loan: loan,
             });
         }
+
         if let Some(Run { bytes, chunks, .. }) = &mut self.run
             && bytes.len() + body.len() <= RUN_BYTES
             && chunks.len() < MAX_RUN_CHUNKS
@@ -106,13 +109,15 @@ impl RunWriter {
             bytes.extend_from_slice(body);
             return Ok(());
         }
+
         let _turn = self.runs.turn.try_lock_for(TURN_TIMEOUT);
         if let Some(run) = &mut self.run {
             run.drain(&mut store)?;
         }
-        if !std::mem::take(&mut self.is_contended) {
+        if !self.is_contended {
             self.run = None;
         }
+        self.is_contended = false;
         store(id, body)
     }
 

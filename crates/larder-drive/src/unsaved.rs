@@ -76,7 +76,9 @@ impl UnsavedFiles {
                     files.insert((id, open_file_id), error.to_string());
                 }
             }
-            None => drop(self.files.lock().remove(&(id, open_file_id))),
+            None => {
+                self.files.lock().remove(&(id, open_file_id));
+            }
         }
     }
 }

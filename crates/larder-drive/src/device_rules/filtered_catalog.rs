@@ -99,6 +99,7 @@ impl FilteredCatalog {
         let Some(rules) = self.hiding_rules(parent)? else {
             return list(after, limit);
         };
+
         let mut visible: Vec<DirEntry> = Vec::new();
         let mut after = after.cloned();
         // Fill the page, because callers treat a short page as the last one.
@@ -110,9 +111,12 @@ impl FilteredCatalog {
             for entry in page {
                 stop::check()?;
                 let decision = rules.placement(&entry.name, entry.node.kind);
-                visible.extend(decision.is_shown().then_some(entry));
+                if decision.is_shown() {
+                    visible.push(entry);
+                }
             }
         }
+
         visible.truncate(limit);
         Ok(visible)
     }

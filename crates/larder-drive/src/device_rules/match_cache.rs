@@ -68,17 +68,20 @@ impl MatchCache {
         catalog: &dyn Catalog,
         folder: NodeId,
     ) -> Result<Arc<FolderRules>> {
+        // Walk up to the nearest cached folder, or to the root.
         let mut uncached = Vec::new();
-        let mut rules_in = folder;
-        while !self.cached.contains_key(&rules_in)
-            && let Some((parent, name)) = self.location_of(catalog, rules_in)?
+        let mut ancestor = folder;
+        while !self.cached.contains_key(&ancestor)
+            && let Some((parent, name)) = self.location_of(catalog, ancestor)?
             && uncached.len() < MAX_PATH_DEPTH
         {
             stop::check()?;
-            uncached.push((rules_in, name));
-            rules_in = parent;
+            uncached.push((ancestor, name));
+            ancestor = parent;
         }
-        let mut state = self.cached.get(&rules_in).cloned().unwrap_or_else(|| {
+
+        // Match the names on the way back down.
+        let mut state = self.cached.get(&ancestor).cloned().unwrap_or_else(|| {
             let rules = Arc::new(self.device_rules.rules.for_folder(&DrivePath::default()));
             CachedMatch { depth: 0, rules }
         });

@@ -149,13 +149,12 @@ impl Placements {
     /// Returns the rule behind a decision, as text for users.
     pub fn explain(&self, decision: Decision) -> String {
         let device_rules = self.current();
-        let rule = decision
-            .rule
-            .and_then(|index| Some((index, device_rules.rules.rules().get(index)?)));
-        rule.map_or_else(
-            || "no rule: fetched on demand".to_owned(),
-            |(index, rule)| format!("rule {}: {rule}", index + 1),
-        )
+        if let Some(index) = decision.rule
+            && let Some(rule) = device_rules.rules.rules().get(index)
+        {
+            return format!("rule {}: {rule}", index + 1);
+        }
+        "no rule: fetched on demand".to_owned()
     }
 
     /// Returns the files in the catalog `local_catalog` that are pinned under at least one of their

@@ -30,6 +30,7 @@ impl NameCheck<'_> {
         if !folder_rules.may_hide() {
             return Ok(());
         }
+
         let existing_kind = match self.lookup(parent, name) {
             Ok(node) => Some(node.kind),
             // Leave it to the operation itself, which reports a more specific error if it needs the
@@ -41,6 +42,7 @@ impl NameCheck<'_> {
             }
             Err(error) => return Err(error),
         };
+
         for kind in [Some(kind), existing_kind].into_iter().flatten() {
             let decision = folder_rules.placement(name, kind);
             if !decision.is_shown() {
@@ -63,11 +65,13 @@ impl NameCheck<'_> {
             Ok(node) if node.is_folder() => vec![node.id],
             _ => return Ok(()),
         };
+
         while let Some(folder) = folders.pop() {
             let folder_rules = self.match_cache.rules_in(self.catalog, folder)?;
             if !folder_rules.may_hide() {
                 continue;
             }
+
             for entry in entries(self.catalog, folder) {
                 stop::check()?;
                 let DirEntry { name, node } = entry?;
@@ -79,7 +83,9 @@ impl NameCheck<'_> {
                     );
                     return Err(Error::new(ErrorKind::NotEmpty, message));
                 }
-                folders.extend(node.is_folder().then_some(node.id));
+                if node.is_folder() {
+                    folders.push(node.id);
+                }
             }
         }
         Ok(())

@@ -19,16 +19,17 @@ pub(super) fn report_changes(
         if !new.may_differ_below(old, &path) {
             continue;
         }
+
         for entry in entries(local_catalog, parent) {
             let entry = entry?;
             let child_path = path.join(entry.name.clone());
             let name = entry.name;
             let node = entry.node.id;
             let kind = entry.node.kind;
-            match (
-                old.placement(&child_path, kind).is_shown(),
-                new.placement(&child_path, kind).is_shown(),
-            ) {
+
+            let was_shown = old.placement(&child_path, kind).is_shown();
+            let is_shown = new.placement(&child_path, kind).is_shown();
+            match (was_shown, is_shown) {
                 (true, false) => report(CatalogChange::Unlinked { parent, name, node }),
                 (false, true) => report(CatalogChange::Linked { parent, name, node }),
                 (true, true) if entry.node.is_folder() => folders.push((node, child_path)),

@@ -49,6 +49,7 @@ pub(super) fn check(catalog: &dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<
             _ => {}
         }
     }
+
     for (node, changed) in changed {
         if !fits(catalog, node, &changed)? {
             let kind = if actor.frontend == Frontend::Api {
@@ -73,11 +74,13 @@ fn fits(catalog: &dyn Catalog, node: NodeId, changed: &AttributeChanges<'_>) -> 
     if names.len() + changed.len() <= ALWAYS_FITTING_COUNT {
         return Ok(true);
     }
+
     let new_sizes = changed
         .iter()
         .filter_map(|(name, value)| Some(name.len() + (*value)?));
     let mut count = new_sizes.clone().count();
     let mut bytes: usize = new_sizes.sum();
+
     let mut before_bytes = 0;
     for name in &names {
         let value = match catalog.xattr(node, name) {

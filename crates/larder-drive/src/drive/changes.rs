@@ -157,6 +157,7 @@ impl Drive {
             replace,
             mut expect,
         } = to;
+
         let replaced = self.catalog().lookup(to.0, &to.1).ok();
         // A rename that replaces nothing is cheaper to check and can run concurrently with other
         // commits.
@@ -165,21 +166,16 @@ impl Drive {
         } else {
             Replace::Nothing
         };
+
         // Require both names to be unchanged. Otherwise the rename could replace a draft that is
         // created after this point, and the draft would be lost permanently.
         expect.push(Expect::Name(from.0, from.1.clone(), Some(node)));
-        expect.push(Expect::Name(
-            to.0,
-            to.1.clone(),
-            replaced.map(|node| node.id),
-        ));
-        self.commit(
-            actor,
-            expect,
-            vec![Op::Rename { from, to, replace }],
-            Durability::Power,
-        )
-        .map(drop)
+        let replaced_id = replaced.map(|node| node.id);
+        expect.push(Expect::Name(to.0, to.1.clone(), replaced_id));
+
+        let ops = vec![Op::Rename { from, to, replace }];
+        self.commit(actor, expect, ops, Durability::Power)?;
+        Ok(())
     }
 
     /// Moves one hard link of `file` onto another hard link of the same file, if the preconditions

@@ -232,6 +232,7 @@ impl Commits {
         attribute_limit::check(&*self.catalog, actor, &ops)?;
         let restored = RestoredPrivileges::find(&*self.catalog, actor, &ops)?;
         let losses = self.find_overwrites(actor, &ops);
+
         // The permit blocks lock requests until the commit is applied. It is released before the
         // commit becomes durable.
         let permit = self.locks.permit(actor, &ops)?;
@@ -243,16 +244,17 @@ impl Commits {
             ));
         }
         expect.extend(permit.precondition(actor));
+
         let (guard, ops) = self.privileges.filter_ops(actor, restored, ops)?;
-        let _pending =
-            (actor.frontend != Frontend::Mount).then(|| self.subscribers.pending_notification());
-        let committed = self.apply(
-            op_id,
-            expect,
-            self.authors.append_author(actor, ops),
-            Durability::Process,
-        )?;
-        drop((guard, permit));
+        let _pending = match actor.frontend {
+            Frontend::Mount => None,
+            Frontend::Dav | Frontend::Api => Some(self.subscribers.pending_notification()),
+        };
+        let ops = self.authors.append_author(actor, ops);
+        let committed = self.apply(op_id, expect, ops, Durability::Process)?;
+        drop(guard);
+        drop(permit);
+
         // Notify at once: the commit is already visible.
         self.notify_commit(actor, &committed.changes);
         self.report_losses(losses, &committed.changes);
@@ -267,7 +269,9 @@ impl Commits {
     ) -> Result<Vec<CatalogChange>> {
         let pending = self.horizon.begin(|| self.clock.now());
         self.known_time.record_commit(pending.at());
-        commit(pending.at()).inspect(|changes| self.subscribers.notify(changes))
+        let changes = commit(pending.at())?;
+        self.subscribers.notify(&changes);
+        Ok(changes)
     }
 
     /// Like [`Commits::store_server_state`], but waits until the changes are visible in every
@@ -313,14 +317,17 @@ impl Commits {
     /// Returns the old files that `ops` are about to overwrite, or `None` if the commit is not
     /// observed.
     fn find_overwrites(&self, actor: &Actor, ops: &[Op]) -> Option<Losses> {
-        let is_observed = self.loss_observer.get().is_some() && !actor.suppresses_loss_alerts;
-        is_observed.then(|| {
-            Losses::before_commit(&*self.catalog, self.authors.get(actor), self.now(), ops)
-        })
+        if self.loss_observer.get().is_none() || actor.suppresses_loss_alerts {
+            return None;
+        }
+        let author = self.authors.get(actor);
+        let losses = Losses::before_commit(&*self.catalog, author, self.now(), ops);
+        Some(losses)
     }
 
     fn report_losses(&self, losses: Option<Losses>, changes: &[CatalogChange]) {
-        if let Some((mut losses, observer)) = losses.zip(self.loss_observer.get())
+        if let Some(mut losses) = losses
+            && let Some(observer) = self.loss_observer.get()
             && !changes.is_empty()
         {
             losses.add_deleted(&*self.catalog, changes);
@@ -383,9 +390,9 @@ impl Commits {
     /// history.
     pub(crate) fn retry_rollbacks(&self) {
         let folders = std::mem::take(&mut *self.pending_rollbacks.lock());
-        folders
-            .into_iter()
-            .for_each(|folder| self.discard_hidden(folder));
+        for folder in folders {
+            self.discard_hidden(folder);
+        }
     }
 
     /// Rolls back a copy or restore whose folder is still hidden from all frontends.
@@ -396,7 +403,11 @@ impl Commits {
             // failed.
             && !matches!(error.kind(), ErrorKind::Invalid | ErrorKind::NotFound)
         {
-            tracing::warn!(%error, node = folder.0, "could not roll back a failed copy or restore; it stays hidden until the next purge");
+            tracing::warn!(
+                %error,
+                node = folder.0,
+                "could not roll back a failed copy or restore; it stays hidden until the next purge"
+            );
             self.pending_rollbacks.lock().push(folder);
         }
     }

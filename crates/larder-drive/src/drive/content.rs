@@ -95,7 +95,10 @@ impl Contents {
                 ErrorKind::NotFound => self.fallback_fetcher(&error, file).is_none(),
                 kind => kind == ErrorKind::Corrupt || error.errno() == Some(EIO),
             };
-            is_lost.then(|| self.hosted.heal(id)).flatten().ok_or(error)
+            if is_lost && let Some(body) = self.hosted.heal(id) {
+                return Ok(body);
+            }
+            Err(error)
         })
     }
 
@@ -114,12 +117,14 @@ impl Contents {
             };
             return chunk.map(Some);
         };
-        if let Some(chunk) = self
-            .cached(id)
-            .or_else(|| fetcher.take_fetched(id, usage.bytes))
-        {
+
+        if let Some(chunk) = self.cached(id) {
             return Ok(Some(chunk));
         }
+        if let Some(chunk) = fetcher.take_fetched(id, usage.bytes) {
+            return Ok(Some(chunk));
+        }
+
         self.caches.count_miss();
         match self.read_stored(file, id) {
             Err(error) if self.fallback_fetcher(&error, file).is_some() => Ok(None),
@@ -142,13 +147,15 @@ impl Contents {
         if self.fetcher().is_none() {
             return self.caches.chunk(id, || self.load(file, id));
         }
+
         // Do not coalesce loads here. A reader should not have to wait for another reader's fetch
         // to fail before starting its own.
-        let cached = self.cached(id).map(Ok);
-        cached.unwrap_or_else(|| {
-            self.load(file, id)
-                .inspect(|chunk| self.caches.insert(id, chunk))
-        })
+        if let Some(chunk) = self.cached(id) {
+            return Ok(chunk);
+        }
+        let chunk = self.load(file, id)?;
+        self.caches.insert(id, &chunk);
+        Ok(chunk)
     }
 
     /// Takes a just-fetched chunk from memory, for a caller that consumes or caches all of it.
@@ -176,11 +183,12 @@ impl Contents {
 
     /// Like `load`, but returns `None` instead of blocking.
     fn try_load(&self, id: &ChunkId) -> Option<Bytes> {
-        self.take_fetched(id).or_else(|| {
-            self.chunks
-                .try_get(id)
-                .inspect(|_| self.caches.count_miss())
-        })
+        if let Some(chunk) = self.take_fetched(id) {
+            return Some(chunk);
+        }
+        let chunk = self.chunks.try_get(id)?;
+        self.caches.count_miss();
+        Some(chunk)
     }
 
     /// Logs the path of a damaged file, because the error names only a chunk.
@@ -192,16 +200,22 @@ impl Contents {
             .tree
             .path_of(file)
             .map_or_else(|_| "a deleted file".into(), |path| path.to_string());
-        tracing::error!(path, node = %file, %error, "file is damaged; run `larder admin scrub` to list all damaged files");
+        tracing::error!(
+            path,
+            node = %file,
+            %error,
+            "file is damaged; run `larder admin scrub` to list all damaged files"
+        );
     }
 
     /// Like [`Contents::chunk`], but returns `None` instead of blocking.
     pub fn try_chunk(&self, id: &ChunkId) -> Option<Bytes> {
-        let cached = self.cached(id);
-        cached.or_else(|| {
-            self.try_load(id)
-                .inspect(|chunk| self.caches.insert(id, chunk))
-        })
+        if let Some(chunk) = self.cached(id) {
+            return Some(chunk);
+        }
+        let chunk = self.try_load(id)?;
+        self.caches.insert(id, &chunk);
+        Some(chunk)
     }
 
     /// Returns the content of a single-chunk file if that is possible without blocking. This fast
@@ -223,7 +237,10 @@ impl Contents {
     /// Like [`Contents::chunk`], but does not cache the chunk. For readers that consume the whole
     /// chunk once.
     pub fn chunk_uncached(&self, file: NodeId, id: &ChunkId) -> Result<Bytes> {
-        self.cached(id).map_or_else(|| self.load(file, id), Ok)
+        match self.cached(id) {
+            Some(chunk) => Ok(chunk),
+            None => self.load(file, id),
+        }
     }
 
     /// Like [`Contents::chunk_uncached`], but returns `None` instead of blocking.
@@ -256,6 +273,7 @@ impl Contents {
             bytes: usize::MAX,
             should_cache: ids.len() < MAX_PAGES_PER_REQUEST,
         };
+
         let mut pages = HashMap::new();
         let mut missing = Chunks::new();
         for id in ids {
@@ -264,11 +282,15 @@ impl Contents {
                 None => missing.push((id, PAGE_BYTES)),
             }
         }
-        if let Some(fetcher) = self.fetcher().filter(|_| !missing.is_empty()) {
-            pages.extend(fetcher.wait_for(MissingChunks {
+
+        if !missing.is_empty()
+            && let Some(fetcher) = self.fetcher()
+        {
+            let fetched = fetcher.wait_for(MissingChunks {
                 context,
                 ..MissingChunks::new(file, missing)
-            })?);
+            })?;
+            pages.extend(fetched);
         }
         Ok(pages)
     }
@@ -279,11 +301,11 @@ impl Contents {
             bytes: node.size_bytes(),
             ranges: u64::from(node.size_bytes() > 0),
         };
-        match node.manifest_root().zip(self.fetcher()) {
-            Some((root, fetcher)) => {
+        match (node.manifest_root(), self.fetcher()) {
+            (Some(root), Some(fetcher)) => {
                 fetch::file_residency(&*self.chunks, root, &fetcher.unstored())
             }
-            None => Ok(fully_local),
+            _ => Ok(fully_local),
         }
     }
 
@@ -339,6 +361,7 @@ pub(super) fn read_extent(
         let len = rest.min(max_bytes).min(ZEROS.len() as u64) as usize;
         return Ok(Some(ZEROS.slice(..len)));
     }
+
     let needs_whole_chunk = skip == 0 && rest <= max_bytes;
     let Some(chunk) = chunk(&located.extent.id, needs_whole_chunk)? else {
         return Ok(None);
@@ -350,6 +373,7 @@ pub(super) fn read_extent(
         );
         return Err(Error::corrupt(message));
     }
+
     let len = rest.min(max_bytes) as usize;
     Ok(Some(chunk.slice(skip as usize..skip as usize + len)))
 }

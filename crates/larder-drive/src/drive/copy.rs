@@ -92,6 +92,7 @@ impl Drive {
             ..self.copier_from(from, &actor)
         };
         let mut copy = copier.new_job(NodeId::ROOT, None);
+
         let folder = from.node(folder)?;
         let attrs = Attrs {
             mode: Some(folder.mode),
@@ -112,6 +113,7 @@ impl Drive {
                 mode: XattrMode::Any,
             });
         }
+
         copier.add_members(&mut copy, &folder, |node| {
             match from.hosted().record(node)? {
                 Some(_) => Err(Error::unsupported(
@@ -165,9 +167,10 @@ impl CopyJob<'_> {
     /// Records possession of the source project's chunks, so that the next commit may reference
     /// them.
     fn record_possession(&mut self) -> Result<()> {
-        self.shared_chunks
-            .as_mut()
-            .map_or(Ok(()), SharedChunks::record_possession)
+        match &mut self.shared_chunks {
+            Some(chunks) => chunks.record_possession(),
+            None => Ok(()),
+        }
     }
 }
 
@@ -196,8 +199,10 @@ impl<'a> Copier<'a> {
     }
 
     fn check_permission(&self) -> Result<()> {
-        self.permission_check
-            .map_or(Ok(()), |permission_check| permission_check())
+        match self.permission_check {
+            Some(check) => check(),
+            None => Ok(()),
+        }
     }
 
     /// Copies `source` to `to`, provided that the preconditions of `to` hold at the final commit.
@@ -224,33 +229,33 @@ impl<'a> Copier<'a> {
             replace,
             mut expect,
         } = to.into();
-        let _pin = self
-            .cross_project
-            .map_or(self.commits, |(source_tree, _)| source_tree.commits())
-            .pin_snapshot();
+        let source_commits = match self.cross_project {
+            Some((source_drive, _)) => source_drive.commits(),
+            None => self.commits,
+        };
+        let _pin = source_commits.pin_snapshot();
         let source = self.source_tree.node(source)?;
+
         let replaced = self.tree.catalog().lookup(to.0, &to.1).ok();
         if self.cross_project.is_none() {
             self.check_no_overlap(&source, to.0, replaced.as_ref())?;
         }
         if replaced.is_none() {
-            self.commits.quota().check_room(
-                source
-                    .manifest_root()
-                    .map_or(0, |root| root.allocated_bytes),
-            )?;
+            let bytes = source
+                .manifest_root()
+                .map_or(0, |root| root.allocated_bytes);
+            self.commits.quota().check_room(bytes)?;
         }
+
         let mut ops = Vec::new();
         if let Some(replaced) = &replaced {
             ops.push(removal_op(replaced, &to, replace)?);
             // Fail early, before making a large copy. The final commit checks again.
             self.commits.locks().check_early(self.actor, &ops)?;
         }
-        expect.push(Expect::Name(
-            to.0,
-            to.1.clone(),
-            replaced.map(|node| node.id),
-        ));
+        let replaced_id = replaced.map(|node| node.id);
+        expect.push(Expect::Name(to.0, to.1.clone(), replaced_id));
+
         let request = (source.id, to.clone(), depth);
         // Drop an unfinished copy from a different request first, or the new copy could block on
         // its lock.
@@ -258,13 +263,16 @@ impl<'a> Copier<'a> {
             .unfinished
             .take()
             .filter(|(earlier, _)| *earlier == request);
-        let mut copy = unfinished.map_or_else(
-            || self.build(&source, to.clone(), depth),
-            |(_, copy)| Ok(copy),
-        )?;
+        let mut copy = match unfinished {
+            Some((_, copy)) => copy,
+            None => self.build(&source, to.clone(), depth)?,
+        };
+
         self.check_permission()?;
         if let Err(error) = copy.draft.publish(to, ops, expect) {
-            self.unfinished = copy.draft.is_hidden().then_some((request, copy));
+            if copy.draft.is_hidden() {
+                self.unfinished = Some((request, copy));
+            }
             return Err(error);
         }
         self.tree.node(copy.draft.root())
@@ -330,6 +338,7 @@ impl<'a> Copier<'a> {
                 let entry = entry?;
                 check(&entry.node)?;
                 self.commit_if_full(copy)?;
+
                 if let Some(&node) = linked.get(&entry.node.id) {
                     copy.draft.push(Op::Link {
                         node,
@@ -338,6 +347,7 @@ impl<'a> Copier<'a> {
                     });
                     continue;
                 }
+
                 let id = self.tree.catalog().new_id()?;
                 self.add_node(copy, &entry.node, id, (to, entry.name))?;
                 if entry.node.is_folder() {
@@ -352,6 +362,7 @@ impl<'a> Copier<'a> {
                     }
                 }
             }
+
             // A folder's times come last, because adding entries changes them.
             if self.is_move {
                 self.commit_if_full(copy)?;
@@ -387,12 +398,16 @@ impl<'a> Copier<'a> {
         if let Some(shared_chunks) = &mut copy.shared_chunks {
             shared_chunks.add(source)?;
         }
+
         let catalog = &**self.source_tree.catalog();
         let mut xattrs = Vec::new();
         for name in copy.xattr_names(source.id, catalog)? {
             // The attribute may have been removed since it was listed.
-            xattrs.extend(existing(catalog.xattr(source.id, &name))?.map(|value| (name, value)));
+            if let Some(value) = existing(catalog.xattr(source.id, &name))? {
+                xattrs.push((name, value));
+            }
         }
+
         let node = NewNode {
             id,
             kind: source.kind,
@@ -418,8 +433,11 @@ impl<'a> Copier<'a> {
             // Every node in the copy inherits the same default ACL.
             let creation =
                 acl::create_ops_for_copy(copy.default_acl.as_deref(), to, node, &mut xattrs)?;
-            creation.into_iter().for_each(|op| copy.draft.push(op));
+            for op in creation {
+                copy.draft.push(op);
+            }
         }
+
         for (name, value) in xattrs {
             copy.draft.push(Op::SetXattr {
                 node: id,
@@ -428,15 +446,15 @@ impl<'a> Copier<'a> {
                 mode: XattrMode::Any,
             });
         }
+
         // Within a project the stored content hash is already shared, so only cross-project copies
         // need it stored.
-        if let Some((source_tree, _)) = self.cross_project
+        if let Some((source_drive, _)) = self.cross_project
             && let Some(root) = source.manifest_root()
-            && let Some(hash) = source_tree.hashes().verified(root)?
+            && let Some(hash) = source_drive.hashes().verified(root)?
+            && let Some(op) = store_hash_op(root, hash)
         {
-            store_hash_op(root, hash)
-                .into_iter()
-                .for_each(|op| copy.draft.push(op));
+            copy.draft.push(op);
         }
         Ok(())
     }

@@ -35,8 +35,10 @@ impl<'a> SharedChunks<'a> {
     /// # Errors
     /// Errors from reading the pages and from [`SharedChunks::record_possession`].
     pub(super) fn add(&mut self, node: &Node) -> Result<()> {
-        node.manifest_root()
-            .map_or(Ok(()), |root| self.add_content(node.id, root))
+        match node.manifest_root() {
+            Some(root) => self.add_content(node.id, root),
+            None => Ok(()),
+        }
     }
 
     /// Like `add`, for the content under `root`, which belongs to node `file`.

@@ -77,11 +77,13 @@ impl Favorites<'_> {
         if self.contains(user, node)? == is_favorite {
             return Ok(Vec::new());
         }
+
         let (document, mut ops) = documents::track(self.catalog, &self.catalog.node(node)?)?;
         ops.push(set_favorite_op(user, document, is_favorite));
         if !is_favorite {
             return Ok(ops);
         }
+
         let others = self.document_ids(user)?;
         if others.len() >= MAX_FAVORITES {
             let op_count = ops.len();

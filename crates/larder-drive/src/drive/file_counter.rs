@@ -67,7 +67,10 @@ impl CountQueue {
         self.changed.wait_while(&mut catalogs, |catalogs| {
             catalogs.is_empty() && !self.stop.is_set()
         });
-        catalogs.front().filter(|_| !self.stop.is_set()).cloned()
+        if self.stop.is_set() {
+            return None;
+        }
+        catalogs.front().cloned()
     }
 }
 

@@ -29,9 +29,12 @@ impl FolderSize {
                 size.entries += 1;
                 let node = entry?.node;
                 size.bytes = size.bytes.saturating_add(node.size_bytes());
-                folders.extend(node.is_folder().then_some(node.id));
+                if node.is_folder() {
+                    folders.push(node.id);
+                }
             }
         }
+
         Ok(Self {
             is_complete: true,
             ..size

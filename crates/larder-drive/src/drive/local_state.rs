@@ -7,9 +7,10 @@ use larder_core::{Error, ErrorKind, Node, NodeId, Result};
 impl Drive {
     /// Returns true if this device's outbox contains changes to the node.
     pub fn is_unsent(&self, id: NodeId) -> Result<bool> {
-        self.catalog()
-            .outbox()
-            .map_or(Ok(false), |outbox| outbox.is_queued(id))
+        match self.catalog().outbox() {
+            Some(outbox) => outbox.is_queued(id),
+            None => Ok(false),
+        }
     }
 
     /// Checks that files may be modified. On a device, the user may have read-only access to the
@@ -21,16 +22,18 @@ impl Drive {
         if self.past_time().is_some() {
             return Err(Error::new(ErrorKind::ReadOnly, "the past is read-only"));
         }
-        self.catalog()
-            .outbox()
-            .map_or(Ok(()), |outbox| outbox.check_writable())
+        match self.catalog().outbox() {
+            Some(outbox) => outbox.check_writable(),
+            None => Ok(()),
+        }
     }
 
     /// Returns true if the node's last name was removed on the server rather than on this device.
     pub(crate) fn is_removed_on_server(&self, id: NodeId) -> Result<bool> {
-        self.catalog()
-            .outbox()
-            .map_or(Ok(false), |outbox| outbox.was_removed_on_server(id))
+        match self.catalog().outbox() {
+            Some(outbox) => outbox.was_removed_on_server(id),
+            None => Ok(false),
+        }
     }
 
     /// Returns the state of `node` and the percentage of its bytes that are local, rounded down.

@@ -65,9 +65,12 @@ impl Losses {
                 && node.nlink == 0
             {
                 self.add_if_old(&node);
-                folders.extend(node.is_folder().then_some(node.id));
+                if node.is_folder() {
+                    folders.push(node.id);
+                }
             }
         }
+
         let mut examined = 0;
         while let Some(folder) = folders.pop() {
             for entry in entries(catalog, folder).map_while(Result::ok) {
@@ -76,7 +79,9 @@ impl Losses {
                 }
                 examined += 1;
                 self.add_if_old(&entry.node);
-                folders.extend(entry.node.is_folder().then_some(entry.node.id));
+                if entry.node.is_folder() {
+                    folders.push(entry.node.id);
+                }
             }
         }
     }

@@ -56,17 +56,17 @@ impl Retention {
         if let Some(ahead) = clock_ahead {
             tracing::warn!(
                 days = ahead.as_secs() / (24 * 3600),
-                "clock is ahead of the known time, so history that has expired only by this clock is \
-                 kept; if the clock is correct, run `larder admin gc --accept-clock`"
+                "clock is ahead of the known time, so history that has expired only by this clock \
+                 is kept; if the clock is correct, run `larder admin gc --accept-clock`"
             );
         }
         self.known_time.store()?;
+
         // Add an hour, because commits made while the clock is behind are recorded at most once an
         // hour.
+        let Timestamp(slow_commit_ns) = self.known_time.last_slow_commit();
         let postponed_until = Timestamp(
-            self.known_time
-                .last_slow_commit()
-                .0
+            slow_commit_ns
                 .saturating_add(age_ns)
                 .saturating_add(HOUR_NS),
         );
@@ -81,6 +81,7 @@ impl Retention {
                 postponed_until: Some(postponed_until),
             });
         }
+
         // An age of 0 purges all history, even if known time is behind the clock.
         let time = if age_ns == 0 {
             accepted_time.max(self.clock.now())
@@ -92,6 +93,7 @@ impl Retention {
             .cap_at_oldest_reader(Timestamp(time.0.saturating_sub(age_ns)));
         let before = self.holds.begin_purge(before);
         let interim_before = self.commits.cap_at_oldest_reader(time);
+
         let mut count = 0;
         loop {
             let ops = vec![Op::PurgeHistory {
@@ -101,22 +103,21 @@ impl Retention {
             }];
             // Idempotency keys expire based on the commit time, so use the accepted time even for
             // an age of 0.
-            match self.commit_purge(accepted_time, ops)? {
-                0 => {
-                    return Ok(Purged {
-                        count,
-                        clock_ahead,
-                        postponed_until: None,
-                    });
-                }
-                purged => {
-                    if count == 0 {
-                        self.record_cutoff(accepted_time, before)?;
-                    }
-                    count += purged;
-                }
+            let purged = self.commit_purge(accepted_time, ops)?;
+            if purged == 0 {
+                break;
             }
+            if count == 0 {
+                self.record_cutoff(accepted_time, before)?;
+            }
+            count += purged;
         }
+
+        Ok(Purged {
+            count,
+            clock_ahead,
+            postponed_until: None,
+        })
     }
 
     /// Records that history before `cutoff` is gone, which matters if the retention period is

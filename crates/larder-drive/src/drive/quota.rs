@@ -139,19 +139,21 @@ impl Quota {
     /// Returns the effective size limit in bytes, or [`NO_QUOTA`]. Can take minutes (see
     /// [`SharedQuota::limit`]).
     pub fn size_limit(&self) -> Result<u64> {
-        let shared = self
-            .shared
-            .as_ref()
-            .map_or(Ok(NO_QUOTA), |shared| shared.limit())?;
+        let shared = match &self.shared {
+            Some(shared) => shared.limit()?,
+            None => NO_QUOTA,
+        };
         Ok(shared.min(self.own_limit()))
     }
 
     /// Returns a size limit without counting files. For [`Audience::Payer`], the result is a lower
     /// bound for [`Quota::size_limit`]. Members get only the project's own quota.
     fn size_limit_lower_bound(&self, audience: Audience) -> Result<u64> {
-        let shared = self.shared.as_ref().filter(|_| audience == Audience::Payer);
-        let shared = shared.map_or(Ok(NO_QUOTA), |shared| shared.limit_lower_bound())?;
-        Ok(shared.min(self.own_limit()))
+        let shared_limit = match &self.shared {
+            Some(shared) if audience == Audience::Payer => shared.limit_lower_bound()?,
+            _ => NO_QUOTA,
+        };
+        Ok(shared_limit.min(self.own_limit()))
     }
 
     /// Returns the total size of all files without blocking. If the total may still include deleted
@@ -161,7 +163,7 @@ impl Quota {
             used_bytes,
             is_exact,
         } = self.catalog.estimate_size()?;
-        if let Some(file_counter) = self.file_counter.as_ref().filter(|_| !is_exact) {
+        if !is_exact && let Some(file_counter) = &self.file_counter {
             file_counter.schedule(&self.catalog);
         }
         Ok(used_bytes)
@@ -241,8 +243,10 @@ impl Quota {
     /// # Errors
     /// `QuotaExceeded`; store errors.
     pub fn check_room(&self, len: u64) -> Result<()> {
-        self.excess(len)?
-            .map_or(Ok(()), |excess| Err(excess.rejection))
+        match self.excess(len)? {
+            Some(excess) => Err(excess.rejection),
+            None => Ok(()),
+        }
     }
 
     /// Returns by how much `len` more bytes would exceed the quota, or `None` if they fit.
@@ -319,9 +323,10 @@ impl Quota {
     }
 
     fn require_storage(&self) -> Result<()> {
-        self.shared
-            .as_ref()
-            .map_or(Ok(()), |shared| shared.require_storage())
+        match &self.shared {
+            Some(shared) => shared.require_storage(),
+            None => Ok(()),
+        }
     }
 
     /// Returns the quota precondition for committing `ops`. Can take minutes, so callers must not
@@ -330,10 +335,12 @@ impl Quota {
         if !self.may_limit() {
             return Ok(None);
         }
+
         // Folders and empty files take space too, although no quota counts them.
         if ops.iter().any(|op| matches!(op, Op::Create { .. })) {
             self.require_storage()?;
         }
+
         let mut growth_bytes = ops
             .iter()
             .map(Op::content_bytes)
@@ -348,11 +355,11 @@ impl Quota {
                 .saturating_sub(estimated_used_bytes);
             growth_bytes = growth_bytes.saturating_add(deleted_bytes);
         }
-        let limit = if growth_bytes > 0 {
-            self.limit_for(growth_bytes)?
-        } else {
-            NO_QUOTA
-        };
+
+        if growth_bytes == 0 {
+            return Ok(None);
+        }
+        let limit = self.limit_for(growth_bytes)?;
         Ok((limit != NO_QUOTA).then_some(Expect::WithinQuota(limit)))
     }
 

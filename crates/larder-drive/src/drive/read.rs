@@ -208,6 +208,7 @@ impl FileReader {
         if !self.drive.hosted().may_fetch() {
             return false;
         }
+
         let mut ids: Vec<ChunkId> = Vec::new();
         let mut needed_count = 0;
         let mut needs_backup = false;
@@ -216,21 +217,24 @@ impl FileReader {
             && ids.len() < MAX_READ_AHEAD_CHUNKS
             && let Ok(Some(LocatedExtent { start, extent })) = self.extent(offset)
         {
+            let is_needed = offset < range.start + WAKE_BYTES;
             // The later chunks are fetched from the backup only if one of the first chunks is.
-            if offset < range.start + WAKE_BYTES || needs_backup {
+            if is_needed || needs_backup {
                 let Ok(is_charged) = self.charge(extent) else {
                     break;
                 };
                 needs_backup |= is_charged;
             }
+
             if !extent.id.is_hole() {
                 ids.push(extent.id);
             }
-            if offset < range.start + WAKE_BYTES {
+            if is_needed {
                 needed_count = ids.len();
             }
             offset = start + extent.len_bytes;
         }
+
         let (next, upcoming) = ids.split_at(needed_count);
         self.drive
             .hosted()
@@ -249,28 +253,29 @@ impl FileReader {
             };
             let Extent { id, len_bytes } = entry.located().extent;
             let is_page = matches!(entry, ManifestEntry::Page(_));
+
             if !id.is_hole() && upcoming.iter().all(|(other, _)| *other != id) {
                 let bytes = if is_page {
                     PAGE_BYTES
                 } else {
                     u32::try_from(len_bytes).unwrap_or(u32::MAX)
                 };
-                if self
-                    .charge(Extent {
-                        id,
-                        len_bytes: bytes.into(),
-                    })
-                    .is_err()
-                {
+                let extent = Extent {
+                    id,
+                    len_bytes: bytes.into(),
+                };
+                if self.charge(extent).is_err() {
                     break;
                 }
                 upcoming.push((id, bytes));
             }
+
             if is_page {
                 break;
             }
             offset = entry.located().start + len_bytes;
         }
+
         self.drive
             .contents()
             .read_ahead(self.node.id, upcoming, ReadContext::default());

@@ -223,11 +223,13 @@ impl Drive {
             clock,
             ..
         } = deps.clone();
+
         Locks::load(&deps, known_time.compare(settings.history_ns).0)?;
         let is_server = catalog.outbox().is_none();
         if is_server {
             background_hasher.register(&deps);
         }
+
         let tree = Tree::new(catalog.clone(), placements);
         let files_in_use = Arc::<FilesInUse>::default();
         let quota = Arc::new(Quota::new(
@@ -245,6 +247,7 @@ impl Drive {
             copy_locks,
         };
         let commits = Commits::new(&deps, commit_deps);
+
         let media = Arc::new(Media {
             catalog: catalog.clone(),
             chunks: chunks.clone(),
@@ -263,6 +266,7 @@ impl Drive {
             &media,
         );
         let search = Search::new(tree.clone(), search_memory);
+
         let hashes = Hashes::new(deps.clone(), hosted.clone(), background_hasher);
         let contents = Contents {
             chunks,
@@ -280,6 +284,7 @@ impl Drive {
             history_ns,
             holds: HistoryHolds::default(),
         };
+
         let unsaved = UnsavedFiles::default();
         let project = ProjectState {
             deps,
@@ -395,12 +400,14 @@ impl Drive {
             catalog: catalog.clone(),
             ..self.project.deps.clone()
         };
+
         let tree = Tree::new(catalog.clone(), None);
         let files_in_use = Arc::<FilesInUse>::default();
         let commits = self.commits.for_past(
             catalog.clone(),
             Locks::new(deps.clone(), files_in_use.clone()),
         );
+
         let media = self.project.media.clone();
         let listing = Listing::new(
             tree.clone(),
@@ -409,6 +416,7 @@ impl Drive {
             &media,
         );
         let search = Search::new(tree.clone(), server.search_memory.clone());
+
         let hosted = contents.hosted.clone();
         let project = ProjectState {
             // A hash belongs to its content, so the view computes and stores hashes in the present.
@@ -447,6 +455,7 @@ impl Drive {
             past: Some((self.clone(), time)),
             past_views: Mutex::default(),
         };
+
         Arc::new(Self {
             project: Arc::new(project),
             tree,

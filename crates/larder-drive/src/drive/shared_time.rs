@@ -89,6 +89,7 @@ impl SharedTime {
         let known_time = &mut self.state.lock().known_time;
         let now = self.clock.now();
         let ahead_ns = known_time.advance(now, self.clock.uptime_ns(), self.jump_limit_ns);
+
         // The accepted clock jump may be too large for a project whose retention period is shorter
         // than the first project's.
         let unconfirmed_jump_ns = known_time.jumped_ns.min(self.jump_limit_ns)
@@ -96,12 +97,11 @@ impl SharedTime {
         let excess_ns = unconfirmed_jump_ns
             .saturating_sub(max_jump_ns(history_ns))
             .max(0);
+        let accepted_time = Timestamp(now.min(known_time.at).0.saturating_sub(excess_ns));
+
         // Time servers correct smaller differences, so those do not deserve a warning.
         let ahead = (ahead_ns > HOUR_NS).then(|| Duration::from_nanos(ahead_ns.unsigned_abs()));
-        (
-            Timestamp(now.min(known_time.at).0.saturating_sub(excess_ns)),
-            ahead,
-        )
+        (accepted_time, ahead)
     }
 
     /// Trusts the clock, however far off it is, and persists the result.
@@ -157,11 +157,10 @@ impl SharedTime {
     /// Stores known time.
     pub(super) fn store(&self) -> Result<()> {
         let state = *self.state.lock();
+        let values = state.encode(self.clock.boot_id());
+
         let mut ops = Vec::new();
-        for (key, value) in [KNOWN_TIME, KNOWN_UPTIME]
-            .into_iter()
-            .zip(state.encode(self.clock.boot_id()))
-        {
+        for (key, value) in [KNOWN_TIME, KNOWN_UPTIME].into_iter().zip(values) {
             if self.catalog.record(RawTable::Settings, key)? != value {
                 ops.push(Op::SetRecord {
                     table: RawTable::Settings,
@@ -173,9 +172,9 @@ impl SharedTime {
         if ops.is_empty() {
             return Ok(());
         }
-        let at = self.clock.now();
+
         let commit = Commit {
-            at,
+            at: self.clock.now(),
             op_id: None,
             preconditions: Vec::new(),
             ops,
@@ -211,23 +210,15 @@ impl TimeRecord {
             uptime_ns,
             jumped_ns,
         } = self.known_time;
-        let uptime = uptime_ns.zip(boot_id).map(|(uptime_ns, boot_id)| {
-            [
-                [at.0, uptime_ns, jumped_ns]
-                    .map(i64::to_be_bytes)
-                    .as_flattened(),
-                boot_id.as_bytes(),
-            ]
-            .concat()
-        });
-        [
-            Some(
-                [at.0, self.last_slow_commit.0]
-                    .map(i64::to_be_bytes)
-                    .concat(),
-            ),
-            uptime,
-        ]
+        let time = [at.0, self.last_slow_commit.0].map(i64::to_be_bytes);
+        let uptime = match (uptime_ns, boot_id) {
+            (Some(uptime_ns), Some(boot_id)) => {
+                let numbers = [at.0, uptime_ns, jumped_ns].map(i64::to_be_bytes);
+                Some([numbers.as_flattened(), boot_id.as_bytes()].concat())
+            }
+            _ => None,
+        };
+        [Some(time.concat()), uptime]
     }
 
     /// Decodes both records. The uptime is used only if it matches the stored time and the current

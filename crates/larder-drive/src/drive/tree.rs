@@ -117,15 +117,12 @@ impl Tree {
         let mut current = id;
         while current != NodeId::ROOT {
             let node = self.catalog.node(current)?;
+            let is_still_linked = node.name.as_ref().is_some_and(|name| {
+                let found = self.catalog.lookup(node.parent, name);
+                found.is_ok_and(|found| found.id == current)
+            });
             let (parent, name) = match node.name {
-                Some(name)
-                    if self
-                        .catalog
-                        .lookup(node.parent, &name)
-                        .is_ok_and(|n| n.id == current) =>
-                {
-                    (node.parent, name)
-                }
+                Some(name) if is_still_linked => (node.parent, name),
                 _ if self.is_hidden(&node) => {
                     return Err(Error::not_found(format!(
                         "node {id} is hidden on this device"
@@ -135,6 +132,7 @@ impl Tree {
                 _ if node.nlink > 0 && !node.is_folder() => self.find_other_link(&node)?,
                 _ => return Err(Error::not_found(format!("node {id} is deleted"))),
             };
+
             names.push(name);
             if names.len() > name::MAX_PATH_DEPTH {
                 return Err(Error::corrupt(format!(
@@ -143,6 +141,7 @@ impl Tree {
             }
             current = parent;
         }
+
         names.reverse();
         Ok(names.into())
     }
@@ -195,7 +194,9 @@ impl Tree {
                     return Ok((folder, entry.name));
                 }
                 remaining -= 1;
-                folders.extend(entry.node.is_folder().then_some(entry.node.id));
+                if entry.node.is_folder() {
+                    folders.push(entry.node.id);
+                }
             }
         }
         Err(no_name_error(id))
@@ -242,7 +243,9 @@ impl Tree {
                 }
                 remaining -= 1;
                 bytes = bytes.saturating_add(node.size_bytes());
-                folders.extend(node.is_folder().then_some(node.id));
+                if node.is_folder() {
+                    folders.push(node.id);
+                }
             }
         }
         Ok(Some(bytes))

@@ -194,9 +194,12 @@ impl FileUpload {
         while offset < content.size_bytes {
             let UploadIo { drive, lease, .. } = self.rechunker.io();
             let entry = cursor.locate(offset, |page| drive.chunks().get(page).map(Some))?;
-            let located = entry.map(ManifestEntry::located);
-            let located = located
-                .ok_or_else(|| Error::corrupt("content is shorter than its manifest root says"))?;
+            let Some(located) = entry.map(ManifestEntry::located) else {
+                return Err(Error::corrupt(
+                    "content is shorter than its manifest root says",
+                ));
+            };
+
             let fragment = Fragment::from_extent(located.start, located.extent);
             match fragment.chunk() {
                 // This is the short final chunk of a part. Rechunk it, because many short chunks
@@ -206,11 +209,13 @@ impl FileUpload {
                     append_fragment(&id, &drive.chunks().get(&id)?, fragment, &mut bytes)?;
                     self.rechunker.add_bytes(&bytes)?;
                 }
-                chunk => {
-                    chunk.iter().for_each(|id| lease.protect(id));
+                Some(id) => {
+                    lease.protect(&id);
                     self.rechunker.add(fragment)?;
                 }
+                None => self.rechunker.add(fragment)?,
             }
+
             self.written_bytes = self.written_bytes.saturating_add(fragment.len);
             offset = fragment.end();
         }
@@ -337,10 +342,13 @@ impl FinalizedUpload {
         for _ in 0..MAX_PUBLISH_ATTEMPTS {
             let existing_node = existing(self.drive.catalog().lookup(target.parent, &target.name))?;
             match self.try_publish(actor, &target, &extra_ops, existing_node.as_ref()) {
-                Err(error)
-                    if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Locked)
-                        && self.target_changed(&target, existing_node.as_ref()) => {}
-                Err(error) => return Err(error),
+                Err(error) => {
+                    let lost_race = matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Locked)
+                        && self.target_changed(&target, existing_node.as_ref());
+                    if !lost_race {
+                        return Err(error);
+                    }
+                }
                 Ok(id) => {
                     return Ok(Published {
                         id,
@@ -350,6 +358,7 @@ impl FinalizedUpload {
                 }
             }
         }
+
         Err(Error::conflict(format!(
             "{}: changed {MAX_PUBLISH_ATTEMPTS} times while it was being written",
             target.name
@@ -375,6 +384,7 @@ impl FinalizedUpload {
             if self.target_changed(&target, None) {
                 continue;
             }
+
             match self.try_publish(actor, &target, &|node, _| extra_ops(node), None) {
                 // Another file took the name concurrently.
                 Err(error)
@@ -383,6 +393,7 @@ impl FinalizedUpload {
                 published => return published.map(|_| target.name),
             }
         }
+
         Err(Error::exists(format!(
             "{MAX_NUMBERED_NAMES} names for {requested_name} are taken"
         )))
@@ -401,20 +412,18 @@ impl FinalizedUpload {
             target.name.clone(),
             existing_node.map(|node| node.id),
         ));
+
         let mtime = target.mtime.unwrap_or_else(|| self.drive.now());
         let (id, mut ops) = match existing_node {
             Some(node) if node.is_file() => {
-                let root = self.root.clone();
-                (
-                    node.id,
-                    vec![Op::SetContent {
-                        node: node.id,
-                        root,
-                        mtime,
-                        interim: None,
-                        base: None,
-                    }],
-                )
+                let op = Op::SetContent {
+                    node: node.id,
+                    root: self.root.clone(),
+                    mtime,
+                    interim: None,
+                    base: None,
+                };
+                (node.id, vec![op])
             }
             Some(node) if node.is_folder() => {
                 return Err(Error::new(
@@ -430,6 +439,7 @@ impl FinalizedUpload {
             }
             None => self.create_ops(actor, target)?,
         };
+
         ops.extend(extra_ops(id, existing_node.is_none()));
         self.drive.commit(actor, expect, ops, Durability::Power)?;
         Ok(id)

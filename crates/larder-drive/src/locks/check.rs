@@ -27,7 +27,10 @@ impl Permit<'_> {
     /// Returns the commit's lock precondition. If there are no locks, this only reads a flag, which
     /// is safe because the permit blocks new locks.
     pub(crate) fn precondition(&self, actor: &Actor) -> Option<Expect> {
-        (!self.locks.catalog.locks().is_empty()).then(|| Expect::Unlocked(self.locks.holder(actor)))
+        if self.locks.catalog.locks().is_empty() {
+            return None;
+        }
+        Some(Expect::Unlocked(self.locks.holder(actor)))
     }
 }
 
@@ -62,7 +65,10 @@ impl Locks {
     /// # Errors
     /// `Locked`; catalog errors.
     pub(crate) fn check_early(&self, actor: &Actor, ops: &[Op]) -> Result<()> {
-        drop(self.permit(actor, ops)?);
+        // Only the checks that come with a permit are needed here.
+        let permit = self.permit(actor, ops)?;
+        drop(permit);
+
         if self.catalog.locks().is_empty() {
             return Ok(());
         }

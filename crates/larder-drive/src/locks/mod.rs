@@ -82,6 +82,7 @@ impl Locks {
         let catalog = &*deps.catalog;
         let uptime = deps.clock.monotonic();
         let boot_id = deps.clock.boot_id();
+
         let mut locks = Vec::new();
         let mut expired = Vec::new();
         for record in records(catalog, RawTable::Locks) {
@@ -99,18 +100,17 @@ impl Locks {
                 expired.push(held.lock.token);
                 continue;
             }
+
             held.deadline = uptime + remaining;
             held.boot_id.clone_from(&boot_id);
             let ancestors = ancestors(catalog, held.lock.root)?;
             locks.push(LockWithAncestors { held, ancestors });
         }
         catalog.locks().load(locks);
+
         // If the disk is full, the next startup removes the expired locks.
-        match commit(
-            catalog,
-            deps.clock.now(),
-            expired.into_iter().map(LockOp::Release),
-        ) {
+        let releases = expired.into_iter().map(LockOp::Release);
+        match commit(catalog, deps.clock.now(), releases) {
             Err(error) if error.kind().is_full() => Ok(()),
             result => result,
         }
@@ -158,11 +158,13 @@ impl Locks {
                 "lock owner is longer than {MAX_LOCK_OWNER_BYTES} bytes"
             )));
         }
+
         let exclusive = self.commit_lock.write();
         // A file that is opened for writing from here on finds the new lock.
         if self.is_busy(request.root, request.deep)? {
             return Err(self.in_use_error(request.root));
         }
+
         let uptime = self.clock.monotonic();
         let timeout_s = request.timeout_s.min(MAX_LOCK_TIMEOUT_S);
         let lock = Lock {
@@ -183,24 +185,28 @@ impl Locks {
             boot_id: boot_id.clone(),
             unconfirmed_boot_id: boot_id,
         };
+
         // On error, no lock may remain, because the client never receives the token.
-        self.apply(LockOp::Acquire {
+        let acquire = LockOp::Acquire {
             lock: Box::new(held),
             uptime,
-        })
-        .inspect_err(|_| self.catalog.locks().forget(&lock.token))?;
+        };
+        if let Err(error) = self.apply(acquire) {
+            self.catalog.locks().forget(&lock.token);
+            return Err(error);
+        }
+
         // Release before syncing, so that other requests do not wait for the disk.
         drop(exclusive);
-        self.chunks
-            .sync()
-            .and_then(|()| self.confirm(&lock.token))
-            .inspect_err(|_| {
-                let _exclusive = self.commit_lock.write();
-                self.catalog.locks().forget(&lock.token);
-                // If the disk has failed, this release fails too. The next startup then finds the
-                // lock unconfirmed and drops it.
-                let _ = self.apply(LockOp::Release(lock.token.clone()));
-            })?;
+        let confirmed = self.chunks.sync().and_then(|()| self.confirm(&lock.token));
+        if let Err(error) = confirmed {
+            let _exclusive = self.commit_lock.write();
+            self.catalog.locks().forget(&lock.token);
+            // If the disk has failed, this release fails too. The next startup then finds the
+            // lock unconfirmed and drops it.
+            let _ = self.apply(LockOp::Release(lock.token.clone()));
+            return Err(error);
+        }
         Ok(lock)
     }
 

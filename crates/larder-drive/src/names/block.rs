@@ -175,18 +175,18 @@ impl StringTable {
         self.bytes
             .splice(start..start, text.iter().copied().chain([0]));
         self.ends.insert(index, start as u16);
-        self.ends[index..]
-            .iter_mut()
-            .for_each(|end| *end += text.len() as u16 + 1);
+        for end in &mut self.ends[index..] {
+            *end += text.len() as u16 + 1;
+        }
     }
 
     fn remove(&mut self, index: usize) {
         let start = self.start(index);
         let end = self.ends.remove(index);
         self.bytes.drain(start..usize::from(end));
-        self.ends[index..]
-            .iter_mut()
-            .for_each(|later| *later -= end - start as u16);
+        for later in &mut self.ends[index..] {
+            *later -= end - start as u16;
+        }
     }
 
     fn split_off(&mut self, index: usize) -> Self {

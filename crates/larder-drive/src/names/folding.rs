@@ -10,12 +10,13 @@ pub(crate) fn folded(name: &[u8]) -> Vec<u8> {
     if name.is_ascii() {
         return name.to_ascii_lowercase();
     }
+
     let text = String::from_utf8_lossy(name);
     let mut folded = String::with_capacity(text.len());
-    for character in text
+    let unaccented = text
         .nfkd()
-        .filter(|character| canonical_combining_class(*character) == 0)
-    {
+        .filter(|character| canonical_combining_class(*character) == 0);
+    for character in unaccented {
         // Uppercasing maps `ß` to `SS` and unifies all forms of sigma. It leaves `ẞ` unchanged, so
         // lowercase first.
         let upper = character.to_lowercase().flat_map(char::to_uppercase);

@@ -111,12 +111,14 @@ impl NameIndex {
         if state.is_outdated(nodes) {
             *state = IndexState::default();
         }
+
         // The project was too large last time and has not shrunk by a tenth. Another attempt would
         // be slow, fail again, and evict the indexes of other projects.
         if state.nodes_when_too_large > 0 && nodes > state.nodes_when_too_large / 10 * 9 {
             return Err(memory::too_many_names());
         }
         state.nodes_when_too_large = 0;
+
         for number in 0..MAX_PAGES {
             stop::check()?;
             if number == MAX_CHANGE_PAGES && state.is_complete {
@@ -125,19 +127,15 @@ impl NameIndex {
             let is_current = self.read_page(state)?;
             self.size_bytes
                 .store(state.names.size_bytes(), Ordering::Relaxed);
+
             if let Err(error) = self.memory.make_room(self) {
                 let is_too_large = error.kind() == ErrorKind::Unsupported;
                 // An index built by incremental inserts is less compact than a freshly built index.
                 let can_shrink = is_too_large && state.is_complete;
-                let nodes_when_too_large = if is_too_large && !can_shrink {
-                    nodes
-                } else {
-                    0
-                };
-                *state = IndexState {
-                    nodes_when_too_large,
-                    ..IndexState::default()
-                };
+                *state = IndexState::default();
+                if is_too_large && !can_shrink {
+                    state.nodes_when_too_large = nodes;
+                }
                 self.size_bytes.store(0, Ordering::Relaxed);
                 if !can_shrink {
                     return Err(error);
@@ -146,6 +144,7 @@ impl NameIndex {
                 return Ok(());
             }
         }
+
         Err(Error::unavailable(
             "names are changing faster than they can be indexed",
         ))
@@ -159,12 +158,14 @@ impl NameIndex {
             state.cursor = Some(self.catalog.latest_cursor()?);
             return Ok(false);
         };
+
         if !state.is_complete {
             let page = self
                 .catalog
                 .all_names(state.names.last().as_ref(), PAGE_SIZE)?;
-            page.iter()
-                .for_each(|location| state.names.insert(location));
+            for location in &page {
+                state.names.insert(location);
+            }
             state.is_complete = page.is_empty();
             state.extra_links = state
                 .names
@@ -172,13 +173,14 @@ impl NameIndex {
                 .saturating_sub(self.catalog.counts()?.nodes);
             return Ok(false);
         }
+
         let Some((changes, end)) = changes_after(&*self.catalog, cursor, PAGE_SIZE)? else {
             *state = IndexState::default();
             return Ok(false);
         };
-        changes
-            .iter()
-            .for_each(|change| self.apply_change(change, &mut state.names));
+        for change in &changes {
+            self.apply_change(change, &mut state.names);
+        }
         state.cursor = Some(end);
         Ok(changes.len() < PAGE_SIZE)
     }

@@ -53,6 +53,7 @@ impl SortedNames {
         let Err(mut position) = block.position(location) else {
             return;
         };
+
         let folded = folded(location.1.as_bytes());
         if !block.has_room(&location.1, &folded) {
             let length = block.len();
@@ -67,6 +68,7 @@ impl SortedNames {
                 position -= middle;
             }
         }
+
         self.blocks[number].insert(position, location, &folded);
         self.count += 1;
     }
@@ -104,6 +106,7 @@ impl SortedNames {
         if text.contains(&0) {
             return found;
         }
+
         let words = text
             .split(u8::is_ascii_whitespace)
             .filter(|word| !word.is_empty());
@@ -116,13 +119,16 @@ impl SortedNames {
         } else {
             words.remove(0)
         };
+
         let first = after.map_or(0, |after| self.block_index(after));
         let mut from = match (after, self.blocks.get(first)) {
-            (Some(after), Some(block)) => block
-                .position(after)
-                .map_or_else(|position| position, |position| position + 1),
+            (Some(after), Some(block)) => match block.position(after) {
+                Ok(position) => position + 1,
+                Err(position) => position,
+            },
             _ => 0,
         };
+
         for block in self.blocks.iter().skip(first) {
             let room = limit - found.len();
             let matches = block

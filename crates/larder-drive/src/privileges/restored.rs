@@ -25,10 +25,16 @@ impl<'a> RestoredPrivileges<'a> {
     /// tree.
     pub(crate) fn find(catalog: &'a dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<Self> {
         let mut files = HashMap::new();
-        for op in ops.iter().filter(|_| !actor.keeps_privileges) {
+        if actor.keeps_privileges {
+            return Ok(Self { catalog, files });
+        }
+
+        for op in ops {
             let root = match op {
-                Op::Undelete { node, .. } | Op::Revive { node, .. } => {
-                    (!is_in_tree(catalog, *node)?).then_some(*node)
+                Op::Undelete { node, .. } | Op::Revive { node, .. }
+                    if !is_in_tree(catalog, *node)? =>
+                {
+                    Some(*node)
                 }
                 // A rename within the same folder restores nothing.
                 Op::Rename { from, to, .. } if from.0 != to.0 => restored_by_move(catalog, from)?,
@@ -36,7 +42,9 @@ impl<'a> RestoredPrivileges<'a> {
             };
             let Some(root) = root else { continue };
             // The commit itself reports a missing node.
-            files.extend(existing(privileged_below(catalog, root))?.map(|found| (root, found)));
+            if let Some(found) = existing(privileged_below(catalog, root))? {
+                files.insert(root, found);
+            }
         }
         Ok(Self { catalog, files })
     }
@@ -48,10 +56,11 @@ impl<'a> RestoredPrivileges<'a> {
 
     /// Returns `root`, and the files with privileges below it.
     pub(super) fn take(&mut self, root: NodeId) -> Result<Vec<NodeId>> {
-        // A tree that is not in the map was deleted after the scan.
-        self.files
-            .remove(&root)
-            .map_or_else(|| privileged_below(self.catalog, root), Ok)
+        match self.files.remove(&root) {
+            Some(files) => Ok(files),
+            // The tree was deleted after the scan.
+            None => privileged_below(self.catalog, root),
+        }
     }
 }
 

@@ -167,9 +167,10 @@ impl<M: ChunkIo> Rechunker<M> {
 
     fn reuse(&mut self, fragment: Fragment) -> Result<()> {
         self.extent_count += 1;
-        fragment
-            .chunk()
-            .map_or(Ok(()), |id| self.io.push_extent(id, fragment.len))
+        match fragment.chunk() {
+            Some(id) => self.io.push_extent(id, fragment.len),
+            None => Ok(()),
+        }
     }
 
     /// Buffers the bytes of `fragment`, and stores the chunks whose boundaries cannot be affected
@@ -206,11 +207,13 @@ impl<M: ChunkIo> Rechunker<M> {
             self.flush()?;
             return self.reuse_or_defer(fragment);
         }
+
         self.resync_bytes += fragment.len;
         self.pending.drain(..self.cut);
         self.cut = 0;
         self.io.read(fragment, &mut self.pending)?;
         let old_boundary = self.pending.len() - fragment.len as usize;
+
         // A cut before the end of the buffer does not depend on the bytes that follow.
         while self.cut < old_boundary {
             let len = chunker::first_chunk_len(&self.pending[self.cut..]);
@@ -221,6 +224,7 @@ impl<M: ChunkIo> Rechunker<M> {
             self.extent_count += 1;
             self.cut += len;
         }
+
         if self.cut == old_boundary {
             self.cut = self.pending.len();
             self.reuse_or_defer(fragment)?;

@@ -93,9 +93,10 @@ impl Project {
     /// Searches for unhashed content, or hashes part of a file. Returns true if there was nothing
     /// to do.
     fn step(&mut self) -> bool {
-        let Some((catalog, chunks)) = self.catalog.upgrade().zip(self.chunks.upgrade()) else {
+        let (Some(catalog), Some(chunks)) = (self.catalog.upgrade(), self.chunks.upgrade()) else {
             return true;
         };
+
         if !self.backlog.media_files.is_empty() {
             self.read_media(&Media {
                 catalog,
@@ -105,6 +106,7 @@ impl Project {
             });
             return false;
         }
+
         if self.current.is_none() {
             match self.backlog.step(&*catalog, &self.clock) {
                 Ok(is_caught_up) if self.backlog.is_empty() => {
@@ -117,6 +119,7 @@ impl Project {
                 }
             }
         }
+
         // Hashing can fail because the content is device-hosted, offloaded, deleted or damaged. The
         // backlog's next pass over all nodes will retry it.
         if let Err(error) = self.hash(&*catalog, &*chunks) {
@@ -147,6 +150,7 @@ impl Project {
             }
             return Ok(());
         };
+
         // Downloads from the backup cost money, so offloaded files are hashed only on request.
         let get_local = |id: &ChunkId| {
             if chunks.is_offloaded(id) {
@@ -157,14 +161,12 @@ impl Project {
             }
             chunks.get(id)
         };
+
         let deadline = Instant::now() + TIME_SLICE;
         while Instant::now() < deadline {
             if let Some(hash) = hasher.step(get_local)? {
-                return commit(
-                    catalog,
-                    self.clock.now(),
-                    Vec::from_iter(store_hash_op(&hasher.root, hash)),
-                );
+                let ops = Vec::from_iter(store_hash_op(&hasher.root, hash));
+                return commit(catalog, self.clock.now(), ops);
             }
         }
         self.current = Some(hasher);

@@ -139,11 +139,14 @@ impl HashBacklog {
         if self.queue.len() > MAX_QUEUED / 2 {
             return Ok(true);
         }
+
         if pass.next_node.is_some() {
             let nodes = pass.read(catalog);
             let added =
                 nodes.and_then(|nodes| nodes.iter().try_for_each(|node| self.add(catalog, node)));
-            if let Some(pass) = self.pass.as_mut().filter(|_| added.is_err()) {
+            if added.is_err()
+                && let Some(pass) = &mut self.pass
+            {
                 pass.is_complete = false;
             }
             added?;
@@ -225,18 +228,19 @@ impl Pass {
             if id != from {
                 self.last_version = None;
             }
+
             let resume_after = self.last_version.take();
-            match catalog.node(id).and_then(|node| {
-                Ok((
-                    earlier_versions(catalog, &node, resume_after.as_ref())?,
-                    node,
-                ))
-            }) {
-                Ok((versions, node)) => {
-                    let roots = versions
-                        .iter()
-                        .filter_map(|old| content_with_records(&old.node));
-                    roots.for_each(|root| self.seen.add(root));
+            let history = catalog.node(id).and_then(|node| {
+                let versions = earlier_versions(catalog, &node, resume_after.as_ref())?;
+                Ok((node, versions))
+            });
+            match history {
+                Ok((node, versions)) => {
+                    for version in &versions {
+                        if let Some(root) = content_with_records(&version.node) {
+                            self.seen.add(root);
+                        }
+                    }
                     read += versions.len();
                     if versions.len() == PAGE_SIZE {
                         self.last_version = versions.last().cloned();
@@ -251,6 +255,7 @@ impl Pass {
                     self.is_complete = false;
                 }
             }
+
             read += 1;
             self.next_node = Some(NodeId(id.0 + 1));
         }

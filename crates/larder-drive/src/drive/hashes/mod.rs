@@ -127,12 +127,17 @@ impl Hashes {
         if !needs_record(root) || self.verified(root)?.is_some() {
             return self.get(root);
         }
+
         let resumed = self
             .unfinished
             .lock()
             .extract_if(.., |hasher| hasher.root == *root)
             .next();
-        let mut hasher = resumed.map_or_else(|| ContentHasher::new(root), Ok)?;
+        let mut hasher = match resumed {
+            Some(hasher) => hasher,
+            None => ContentHasher::new(root)?,
+        };
+
         let deadline = Instant::now() + REQUEST_TIME_LIMIT;
         while Instant::now() < deadline && stop::check().is_ok() {
             let hash = match hasher.step(|id| self.deps.chunks.get(id)) {
@@ -142,15 +147,14 @@ impl Hashes {
                 hash => hash?,
             };
             let Some(hash) = hash else { continue };
-            if let Err(error) = commit(
-                &*self.deps.catalog,
-                self.deps.clock.now(),
-                Vec::from_iter(store_hash_op(root, hash)),
-            ) {
+
+            let ops = Vec::from_iter(store_hash_op(root, hash));
+            if let Err(error) = commit(&*self.deps.catalog, self.deps.clock.now(), ops) {
                 tracing::debug!(%error, "failed to store the hash");
             }
             return Ok(Some(hash));
         }
+
         let mut unfinished = self.unfinished.lock();
         unfinished.insert(0, hasher);
         unfinished.truncate(MAX_UNFINISHED);

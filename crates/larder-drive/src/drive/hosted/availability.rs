@@ -45,6 +45,7 @@ impl AvailabilityEstimator {
         } else {
             SMALL_SAMPLE_EXTENTS
         };
+
         let mut cursor = ManifestCursor::new(root)?;
         let mut ids: Vec<ChunkId> = Vec::new();
         let mut offset = 0;
@@ -57,16 +58,20 @@ impl AvailabilityEstimator {
             ids.push(located.extent.id);
             offset = located.start + located.extent.len_bytes;
         }
+
         if offset < root.size_bytes {
             // Readers usually go front to back, so the last chunk is a good test for completeness.
             let last =
                 cursor.locate(root.size_bytes - 1, |page| fetch::local_page(chunks, page))?;
-            ids.extend(last.map(|entry| entry.located().extent.id));
+            if let Some(entry) = last {
+                ids.push(entry.located().extent.id);
+            }
         }
         self.remaining_budget.store(
             remaining_budget.saturating_sub(ids.len()),
             Ordering::Relaxed,
         );
+
         ids.retain(|id| !id.is_hole());
         Ok(match chunks.missing(&ids)?.len() {
             0 => LocalState::Available,

@@ -4,8 +4,7 @@
 use super::HostedContents;
 use crate::retry_on_conflict;
 use larder_core::{
-    Error, ErrorKind, KeepHosted, ManifestRoot, Node, NodeContent, NodeId, PageWalk, Result,
-    manifest, stop,
+    Error, KeepHosted, ManifestRoot, Node, NodeContent, NodeId, PageWalk, Result, manifest, stop,
 };
 use larder_store::catalog::HostedContent;
 use larder_store::{Committed, Expect, Lease, Op};
@@ -44,6 +43,7 @@ impl HostedContents {
         if !self.is_enabled() {
             return commit(expect, ops);
         }
+
         let is_outdated = Cell::new(false);
         let attempt = || {
             is_outdated.set(false);
@@ -61,6 +61,7 @@ impl HostedContents {
             is_outdated.set(outcome.is_err() && self.any_record_changed(&preconditions)?);
             outcome.map(|committed| (committed, incomplete_files))
         };
+
         let (committed, incomplete_files) =
             retry_on_conflict(|_: &Error| is_outdated.get(), attempt)?;
         self.fetch_remainder(&incomplete_files);
@@ -92,6 +93,7 @@ impl HostedContents {
             lease,
             are_copies,
         };
+
         for op in ops {
             let (root, file, is_new) = match op {
                 Op::Create { node, .. } => match &node.content {
@@ -104,6 +106,7 @@ impl HostedContents {
             if root.size_bytes == 0 {
                 continue;
             }
+
             if !updates.preconditions.is_empty() {
                 stop::check()?;
             }
@@ -127,6 +130,7 @@ impl HostedContents {
             return Ok(());
         }
         updates.preconditions.push(expect);
+
         let record = match hosted {
             Some(hosted) => Some(self.updated_record(root, hosted)?),
             None => {
@@ -134,6 +138,7 @@ impl HostedContents {
             }
         };
         let Some(record) = record else { return Ok(()) };
+
         updates.records.push(record.to_op(root));
         if record.is_derived {
             // Record the fetch request in the same commit, so that a crash cannot lose it.
@@ -174,6 +179,7 @@ impl HostedContents {
         // The file does not exist yet if the same commit creates it.
         let previous = modified_file.and_then(|id| self.deps.catalog.node(id).ok());
         let previous = previous.as_ref().and_then(Node::manifest_root);
+
         let mut pages = PageWalk::default();
         let mut shared_chunk_lease = None;
         if let Some(previous) = previous {
@@ -188,18 +194,19 @@ impl HostedContents {
         if !self.has_missing_chunks(root, pages, shared_chunk_lease, &|_| true)? {
             return Ok(None);
         }
-        let hosted =
-            modified_file.map_or(Ok(None), |modified_file| self.newest_record(modified_file))?;
-        let hosted = hosted.ok_or_else(|| {
+
+        let hosted = match modified_file {
+            Some(file) => self.newest_record(file)?,
+            None => None,
+        };
+        let Some(hosted) = hosted else {
             let message = "the content refers to parts of a file that only a device has";
-            Error::new(ErrorKind::Conflict, message).with_hint("copy the whole file first")
-        })?;
-        let keep = KeepHosted::Always;
-        let last_referenced_at = self.deps.clock.now();
+            return Err(Error::conflict(message).with_hint("copy the whole file first"));
+        };
         Ok(Some(HostedContent {
-            last_referenced_at,
+            last_referenced_at: self.deps.clock.now(),
             is_committed: true,
-            keep,
+            keep: KeepHosted::Always,
             is_derived: true,
             hash: None,
             ..hosted
@@ -215,14 +222,15 @@ impl HostedContents {
             if previous.depth < 2 || root.extents.contains(page) {
                 continue;
             }
+
             // Each page at this level covers about a thousand lower pages.
-            let body = self.deps.chunks.get(&page.id).ok();
-            let child_pages =
-                body.and_then(|body| manifest::decode_page(&body, page.len_bytes).ok());
-            child_pages
-                .iter()
-                .flatten()
-                .for_each(|page| pages.skip(page.id, previous.depth - 1));
+            if let Ok(body) = self.deps.chunks.get(&page.id)
+                && let Ok(children) = manifest::decode_page(&body, page.len_bytes)
+            {
+                for child in children {
+                    pages.skip(child.id, previous.depth - 1);
+                }
+            }
         }
     }
 }

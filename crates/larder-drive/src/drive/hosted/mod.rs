@@ -66,7 +66,7 @@ impl HostedContents {
     /// Enables repairing lost chunks with the data that `find` returns. Does nothing if already
     /// enabled.
     pub fn enable_healing(&self, find: ChunkFinder) {
-        drop(self.chunk_finder.set(find));
+        let _ = self.chunk_finder.set(find);
     }
 
     /// Replaces a damaged or missing chunk with a copy from a device. Returns `None` if no device
@@ -119,9 +119,9 @@ impl HostedContents {
 
     /// Returns the record of a file's content, if the content is device-hosted.
     pub fn record(&self, file: &Node) -> Result<Option<HostedContent>> {
-        match file.manifest_root().filter(|_| self.is_enabled()) {
-            Some(root) => HostedContent::read(&*self.deps.catalog, root),
-            None => Ok(None),
+        match file.manifest_root() {
+            Some(root) if self.is_enabled() => HostedContent::read(&*self.deps.catalog, root),
+            _ => Ok(None),
         }
     }
 
@@ -140,16 +140,18 @@ impl HostedContents {
     /// there is no such folder, or its disk is missing.
     pub(super) fn read_in_place(&self, file: NodeId, id: &ChunkId) -> Option<Result<Bytes>> {
         let fetcher = self.fetcher()?;
-        (self.is_in_place() && fetcher.source().rejection(file).is_none())
-            .then(|| fetcher.chunk(file, id))
+        if !self.is_in_place() || fetcher.source().rejection(file).is_some() {
+            return None;
+        }
+        Some(fetcher.chunk(file, id))
     }
 
     /// Returns the name of a host device, or an empty string if the device has been removed.
     pub fn device_name(&self, id: &str) -> Result<String> {
-        self.fetcher().map_or_else(
-            || Ok(String::new()),
-            |fetcher| fetcher.source().device_name(id),
-        )
+        match self.fetcher() {
+            Some(fetcher) => fetcher.source().device_name(id),
+            None => Ok(String::new()),
+        }
     }
 
     /// Returns the names of the devices that published a file, omitting removed devices.
@@ -182,7 +184,7 @@ impl HostedContents {
     /// # Errors
     /// `Unavailable`, naming the host devices; index errors.
     pub fn check_reachable(&self, file: &Node) -> Result<()> {
-        let Some((fetcher, root)) = self.fetcher().zip(file.manifest_root()) else {
+        let (Some(fetcher), Some(root)) = (self.fetcher(), file.manifest_root()) else {
             return Ok(());
         };
         if self.record(file)?.is_none() {
@@ -200,16 +202,16 @@ impl HostedContents {
 
     /// Like [`HostedContents::check_reachable`], for specific chunks of file `file`.
     pub fn check_chunks(&self, file: NodeId, ids: &[ChunkId]) -> Result<()> {
-        match self.fetcher() {
-            Some(fetcher)
-                if !fetcher
-                    .source()
-                    .are_cached_on_devices(&self.deps.chunks.missing(ids)?) =>
-            {
-                fetcher.source().rejection(file).map_or(Ok(()), Err)
-            }
-            _ => Ok(()),
+        let Some(source) = self.fetcher().map(Fetcher::source) else {
+            return Ok(());
+        };
+        let missing = self.deps.chunks.missing(ids)?;
+        if !source.are_cached_on_devices(&missing)
+            && let Some(rejection) = source.rejection(file)
+        {
+            return Err(rejection);
         }
+        Ok(())
     }
 
     /// Returns true if part of the content is not available locally.
@@ -249,15 +251,18 @@ impl HostedContents {
         let found_missing = Cell::new(false);
         let read = |page: &ChunkId| {
             let body = fetch::local_page(&*self.deps.chunks, page)?;
-            found_missing.set(found_missing.get() || body.is_none());
+            if body.is_none() {
+                found_missing.set(true);
+            }
             Ok(body)
         };
+
         pages.visit(root, read, |extents, _| {
-            let ids = extents
+            let ids: Vec<ChunkId> = extents
                 .iter()
                 .map(|extent| extent.id)
-                .filter(|id| !id.is_hole());
-            let ids: Vec<ChunkId> = ids.collect();
+                .filter(|id| !id.is_hole())
+                .collect();
             if let Some(lease) = lease {
                 // Lease before the lookup, so that chunks found to be present stay present.
                 ids.iter().for_each(|id| lease.protect(id));
@@ -294,15 +299,17 @@ impl HostedContents {
             self.deps.chunks.read_ahead(upcoming);
             return true;
         };
-        let Some(fetcher) = self.fetcher().filter(|_| self.is_enabled()) else {
+        let Some(fetcher) = self.fetcher() else {
             return false;
         };
+
         // Ignore index errors here, because the read itself will report them.
         let mut missing = self.deps.chunks.missing(needed).unwrap_or_default();
         missing.retain(|id| fetcher.take_fetched(id, 0).is_none());
         if missing.is_empty() {
             return false;
         }
+
         let mut seen = HashSet::new();
         let mut deduplicate = |ids: &[ChunkId]| -> Chunks {
             ids.iter()
@@ -317,6 +324,7 @@ impl HostedContents {
             usize::MAX
         };
         let upcoming = &upcoming[..upcoming.len().min(limit)];
+
         // The request filters out chunks that are already local.
         let wanted = MissingChunks {
             upcoming: deduplicate(upcoming),
@@ -346,30 +354,28 @@ impl HostedContents {
         if !self.is_enabled() || !stop::finish(|| self.is_incomplete(root))? {
             return Ok(());
         }
+
         retry_on_conflict(is_concurrent_change, || {
             let (existing_record, precondition) =
                 HostedContent::read_with_precondition(&*self.deps.catalog, root)?;
-            let mut hosts = if existing_record.is_none() {
-                hosts()?
-            } else {
-                Vec::new()
-            };
+            if existing_record.is_some() {
+                return Ok(());
+            }
+            let mut hosts = hosts()?;
             if hosts.is_empty() {
                 return Ok(());
             }
             hosts.truncate(MAX_HOSTS);
-            let keep = KeepHosted::Always;
+
             let record = HostedContent {
                 is_derived: true,
-                ..HostedContent::new(self.deps.clock.now(), keep, hosts)
+                ..HostedContent::new(self.deps.clock.now(), KeepHosted::Always, hosts)
             };
-            let preconditions = vec![precondition];
-            let ops = vec![record.to_op(root)];
             let commit = Commit {
                 at: record.last_referenced_at,
                 op_id: None,
-                preconditions,
-                ops,
+                preconditions: vec![precondition],
+                ops: vec![record.to_op(root)],
                 durability: Durability::Process,
             };
             self.deps.catalog.commit(commit).map(drop)
@@ -380,13 +386,20 @@ impl HostedContents {
     /// their copies. The host devices do not know about the modification and may drop those chunks.
     /// Runs in the background, and gives up if no host device is reachable for a week.
     fn fetch_remainder(&self, files: &[NodeId]) {
-        let Some(fetcher) = self.fetcher().filter(|_| !files.is_empty()) else {
+        if files.is_empty() {
+            return;
+        }
+        let Some(fetcher) = self.fetcher() else {
             return;
         };
         if let Err(error) =
             fetcher.request_without_scan(files, lowest_priority(), REMAINDER_TIMEOUT)
         {
-            tracing::warn!(files = files.len(), %error, "failed to request the remaining chunks of modified files");
+            tracing::warn!(
+                files = files.len(),
+                %error,
+                "failed to request the remaining chunks of modified files"
+            );
         }
     }
 

@@ -102,8 +102,8 @@ pub(super) fn parse_time(text: &str) -> Option<Timestamp> {
 
 /// Returns `None` for a time that is out of range, or zero because the camera's clock was not set.
 pub(super) fn from_unix_seconds(seconds: i64) -> Option<Timestamp> {
-    seconds
-        .checked_mul(SECOND_NS)
-        .filter(|_| seconds != 0)
-        .map(Timestamp)
+    if seconds == 0 {
+        return None;
+    }
+    seconds.checked_mul(SECOND_NS).map(Timestamp)
 }

@@ -212,6 +212,8 @@ impl Parser<'_> {
     fn locate_item(&mut self, meta: Range<u64>, id: u64) -> Option<Range<u64>> {
         let table = self.find_box(meta, b"iloc")?;
         let version = self.number(table.start, 1)?;
+
+        // The widths of an entry's fields depend on the version and on four nibbles.
         let sizes = self.number(table.start + 4, 2)?;
         let [offset_bytes, length_bytes, base_bytes] =
             [12, 8, 4].map(|shift| (sizes >> shift) & 15);
@@ -221,6 +223,9 @@ impl Parser<'_> {
             (2, sizes & 15)
         };
         let id_bytes = if version < 2 { 2 } else { 4 };
+
+        // An entry has an id, a construction method, a data reference (2 bytes), a base offset, an
+        // extent count (2 bytes) and the extents.
         let mut entry = table.start + 6 + id_bytes;
         while entry < table.end {
             let base = entry + id_bytes + method_bytes + 2;
@@ -231,8 +236,8 @@ impl Parser<'_> {
                 let start = self.number(base, base_bytes)?.checked_add(offset)?;
                 return Some(start..start.checked_add(length)?);
             }
-            entry = extents
-                + self.number(extents - 2, 2)? * (index_bytes + offset_bytes + length_bytes);
+            let extent_count = self.number(extents - 2, 2)?;
+            entry = extents + extent_count * (index_bytes + offset_bytes + length_bytes);
         }
         None
     }

@@ -94,6 +94,7 @@ impl Media {
         if self.catalog.outbox().is_some() {
             return Ok(());
         }
+
         let deadline = Instant::now() + INDEXING_TIMEOUT;
         let mut ops = Vec::new();
         for node in nodes {
@@ -107,6 +108,7 @@ impl Media {
                 self.store(ops);
                 return Err(still_reading_error());
             }
+
             match read_info(self, node.id, root) {
                 Ok(info) => {
                     let value =
@@ -125,6 +127,7 @@ impl Media {
                 self.store(std::mem::take(&mut ops));
             }
         }
+
         self.store(ops);
         Ok(())
     }
@@ -203,6 +206,7 @@ fn read_info(media: &Media, file: NodeId, root: &ManifestRoot) -> Result<MediaIn
         if chunks.is_offloaded(id) {
             return Err(Error::unavailable("the content is offloaded"));
         }
+
         let chunk = chunks.get(id).or_else(|error| {
             hosted
                 .as_ref()
@@ -212,6 +216,7 @@ fn read_info(media: &Media, file: NodeId, root: &ManifestRoot) -> Result<MediaIn
         loaded.insert(*id, chunk.clone());
         Ok(chunk)
     };
+
     let mut cursor = ManifestCursor::new(root)?;
     let mut failure = None;
     let info = headers::parse(root.size_bytes, &mut |offset| {
@@ -223,6 +228,7 @@ fn read_info(media: &Media, file: NodeId, root: &ManifestRoot) -> Result<MediaIn
             None
         })
     });
+
     match failure {
         Some(error) if error.kind() != ErrorKind::TooLarge => Err(error),
         _ => Ok(info),

@@ -65,6 +65,7 @@ impl Timeline {
     ) -> Result<Vec<(Timestamp, NodeId)>> {
         let deadline = Instant::now() + INDEXING_TIMEOUT;
         let mut state = lock_index(&self.state, deadline).ok_or_else(still_reading_error)?;
+
         while Instant::now() < deadline {
             stop::check()?;
             let is_current = self.step(&mut state)?;
@@ -74,14 +75,10 @@ impl Timeline {
                 self.clear(&mut state);
                 return Err(error);
             }
+
             if is_current {
-                return Ok(state
-                    .by_date
-                    .range(..end)
-                    .rev()
-                    .take(limit)
-                    .copied()
-                    .collect());
+                let newest_first = state.by_date.range(..end).rev();
+                return Ok(newest_first.take(limit).copied().collect());
             }
         }
         Err(still_reading_error())
@@ -96,6 +93,7 @@ impl Timeline {
             state.next_node = Some(NodeId::ROOT);
             return Ok(false);
         };
+
         let mut ids = BTreeSet::new();
         if let Some(mut from) = state.next_node {
             while ids.len() < PAGE_SIZE
@@ -108,6 +106,7 @@ impl Timeline {
             state.next_node = (ids.len() == PAGE_SIZE).then_some(from);
             return Ok(false);
         }
+
         let Some((changes, end)) = changes_after(&*self.catalog, cursor, PAGE_SIZE)? else {
             self.clear(state);
             return Ok(false);
@@ -133,9 +132,14 @@ impl Timeline {
             if let Some(date) = state.dates.remove(id) {
                 state.by_date.remove(&(date, *id));
             }
-            let node = existing(self.catalog.node(*id))?;
-            files.extend(node.filter(|node| node.nlink > 0 && media_content(node).is_some()));
+            if let Some(node) = existing(self.catalog.node(*id))?
+                && node.nlink > 0
+                && media_content(&node).is_some()
+            {
+                files.push(node);
+            }
         }
+
         self.media.read_missing(&files)?;
         for file in files {
             let date = self.media.date(&file)?;

@@ -89,6 +89,7 @@ impl Search {
         // Results are grouped by folder, so each folder's path is computed only once.
         let mut folder: Option<NodeId> = None;
         let mut folder_path: Option<DrivePath> = None;
+
         for _ in 0..MAX_BATCHES {
             let locations = self.names.find(text, page.next.as_ref(), BATCH_SIZE)?;
             let is_end = locations.len() < BATCH_SIZE;
@@ -97,6 +98,7 @@ impl Search {
                     return Ok(page);
                 }
                 stop::check()?;
+
                 if folder != Some(location.0) {
                     folder = Some(location.0);
                     folder_path = existing(self.tree.path_of(location.0))?;
@@ -111,6 +113,7 @@ impl Search {
                 }
                 page.next = Some(location);
             }
+
             if is_end {
                 page.next = None;
                 break;

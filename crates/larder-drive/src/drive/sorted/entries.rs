@@ -99,13 +99,19 @@ impl SortedEntries {
                 .position_of(name)
                 .map(|position| self.sorted[0][position]);
             if old.map(|start| self.entries.sort_values(start)) != *values {
-                removed.extend(old);
-                added.extend(values.map(|values| self.entries.push(name, values)));
+                if let Some(start) = old {
+                    removed.push(start);
+                }
+                if let Some(values) = *values {
+                    let start = self.entries.push(name, values);
+                    added.push(start);
+                }
             }
         }
         if removed.is_empty() && added.is_empty() {
             return;
         }
+
         self.outdated_count += removed.len();
         self.sorted = ALL_ORDERS.map(|sort_by| self.updated_order(sort_by, &removed, &added));
     }
@@ -120,14 +126,19 @@ impl SortedEntries {
             .map(|start| (self.entries.key(*start, sort_by), false, *start));
         let mut edits: Vec<_> = removed.chain(added).collect();
         edits.sort_unstable();
+
         let old = &self.sorted[sort_by as usize];
         let mut new = Vec::with_capacity(old.len() + edits.len());
         let mut copied = 0;
         for (key, is_removed, start) in edits {
             let position = self.count_before(sort_by, key, false);
             new.extend_from_slice(&old[copied..position]);
-            copied = position + usize::from(is_removed);
-            new.extend((!is_removed).then_some(start));
+            if is_removed {
+                copied = position + 1;
+            } else {
+                copied = position;
+                new.push(start);
+            }
         }
         new.extend_from_slice(&old[copied..]);
         new

@@ -36,22 +36,19 @@ impl IndexQuery<'_> {
     /// Returns the requested page of `entries`.
     pub fn run(self, entries: &SortedEntries) -> IndexPage {
         let Self {
-            order:
-                SortOrder {
-                    by: sort_by,
-                    is_descending,
-                },
+            order,
             start,
             limit,
         } = self;
+        let is_descending = order.is_descending;
         // For this order, the entries hold the date taken in place of the mtime.
-        let sort_by = if sort_by == SortBy::TakenAt {
-            SortBy::ModifiedAt
-        } else {
-            sort_by
+        let sort_by = match order.by {
+            SortBy::TakenAt => SortBy::ModifiedAt,
+            other => other,
         };
         let total = entries.len();
         let folders = entries.folder_count();
+
         // Descending order mirrors the folders and the files separately, so that the folders stay
         // first.
         let mirror = |is_file: bool, before: usize| {
@@ -70,6 +67,7 @@ impl IndexQuery<'_> {
             }
         };
         let key_at = |position: usize| entries.key_at(sort_by, directed(position));
+
         let position_after = |is_file: bool, number: u64, name: &[u8]| {
             let folded = folded_name(name);
             let key = SortKey {
@@ -87,6 +85,7 @@ impl IndexQuery<'_> {
                 before
             }
         };
+
         let offset = match start {
             ListStart::First => 0,
             ListStart::After(cursor) => match decode_cursor(cursor) {
@@ -107,13 +106,14 @@ impl IndexQuery<'_> {
             }
             ListStart::Offset(position) => position.min(total),
         };
+
         let end = offset.saturating_add(limit).min(total);
         let keys = (offset..end).map(key_at);
-        let next = keys
-            .clone()
-            .next_back()
-            .filter(|_| end < total)
-            .map(encode_cursor);
+        let next = if end < total {
+            keys.clone().next_back().map(encode_cursor)
+        } else {
+            None
+        };
         let names = keys
             .map(|key| Name::new(key.name.bytes).expect("only names were added"))
             .collect();
@@ -230,14 +230,15 @@ impl FolderIndex {
             return self.reset(catalog);
         };
         let is_end = changes.len() < self.batch_size;
+
         self.replayed_changes += changes.len();
-        if self.replayed_changes.max(self.entries.outdated_count())
-            > self.entries.len().max(self.batch_size)
-        {
+        let limit = self.entries.len().max(self.batch_size);
+        if self.replayed_changes > limit || self.entries.outdated_count() > limit {
             // Rescan the folder: either that is faster than replaying so many changes, or it frees
             // the half of the memory that outdated entries take up.
             return self.reset(catalog);
         }
+
         let mut changed = Vec::new();
         let mut present = Vec::new();
         for name in self.changed_names(catalog, changes)? {
@@ -252,6 +253,7 @@ impl FolderIndex {
             changed.push((name, values));
         }
         self.entries.apply_changes(&changed);
+
         self.cursor = end;
         if is_end {
             self.replayed_changes = 0;
@@ -260,9 +262,10 @@ impl FolderIndex {
     }
 
     fn replace_mtimes(&self, entries: &mut [DirEntry]) -> Result<()> {
-        self.media
-            .upgrade()
-            .map_or(Ok(()), |media| media.replace_mtimes(entries))
+        match self.media.upgrade() {
+            Some(media) => media.replace_mtimes(entries),
+            None => Ok(()),
+        }
     }
 
     /// Forgets all entries. Returns false: the index is not up to date.
@@ -298,6 +301,7 @@ impl FolderIndex {
                 CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
             }
         }
+
         for node in nodes {
             // The node may have been purged in the meantime.
             let Some(locations) = existing(catalog.names(node))? else {

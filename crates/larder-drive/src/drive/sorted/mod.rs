@@ -137,39 +137,32 @@ impl Listing {
                 "only a server supports paginated listings",
             ));
         };
+
         let has_dates_taken = order.by == SortBy::TakenAt;
         let key = IndexedFolder {
             project: Arc::downgrade(catalog),
             folder,
             has_dates_taken,
         };
-        let page = self.index_page(
-            &**catalog,
-            key,
-            IndexQuery {
-                order,
-                start,
-                limit,
-            },
-        )?;
-        let IndexPage {
-            names,
-            next,
-            offset,
-            total,
-        } = page;
-        let mut items = Vec::with_capacity(names.len());
-        for name in names {
+        let query = IndexQuery {
+            order,
+            start,
+            limit,
+        };
+        let page = self.index_page(&**catalog, key, query)?;
+
+        let mut items = Vec::with_capacity(page.names.len());
+        for name in page.names {
             // The entry may have been removed a moment ago, or be hidden by a device's rules.
-            items.extend(
-                existing(self.tree.lookup(folder, &name))?.map(|node| DirEntry { name, node }),
-            );
+            if let Some(node) = existing(self.tree.lookup(folder, &name))? {
+                items.push(DirEntry { name, node });
+            }
         }
         Ok(SortedPage {
             items,
-            next,
-            offset,
-            total,
+            next: page.next,
+            offset: page.offset,
+            total: page.total,
         })
     }
 
@@ -182,12 +175,13 @@ impl Listing {
         start: ListStart<'_>,
         limit: usize,
     ) -> Result<SortedPage> {
-        let mut sorted = SortedEntries::default();
-        let mut by_name = HashMap::new();
         if order.by == SortBy::TakenAt {
             self.media
                 .read_missing(all.iter().map(|entry| &entry.node))?;
         }
+
+        let mut sorted = SortedEntries::default();
+        let mut by_name = HashMap::new();
         for entry in all {
             let mut node = entry.node.clone();
             if order.by == SortBy::TakenAt {
@@ -199,23 +193,19 @@ impl Listing {
             }
         }
         sorted.sort();
-        let IndexPage {
-            names,
-            next,
-            offset,
-            total,
-        } = IndexQuery {
+
+        let query = IndexQuery {
             order,
             start,
             limit,
-        }
-        .run(&sorted);
-        let items = names.iter().map(|name| by_name[name].clone()).collect();
+        };
+        let page = query.run(&sorted);
+        let items = page.names.iter().map(|name| by_name[name].clone());
         Ok(SortedPage {
-            items,
-            next,
-            offset,
-            total,
+            items: items.collect(),
+            next: page.next,
+            offset: page.offset,
+            total: page.total,
         })
     }
 
@@ -271,14 +261,19 @@ impl Listing {
                 self.index_cache.add(key, index)
             }
         };
+
         let deadline = Instant::now() + INDEXING_TIMEOUT;
         let Some(mut locked) = lock_index(&index, deadline) else {
             return Err(still_sorting_error());
         };
-        let is_current = locked.update(catalog, deadline);
-        let page = is_current.map(|is_current| is_current.then(|| locked.page(query)));
+        let page = match locked.update(catalog, deadline) {
+            Ok(true) => Ok(Some(locked.page(query))),
+            Ok(false) => Ok(None),
+            Err(error) => Err(error),
+        };
         let size = locked.size();
         drop(locked);
+
         self.index_cache
             .record_use(&index, size, page)?
             .ok_or_else(still_sorting_error)
@@ -295,6 +290,7 @@ fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<Opti
     );
     let mut count = 0;
     let mut clutter = 0;
+
     // Start with a small page, because most folders are small and the rest of the page would be
     // filled with the names of other folders.
     let mut limit = INITIAL_COUNT_PAGE;
@@ -309,6 +305,7 @@ fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<Opti
             .iter()
             .filter(|(_, name)| is_clutter(name.as_bytes()))
             .count();
+
         match page.into_iter().last() {
             Some(location) if count_in_folder == limit => last = location,
             _ => break,
