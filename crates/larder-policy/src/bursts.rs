@@ -88,6 +88,7 @@ impl<K: Clone + Eq + Hash> BurstDetector<K> {
             run_start: at,
             ..Activity::default()
         });
+
         if now.since(activity.last_change) > MAX_PAUSE {
             activity.run_start = at;
         }
@@ -95,6 +96,7 @@ impl<K: Clone + Eq + Hash> BurstDetector<K> {
         if lost_files.is_empty() {
             return None;
         }
+
         if activity.empty_at <= now {
             activity.empty_at = now;
             activity.burst_start = activity
@@ -108,6 +110,7 @@ impl<K: Clone + Eq + Hash> BurstDetector<K> {
         for file in lost_files {
             activity.count(*file, now);
         }
+
         if activity.is_reported || activity.empty_at.since(now) <= FULL_LEVEL {
             return None;
         }

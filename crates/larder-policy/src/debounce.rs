@@ -56,20 +56,24 @@ impl Debouncer {
             self.differs_since = None;
             return None;
         }
+
         let delay = if applies {
             self.begin_delay
         } else {
             self.end_delay
         };
-        if now.since(*self.differs_since.get_or_insert(now)) < delay {
+        let differs_since = *self.differs_since.get_or_insert(now);
+        if now.since(differs_since) < delay {
             return None;
         }
+
         self.is_announced = applies;
         self.differs_since = None;
         if !applies {
             self.ended_at = Some(now);
             return Some(Transition::Ended);
         }
+
         let has_returned = self
             .ended_at
             .is_some_and(|ended_at| now.since(ended_at) < RESET_AFTER);

@@ -29,6 +29,7 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
     if rest.is_empty() {
         return Err(Error::invalid(format!("invalid time {text:?}: {EXPECTED}")));
     }
+
     let mut total_ms: u64 = 0;
     while !rest.is_empty() {
         let digits = rest
@@ -39,6 +40,7 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
             .find(|character: char| character.is_ascii_digit())
             .unwrap_or(tail.len());
         let (unit, tail) = tail.split_at(unit_len);
+
         if number.is_empty() {
             return Err(invalid(unit, &format!("is not a whole number; {EXPECTED}")));
         }
@@ -49,6 +51,7 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
             };
             return Err(invalid(word, &format!("{why}; {EXPECTED}")));
         };
+
         let part_ms = number
             .parse()
             .ok()
@@ -59,6 +62,7 @@ pub fn parse_duration(text: &str) -> Result<Duration> {
             .ok_or_else(|| invalid(number, "is too long; the longest time is ten years"))?;
         rest = tail;
     }
+
     if total_ms == 0 {
         return Err(invalid(text, "is zero; expected at least 1ms"));
     }

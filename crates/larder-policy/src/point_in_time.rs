@@ -24,11 +24,14 @@ const UNITS: [(&str, i64); 5] = [
 /// # Errors
 /// `Invalid`, with examples of valid times.
 pub fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp> {
-    let ago = duration_ns(text).map(|ago| Timestamp(now.0.saturating_sub(ago)));
-    ago.or_else(|| parse_absolute(text, zone)).or_else(|| parse_recent(text, now, zone)).ok_or_else(|| {
+    if let Some(ago_ns) = duration_ns(text) {
+        return Ok(Timestamp(now.0.saturating_sub(ago_ns)));
+    }
+    let time = parse_absolute(text, zone).or_else(|| parse_recent(text, now, zone));
+    time.ok_or_else(|| {
         Error::invalid(format!(
-            "invalid time {text:?}: expected 2026-11-20T18:00:00Z, \"2026-11-20 18:00\", 14:00, yesterday \
-             or 2h (ago)"
+            "invalid time {text:?}: expected 2026-11-20T18:00:00Z, \"2026-11-20 18:00\", 14:00, \
+             yesterday or 2h (ago)"
         ))
     })
 }

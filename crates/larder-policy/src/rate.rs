@@ -73,17 +73,20 @@ fn amount(input: Input<'_>, words: &str, hint: &str) -> Result<f64> {
         let Input { kind, text } = input;
         return Err(Error::invalid(format!("invalid {kind} {text:?}: {hint}")));
     }
+
     let end = words
         .find(|character: char| !character.is_ascii_digit() && character != '.')
         .unwrap_or(words.len());
     let number = &words[..end];
     let unit = words[end..].trim();
+
     if number.is_empty() {
         return Err(invalid(words, "does not start with a number"));
     }
     let amount: f64 = number
         .parse()
         .map_err(|_| invalid(number, "is not a number"))?;
+
     if unit.is_empty() {
         return Err(invalid(number, "has no unit"));
     }

@@ -125,13 +125,14 @@ impl Timetable {
         if let Some(text) = text.strip_prefix(DISABLED) {
             return Ok(Self::parse(text, direction)?.disabled());
         }
+
         let words: Vec<&str> = text.split_whitespace().collect();
         if !is_rclone_syntax(text) {
             return match split_limit_and_windows(text) {
                 Some((limit, windows)) => Self::with_windows(limit, windows),
                 None if text.trim() == PAUSE => Err(Error::invalid(
-                    "a limit of 0 needs a time window in which to pause, such as mon-fri 08:00-18:00; \
-                     `off` means no limit",
+                    "a limit of 0 needs a time window in which to pause, such as mon-fri \
+                     08:00-18:00; `off` means no limit",
                 )),
                 None => Ok(Self {
                     text: words.join(" "),
@@ -139,42 +140,41 @@ impl Timetable {
                 }),
             };
         }
+
         let normalized_text = words.join(" ");
+        let input = Input {
+            kind: "timetable",
+            text,
+        };
         let mut entries = Vec::new();
         for word in words {
-            let invalid = |why: &str| {
-                Input {
-                    kind: "timetable",
-                    text,
-                }
-                .invalid_word(word, why)
-            };
+            let invalid = |why: &str| input.invalid_word(word, why);
             let (when, limit) = word
                 .split_once(',')
                 .ok_or_else(|| invalid("does not have the form TIME,RATE"))?;
             let limit = parse_directional_limit(limit, direction).map_err(|_| {
                 invalid("has no valid rate; expected a rate such as 512k or 10M, or off")
             })?;
+
             let (days, time) = match when.split_once('-') {
-                Some((day, time)) => (
-                    vec![
-                        parse_day(day)
-                            .ok_or_else(|| invalid("does not start with a day such as Mon"))?,
-                    ],
-                    time,
-                ),
-                None => ((0..7).collect(), when),
+                Some((day, time)) => {
+                    let day = parse_day(day)
+                        .ok_or_else(|| invalid("does not start with a day such as Mon"))?;
+                    (day..=day, time)
+                }
+                None => (0..=6, when),
             };
             let minute = parse_time_of_day(time).filter(|minute| *minute < MINUTES_PER_DAY);
             let minute = minute.ok_or_else(|| {
                 invalid("has no valid time of day; expected a time such as 08:00")
             })?;
+
             let limit = Allowance::from(limit);
-            entries.extend(
-                days.into_iter()
-                    .map(|day| (WeekMinute(day * MINUTES_PER_DAY + minute), limit)),
-            );
+            for day in days {
+                entries.push((WeekMinute(day * MINUTES_PER_DAY + minute), limit));
+            }
         }
+
         if entries.len() > MAX_ENTRIES {
             return Err(Error::invalid(format!(
                 "timetable has more than {MAX_ENTRIES} entries"
@@ -206,19 +206,18 @@ impl Timetable {
         } else {
             Rate::parse_limit(limit)?.into()
         };
-        let limit_at = |is_within: bool| {
-            if is_within {
+
+        let mut entries = Vec::new();
+        for (minute, in_window) in (0..MINUTES_PER_WEEK).zip(parse_minute_mask(windows)?) {
+            let allowance = if in_window {
                 limit
             } else {
                 Allowance::Unlimited
-            }
-        };
-        let minutes = (0..MINUTES_PER_WEEK).zip(parse_minute_mask(windows)?);
-        let entries = dedup_entries(
-            minutes
-                .map(|(minute, in_window)| (WeekMinute(minute), limit_at(in_window)))
-                .collect(),
-        );
+            };
+            entries.push((WeekMinute(minute), allowance));
+        }
+        let entries = dedup_entries(entries);
+
         if is_pause && entries.len() == 1 {
             return Err(Error::invalid(
                 "a limit of 0 for the whole week never ends: use `larder pause`",
@@ -233,8 +232,10 @@ impl Timetable {
     /// Returns the windows as they were written. The list is empty for a plain limit and for rclone
     /// syntax.
     pub fn windows(&self) -> Vec<String> {
-        let windows = split_limit_and_windows(&self.text).filter(|_| !is_rclone_syntax(&self.text));
-        let windows = windows
+        if is_rclone_syntax(&self.text) {
+            return Vec::new();
+        }
+        let windows = split_limit_and_windows(&self.text)
             .and_then(|(_, windows)| split_windows(windows))
             .unwrap_or_default();
         windows.iter().map(WeeklyWindow::to_string).collect()
@@ -324,9 +325,11 @@ fn is_rclone_syntax(text: &str) -> bool {
 fn split_limit_and_windows(text: &str) -> Option<(&str, &str)> {
     let text = text.trim();
     let last = text.rsplit(char::is_whitespace).next()?;
-    let first_end = text
-        .find(char::is_whitespace)
-        .filter(|_| last.contains(':'))?;
+    if !last.contains(':') {
+        return None;
+    }
+
+    let first_end = text.find(char::is_whitespace)?;
     let rest = text[first_end..].trim_start();
     let second_end = text.len() - rest.len() + rest.find(char::is_whitespace).unwrap_or(rest.len());
     // The second word names days, unless it is the unit of `2 MiB/s`.

@@ -177,6 +177,7 @@ impl Run {
         let Some(((file, name), folders)) = read.path.split_last() else {
             return;
         };
+
         let bytes = cost(read.size_bytes);
         let is_first = self.path.is_empty();
         let mut earned_bytes = bytes;
@@ -187,17 +188,16 @@ impl Run {
             earned_bytes = room.clamp(bytes, GROWTH * bytes);
         } else if !is_first && self.path != read.path {
             // Searches go forward, which is of no use to someone who browses photos backward.
-            let is_backward =
-                self.path
-                    .split_last()
-                    .is_some_and(|((_, last_name), last_folders)| {
-                        last_folders == folders && name < last_name
-                    });
+            let is_backward = match self.path.split_last() {
+                Some(((_, last_name), last_folders)) => last_folders == folders && name < last_name,
+                None => false,
+            };
             self.has_missed |= !is_backward || read.size_bytes <= SMALL_FILE_BYTES;
             // The file may be new, or may have been evicted, and the same goes for its neighbors.
-            self.exhausted_folders
-                .remove(&folders.last().map_or(NodeId::ROOT, |(folder, _)| *folder));
+            let parent = folders.last().map_or(NodeId::ROOT, |(folder, _)| *folder);
+            self.exhausted_folders.remove(&parent);
         }
+
         self.credit_bytes = (self.credit_bytes + earned_bytes).min(MAX_WINDOW_BYTES);
         self.credit_entries =
             (self.credit_entries + SEARCHED_ENTRIES_PER_READ).min(MAX_SEARCHED_ENTRIES);
@@ -210,6 +210,7 @@ impl Run {
             self.reads_large_files |= read.size_bytes > SMALL_FILE_BYTES;
             self.exhausted_folders.clear();
         }
+
         let common_depth = folders
             .iter()
             .zip(&self.path)
@@ -244,7 +245,8 @@ impl Run {
 
     /// Spends the credit on the files nearest to the last one read.
     fn search(&mut self, tree: &dyn Tree) -> Vec<NodeId> {
-        (self.has_missed, self.used_bytes) = (false, 0);
+        self.has_missed = false;
+        self.used_bytes = 0;
         self.prefetches
             .retain(|_, prefetch| prefetch.expires_at_bytes > self.read_bytes);
         self.prefetched_bytes = self
@@ -255,6 +257,7 @@ impl Run {
         if self.exhausted_folders.len() > MAX_EXHAUSTED_FOLDERS {
             self.exhausted_folders.clear();
         }
+
         let mut search = Search {
             run: self,
             tree,
@@ -307,13 +310,11 @@ impl Search<'_> {
                     self.visit_entries(folder, None, None, &mut subfolders)?;
                 }
                 stack.push((folder, true));
-                stack.extend(
-                    subfolders
-                        .into_iter()
-                        .rev()
-                        .map(|subfolder| (subfolder, false)),
-                );
+                for subfolder in subfolders.into_iter().rev() {
+                    stack.push((subfolder, false));
+                }
             }
+
             // Predictions beyond the program's current folder are less certain. Keep half of the
             // credit for the folder where the program turns up next.
             self.reserve_bytes = self.reserve_bytes.max(self.run.credit_bytes / 2);
@@ -338,6 +339,7 @@ impl Search<'_> {
                 if self.run.credit_entries == 0 {
                     return ControlFlow::Break(());
                 }
+
                 self.run.credit_entries -= 1;
                 match entry.size_bytes {
                     Some(size_bytes) => self.visit_file(entry, size_bytes)?,

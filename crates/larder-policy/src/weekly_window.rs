@@ -33,7 +33,9 @@ pub(crate) struct WeeklyWindow<'a> {
 impl fmt::Display for WeeklyWindow<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { days, times } = self;
-        days.map_or(Ok(()), |days| write!(f, "{days} "))?;
+        if let Some(days) = days {
+            write!(f, "{days} ")?;
+        }
         f.write_str(times)
     }
 }
@@ -64,13 +66,12 @@ pub(crate) fn parse_minute_mask(text: &str) -> Result<Vec<bool>> {
     let expected = "expected a window such as mon-fri 08:00-18:00";
     let windows = split_windows(text)
         .ok_or_else(|| Error::invalid(format!("invalid window {text:?}: {expected}")))?;
-    let invalid = |word: &str, why: &str| {
-        Input {
-            kind: "window",
-            text,
-        }
-        .invalid_word(word, why)
+    let input = Input {
+        kind: "window",
+        text,
     };
+    let invalid = |word: &str, why: &str| input.invalid_word(word, why);
+
     let mut mask = vec![false; usize::from(MINUTES_PER_WEEK)];
     for WeeklyWindow { days, times } in windows {
         let time_range = times
@@ -86,6 +87,7 @@ pub(crate) fn parse_minute_mask(text: &str) -> Result<Vec<bool>> {
         } else {
             MINUTES_PER_DAY - from + to
         };
+
         for part in days.unwrap_or("mon-sun").split(',') {
             let range = parse_day_range(part).ok_or_else(|| {
                 invalid(
@@ -94,8 +96,9 @@ pub(crate) fn parse_minute_mask(text: &str) -> Result<Vec<bool>> {
                 )
             })?;
             for start in range.map(|day| day * MINUTES_PER_DAY + from) {
-                let minutes = start..start + length;
-                minutes.for_each(|minute| mask[usize::from(minute % MINUTES_PER_WEEK)] = true);
+                for minute in start..start + length {
+                    mask[usize::from(minute % MINUTES_PER_WEEK)] = true;
+                }
             }
         }
     }
@@ -124,12 +127,16 @@ fn parse_day_range(text: &str) -> Option<impl Iterator<Item = u16>> {
 /// Parses a time such as `08:00` into minutes since midnight. The latest valid time is `24:00`.
 pub(crate) fn parse_time_of_day(text: &str) -> Option<u16> {
     let (hour, minute) = text.split_once(':')?;
-    let number = |text: &str| {
-        let is_number =
-            (1..=2).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_digit());
-        text.parse::<u16>().ok().filter(|_| is_number)
-    };
-    let hour = number(hour)?;
-    let minute = number(minute)?;
-    (minute < 60 && hour * 60 + minute <= MINUTES_PER_DAY).then_some(hour * 60 + minute)
+    let hour = parse_time_field(hour)?;
+    let minute = parse_time_field(minute)?;
+    let total = hour * 60 + minute;
+    (minute < 60 && total <= MINUTES_PER_DAY).then_some(total)
+}
+
+/// Parses one or two digits.
+fn parse_time_field(text: &str) -> Option<u16> {
+    if text.len() > 2 || !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    text.parse().ok()
 }

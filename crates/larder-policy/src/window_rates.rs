@@ -24,30 +24,25 @@ pub struct WindowRates {
 pub fn to_timetable(windows: &[WindowRates], direction: Direction) -> Result<Timetable> {
     let mut rates = vec![None; usize::from(MINUTES_PER_WEEK)];
     for WindowRates { window, up, down } in windows {
-        let window_minutes = rates
-            .iter_mut()
-            .zip(parse_minute_mask(window)?)
-            .filter(|(_, is_within)| *is_within);
-        window_minutes.for_each(|(rate, _)| {
-            *rate = if direction == Direction::Up {
-                *up
-            } else {
-                *down
+        let window_rate = if direction == Direction::Up { up } else { down };
+        for (rate, is_within) in rates.iter_mut().zip(parse_minute_mask(window)?) {
+            if is_within {
+                *rate = *window_rate;
             }
-        });
+        }
     }
+
     let rate_at = |minute: u16| rates[usize::from(minute % MINUTES_PER_WEEK)];
     let changes = (0..MINUTES_PER_WEEK)
         .filter(|minute| rate_at(*minute) != rate_at(minute + MINUTES_PER_WEEK - 1));
-    let entry = |minute: u16| {
+    let mut entries = Vec::new();
+    for minute in changes {
         let day = &DAY_NAMES[usize::from(minute / MINUTES_PER_DAY)][..3];
-        format!(
-            "{day}-{},{}",
-            format_time(minute % MINUTES_PER_DAY),
-            Timetable::always(rate_at(minute))
-        )
-    };
-    let entries: Vec<String> = changes.map(entry).collect();
+        let time = format_time(minute % MINUTES_PER_DAY);
+        let limit = Timetable::always(rate_at(minute));
+        entries.push(format!("{day}-{time},{limit}"));
+    }
+
     if entries.is_empty() {
         return Ok(Timetable::always(rate_at(0)));
     }
@@ -66,6 +61,7 @@ pub fn windows(up: &Timetable, down: &Timetable) -> Vec<WindowRates> {
             .map(at)
             .map(|at| (up.rate_at(at), down.rate_at(at)))
             .collect();
+
         let mut end = 0;
         for run in rates.chunk_by(|one, next| one == next) {
             let start = end;
@@ -84,11 +80,11 @@ pub fn windows(up: &Timetable, down: &Timetable) -> Vec<WindowRates> {
             }
         }
     }
-    for (times, days) in grouped
-        .iter_mut()
-        .filter(|(_, days)| days.len() < DAY_NAMES.len())
-    {
-        times.window = format!("{} {}", days.join(","), times.window);
+
+    for (times, days) in &mut grouped {
+        if days.len() < DAY_NAMES.len() {
+            times.window = format!("{} {}", days.join(","), times.window);
+        }
     }
     grouped.into_iter().map(|(window, _)| window).collect()
 }

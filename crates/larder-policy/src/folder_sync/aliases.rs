@@ -47,9 +47,9 @@ impl LocalAliases {
     /// Sets or clears the alias of the item at `path`.
     pub fn set(&mut self, path: TreePath, alias: Option<Vec<u8>>) {
         match alias {
-            Some(alias) => drop(self.0.insert(path, alias)),
-            None => drop(self.0.remove(&path)),
-        }
+            Some(alias) => self.0.insert(path, alias),
+            None => self.0.remove(&path),
+        };
     }
 
     /// Updates the paths of a renamed item and its descendants. An alias already set for `to` is
@@ -93,6 +93,7 @@ impl LocalAliases {
         if self.0.is_empty() {
             return RealNames::default();
         }
+
         let names: HashSet<&[u8]> = names.iter().map(Vec::as_slice).collect();
         let mut aliased: Vec<_> = self.children(folder).collect();
         let mut freed = Vec::new();
@@ -100,20 +101,21 @@ impl LocalAliases {
             let real_name = name(path);
             names.contains(real_name) && aliased.iter().all(|(_, other)| *other != real_name)
         };
+
         // An item that regains its real name may in turn free the real name of another item.
         while let Some(at) = aliased
             .iter()
             .position(|(path, _)| has_real_name(path, &aliased))
         {
-            freed.push(aliased.swap_remove(at).0.clone());
+            let (path, _) = aliased.swap_remove(at);
+            freed.push(path.clone());
         }
-        let real_name = aliased
+
+        let by_alias = aliased
             .into_iter()
-            .map(|(path, aliased)| (aliased.clone(), name(path).to_vec()));
-        RealNames {
-            by_alias: real_name.collect(),
-            freed,
-        }
+            .map(|(path, alias)| (alias.clone(), name(path).to_vec()))
+            .collect();
+        RealNames { by_alias, freed }
     }
 
     fn children<'a>(

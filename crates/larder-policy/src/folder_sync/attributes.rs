@@ -65,29 +65,27 @@ impl Row {
     /// Only changes propagate, so a file system that cannot store an attribute does not remove it
     /// from the other side. Without a common state, no extended attribute is removed.
     pub fn wanted_attributes(&self, target: Side) -> Attributes {
-        let [current, other] = [target, target.other()].map(|side| self.attributes(side));
-        let Some(mut wanted) = other else {
+        let current = self.attributes(target);
+        let Some(mut wanted) = self.attributes(target.other()) else {
             return current.unwrap_or_default();
         };
         let Some(current) = current else {
             return wanted;
         };
+
         let before = self
             .base
             .as_ref()
             .map(|base| base.attributes(target.other()));
-        if before
-            .as_ref()
-            .is_some_and(|before| wanted.mode == before.mode)
-        {
-            wanted.mode = current.mode;
+        if let Some(before) = &before {
+            if wanted.mode == before.mode {
+                wanted.mode = current.mode;
+            }
+            if wanted.mtime == before.mtime {
+                wanted.mtime = current.mtime;
+            }
         }
-        if before
-            .as_ref()
-            .is_some_and(|before| wanted.mtime == before.mtime)
-        {
-            wanted.mtime = current.mtime;
-        }
+
         let before = before.unwrap_or_default();
         wanted.xattrs = merge_xattrs(current.xattrs, before.xattrs, wanted.xattrs);
         wanted
@@ -98,25 +96,29 @@ impl Row {
     /// common state.
     pub fn synced_after_copy(&self, target: Side, local: ChangeToken, remote: Item) -> CommonState {
         let mut synced = CommonState { local, remote };
-        let [Some(current), Some(other)] =
-            [target, target.other()].map(|side| self.attributes(side))
+        let (Some(current), Some(other)) =
+            (self.attributes(target), self.attributes(target.other()))
         else {
             return synced;
         };
+
         if self.wanted_attributes(target).xattrs != other.xattrs {
             synced.remote.attributes.xattrs = other.xattrs;
             // Clearing the ctime forces the next scan to compare the item again.
             synced.local.ctime = Timestamp::default();
         }
+
         let Some(base) = &self.base else {
             return synced;
         };
-        let [before, other_before] = [target, target.other()].map(|side| base.attributes(side));
+        let before = base.attributes(target);
+        let other_before = base.attributes(target.other());
         let common = &mut synced.remote.attributes;
         let (mode, mtime) = match target {
             Side::Local => (&mut synced.local.mode, &mut synced.local.mtime),
             Side::Remote => (&mut common.mode, &mut common.mtime),
         };
+
         if current.mode != before.mode && other.mode == other_before.mode {
             *mode = before.mode;
         }

@@ -46,12 +46,14 @@ impl MaxDelete {
         if self.percent == Some(100) || base_counts.items == 0 {
             return Ok(reasons);
         }
+
         for side in Side::BOTH {
             let changed = rows.values().filter(|row| is_rewritten(row, side)).count() as u64;
             if changed == base_counts.files && changed >= ALL_CHANGED_THRESHOLD {
                 let message = format!("all {changed} files were changed {}", describe_side(side));
                 return Err(Error::conflict(message).with_hint(CONFIRMATION_HINT));
             }
+
             let deleted = plan
                 .actions
                 .iter()
@@ -60,6 +62,7 @@ impl MaxDelete {
             let is_always_allowed = self.percent.is_none() && deleted <= ALWAYS_ALLOWED_FILES;
             let is_deleted_here =
                 |action: &SyncAction| matches!(action, SyncAction::Delete(on, _) if *on == side);
+
             if plan.actions.iter().any(is_deleted_here) && is_empty(rows, side.other(), base_counts)
             {
                 reasons.push(format!(

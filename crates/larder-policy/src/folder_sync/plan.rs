@@ -84,6 +84,7 @@ pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
     let gone_ids = Side::BOTH.map(|side| gone_ids(rows, side));
     // Folders that must exist on a side, because an item inside them is kept or created.
     let mut needed: HashSet<(Side, &[u8])> = HashSet::new();
+
     // Iterate in reverse, so that the contents of a folder are decided before the folder itself.
     for (path, row) in rows.iter().rev() {
         let is_needed = Side::BOTH.map(|side| needed.contains(&(side, &path[..])));
@@ -95,6 +96,7 @@ pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
             is_needed,
         };
         let action = differing.decide(&mut plan);
+
         for side in Side::BOTH {
             let stays = match &action {
                 Some(SyncAction::MakeFolder(on, _) | SyncAction::Copy(on, _)) if *on == side => {
@@ -107,13 +109,16 @@ pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
                 needed.insert((side, parent(path)));
             }
         }
+
         match action {
             Some(action @ SyncAction::MakeFolder(..)) => folders.push(action),
             Some(action @ SyncAction::Copy(..)) => copies.push(action),
             Some(action @ SyncAction::Delete(..)) => deletions.push(action),
-            other => plan.actions.extend(other),
+            Some(action) => plan.actions.push(action),
+            None => {}
         }
     }
+
     plan.actions.extend(folders.into_iter().rev());
     plan.actions.extend(copies.into_iter().rev());
     plan.actions.extend(deletions);
@@ -126,19 +131,24 @@ pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
 fn defer_around_conflict_copies(actions: &mut Vec<SyncAction>) {
     // Apply deletions inside a folder first, so that its conflict copy contains only the changed
     // items.
-    let deleted = actions.iter().filter_map(|action| match action {
-        SyncAction::Delete(_, path) => Some(path.clone()),
-        _ => None,
+    let mut folders_with_deletions: HashSet<TreePath> = HashSet::new();
+    for action in actions.iter() {
+        if let SyncAction::Delete(_, path) = action {
+            folders_with_deletions.extend(ancestors(path).map(<[u8]>::to_vec));
+        }
+    }
+    actions.retain(|action| match action {
+        SyncAction::SetAside { path, .. } => !folders_with_deletions.contains(path),
+        _ => true,
     });
-    let folders_with_deletions: HashSet<TreePath> = deleted
-        .flat_map(|path| ancestors(&path).map(<[u8]>::to_vec).collect::<Vec<_>>())
-        .collect();
-    actions.retain(|action| !matches!(action, SyncAction::SetAside { path, .. } if folders_with_deletions.contains(path)));
-    let conflict_paths = actions.iter().filter_map(|action| match action {
-        SyncAction::SetAside { path, to } => Some([path.clone(), to.clone()]),
-        _ => None,
-    });
-    let conflict_paths: HashSet<TreePath> = conflict_paths.flatten().collect();
+
+    let mut conflict_paths: HashSet<TreePath> = HashSet::new();
+    for action in actions.iter() {
+        if let SyncAction::SetAside { path, to } = action {
+            conflict_paths.extend([path.clone(), to.clone()]);
+        }
+    }
+
     actions.retain(|action| match action {
         SyncAction::MakeFolder(_, path)
         | SyncAction::Copy(_, path)
@@ -231,7 +241,9 @@ impl DifferingPath<'_> {
         if self.options.sync_deletions {
             return Some(SyncAction::Delete(on, self.path.clone()));
         }
-        plan.kept_files += u64::from(!self.row.content(on).is_some_and(ItemContent::is_folder));
+        if !self.row.content(on).is_some_and(ItemContent::is_folder) {
+            plan.kept_files += 1;
+        }
         None
     }
 
@@ -251,6 +263,7 @@ impl DifferingPath<'_> {
             // not count as unchanged if it is.
             plan.actions.push(SyncAction::Forget(self.path.clone()));
         }
+
         match self.row.content(on).map(ItemContent::is_folder) {
             None if is_folder => Some(SyncAction::MakeFolder(on, self.path.clone())),
             // A file is replacing a folder whose contents are still needed.
@@ -270,32 +283,29 @@ impl DifferingPath<'_> {
         else {
             return None;
         };
+
+        let policy = &self.options.policy;
+        let winner = policy.choose(local.attributes.mtime, remote.attributes.mtime);
+
         if local.content == remote.content {
             let path = self.path.clone();
             let is_new = self.row.base.is_none();
             let same_xattrs = local.attributes.xattrs == remote.attributes.xattrs;
-            if is_new && self.options.is_first_sync && same_xattrs
+            if (is_new && self.options.is_first_sync && same_xattrs)
                 || local.attributes == remote.attributes
             {
                 return Some(SyncAction::Adopt(path));
             }
-            let winner = self
-                .options
-                .policy
-                .choose(local.attributes.mtime, remote.attributes.mtime);
             // If the policy picks no winner, the local attributes of a new item win: an interrupted
             // run may have copied the item, and a user of this device may have changed it since.
             let winner = winner.unwrap_or(if is_new { Side::Local } else { Side::Remote });
             return Some(SyncAction::Copy(winner.other(), path));
         }
+
         if local.content.is_folder() || remote.content.is_folder() {
             return self.set_aside(plan);
         }
-        match self
-            .options
-            .policy
-            .choose(local.attributes.mtime, remote.attributes.mtime)
-        {
+        match winner {
             None => self.set_aside(plan),
             Some(winner) => {
                 plan.conflicts.insert(self.path.clone());

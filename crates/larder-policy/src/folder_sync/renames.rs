@@ -29,6 +29,7 @@ pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
         ids.insert(base.local.id);
         sizes.insert(base.local.size_bytes);
     }
+
     let needs_read = |row: &Row| match &row.local {
         SideState::Present(Item {
             id,
@@ -81,10 +82,10 @@ pub fn detect_renames(rows: &Rows) -> Vec<SyncAction> {
 fn moves(rows: &Rows, side: Side) -> Moves<'_> {
     let mut by_id: HashMap<ItemId, (&TreePath, &ItemContent)> = HashMap::new();
     let mut by_content: HashMap<&ManifestRoot, &TreePath> = HashMap::new();
-    for (path, row) in rows
-        .iter()
-        .filter(|(_, row)| *row.state(side) == SideState::Gone)
-    {
+    for (path, row) in rows {
+        if *row.state(side) != SideState::Gone {
+            continue;
+        }
         let Some(base) = row.base.as_ref().filter(|base| !base.is_gone_on(side)) else {
             continue;
         };
@@ -97,6 +98,7 @@ fn moves(rows: &Rows, side: Side) -> Moves<'_> {
             by_content.insert(root, path);
         }
     }
+
     let mut moves = Moves::new();
     for (path, row) in rows.iter().filter(|(_, row)| row.base.is_none()) {
         let SideState::Present(item) = row.state(side) else {
@@ -141,6 +143,7 @@ impl<'a> RenamePlanner<'a> {
         if ancestors(base_path).any(|folder| self.renamed.contains(folder)) || is_below(to, from) {
             return;
         }
+
         let row = &self.rows[base_path];
         let is_same = match row.state(on) {
             SideState::Same => true,
@@ -149,26 +152,29 @@ impl<'a> RenamePlanner<'a> {
             }
             SideState::Gone | SideState::Unknown => false,
         };
-        if (from == base_path && !is_same) || (from != to && self.rows[to].exists_on(on)) {
+        let is_source_replaced = from == base_path && !is_same;
+        if is_source_replaced {
             return;
         }
+        let is_target_taken = from != to && self.rows[to].exists_on(on);
+        if is_target_taken {
+            return;
+        }
+
         let Some(folders) = self.missing_folders(on, to, moves) else {
             return;
         };
         self.created.extend(folders.iter().copied().chain([to]));
         self.renamed.insert(base_path);
-        self.actions.extend(
-            folders
-                .into_iter()
-                .rev()
-                .map(|path| SyncAction::MakeFolder(on, path.to_vec())),
-        );
-        let [base_path, from, to] = [base_path, from, to].map(<[u8]>::to_vec);
+
+        for path in folders.into_iter().rev() {
+            self.actions.push(SyncAction::MakeFolder(on, path.to_vec()));
+        }
         self.actions.push(SyncAction::Rename {
             on,
-            base_path,
-            from,
-            to,
+            base_path: base_path.to_vec(),
+            from: from.to_vec(),
+            to: to.to_vec(),
         });
     }
 

@@ -259,20 +259,20 @@ impl Row {
         let Some(base) = &self.base else {
             return ItemChange::Content;
         };
+
         let is_restored =
             base.is_gone_on(side) && !(side == Side::Local && self.is_unchanged_since(&base.local));
         if is_restored || item.content != base.remote.content {
             return ItemChange::Content;
         }
+
         let before = &base.remote.attributes;
         let is_same = match side {
             Side::Local => {
-                let Attributes {
-                    mode,
-                    mtime,
-                    xattrs,
-                } = &item.attributes;
-                (*mode, *mtime) == (base.local.mode, base.local.mtime) && *xattrs == before.xattrs
+                let now = &item.attributes;
+                now.mode == base.local.mode
+                    && now.mtime == base.local.mtime
+                    && now.xattrs == before.xattrs
             }
             Side::Remote => item.attributes == *before,
         };

@@ -34,15 +34,17 @@ impl FocusRound {
         let missing_set: HashSet<&ChunkId> = missing.iter().collect();
         let mut with_new_salt = || {
             let mut filter = BloomFilter::new(all_slices.len(), salt());
-            all_slices
-                .iter()
-                .filter(|id| !missing_set.contains(id))
-                .for_each(|id| filter.insert(id));
+            for id in all_slices {
+                if !missing_set.contains(id) {
+                    filter.insert(id);
+                }
+            }
             Self {
                 visible_missing: missing.iter().filter(|id| !filter.may_contain(id)).count(),
                 filter,
             }
         };
+
         let mut best = with_new_salt();
         for _ in 1..MAX_SALTS {
             if best.visible_missing < missing.len() {

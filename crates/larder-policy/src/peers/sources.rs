@@ -218,12 +218,14 @@ impl Sources {
         // Only large calls probe the server, because an application may be blocked on a small call.
         let is_bulk = wanted.is_missing.len() > PROBE_CHUNKS && !wanted.is_focused;
         let probe_server = is_bulk && self.slow_chunks >= SERVER_PROBE_AFTER_CHUNKS;
-        let ranks = wanted
-            .offers
-            .iter()
-            .map(|(id, _)| self.source(now, *id).rank(now, probe_server));
-        let ranks: Vec<Option<Duration>> = ranks.collect();
+        let mut ranks = Vec::with_capacity(wanted.offers.len());
+        for (id, _) in &wanted.offers {
+            ranks.push(self.source(now, *id).rank(now, probe_server));
+        }
+
+        // Find the best offer for each missing chunk. The first chunk decides the source.
         let offers = &wanted.offers;
+        let is_peer = |offer: usize| offer + 1 < offers.len();
         let prefers_server =
             wanted.wasted >= PREFER_SERVER_AFTER && !self.is_backing_off(now, SourceId::SERVER);
         let candidates = |index| {
@@ -236,15 +238,18 @@ impl Sources {
         let missing = (0..wanted.is_missing.len()).filter(|index| wanted.is_missing[*index]);
         let best = missing.filter_map(|index| {
             let (_, offer) = candidates(index)
-                .min_by_key(|(rank, offer)| (prefers_server && offer + 1 < offers.len(), *rank))?;
+                .min_by_key(|(rank, offer)| (prefers_server && is_peer(*offer), *rank))?;
             Some((index, offer))
         });
         let mut best = best
-            .filter(|(_, offer)| !wanted.is_focused || offer + 1 < offers.len())
+            .filter(|(_, offer)| !wanted.is_focused || is_peer(*offer))
             .peekable();
         let chosen = best.peek()?.1;
         let is_server = offers[chosen].0 == SourceId::SERVER;
-        self.slow_chunks *= u32::from(!is_server);
+        if is_server {
+            self.slow_chunks = 0;
+        }
+
         let source = self.source(now, offers[chosen].0);
         let cost = source.cost(now);
         let max_chunks = (TARGET_PART_DURATION.as_nanos() / cost.as_nanos().max(1)).max(1) as usize;
@@ -253,6 +258,7 @@ impl Sources {
             (true, _) | (false, 0) => max_chunks.min(PROBE_CHUNKS),
             (false, _) => max_chunks,
         };
+
         let mut chunks = Vec::new();
         for (index, _) in best.filter(|(_, offer)| *offer == chosen) {
             // Include chunks that only the server has, to save another round trip.
@@ -263,11 +269,13 @@ impl Sources {
                 chunks.push(index);
             }
         }
+
         if source.parts_in_flight == 0 {
             source.last_activity_at = now;
         }
         source.parts_in_flight += 1;
         wanted.last_progress_at = now;
+
         let time_for =
             |count: usize| GRACE.saturating_add(cost.saturating_mul(TIMEOUT_FACTOR * count as u32));
         let timeout =
@@ -290,6 +298,7 @@ impl Sources {
     ) {
         wanted.is_missing[index] = false;
         wanted.last_progress_at = now;
+
         let source = self.source(now, part.source);
         let is_peer = part.source != SourceId::SERVER;
         // A peer's assumed pace counts as one sample, because its first chunk includes a handshake.
@@ -298,8 +307,10 @@ impl Sources {
         source.samples = (source.samples + 1).min(MAX_SAMPLES);
         source.last_activity_at = now;
         source.failures = 0;
-        let is_slow = is_peer && source.pace > DEFAULT_PEER_PACE;
-        self.slow_chunks = self.slow_chunks.saturating_add(u32::from(is_slow));
+
+        if is_peer && source.pace > DEFAULT_PEER_PACE {
+            self.slow_chunks = self.slow_chunks.saturating_add(1);
+        }
     }
 
     /// Records the outcome of the request for `part`.
@@ -315,6 +326,7 @@ impl Sources {
         if source.parts_in_flight == 0 {
             source.last_activity_at = now;
         }
+
         // Measure how long the source kept the call waiting without delivering a chunk.
         let is_complete = part.chunks.iter().all(|index| !wanted.is_missing[*index]);
         let silence = if is_complete {
@@ -329,6 +341,7 @@ impl Sources {
             source.pace = silence;
             source.samples = source.samples.max(1);
         }
+
         match outcome {
             // The source may be retried with a longer timeout if all others are even slower.
             PartOutcome::Abandoned
@@ -340,12 +353,13 @@ impl Sources {
             // Already backing off. The source's other parts fail for the same reason.
             PartOutcome::Failed | PartOutcome::Abandoned if now < source.backoff_until => {}
             PartOutcome::Failed | PartOutcome::Abandoned => {
-                source.backoff_until =
-                    now.after((INITIAL_BACKOFF * (1 << source.failures.min(8))).min(MAX_BACKOFF));
+                let backoff = INITIAL_BACKOFF * (1 << source.failures.min(8));
+                source.backoff_until = now.after(backoff.min(MAX_BACKOFF));
                 source.failures = source.failures.saturating_add(1);
             }
             PartOutcome::Corrupt => source.backoff_until = now.after(CORRUPT_PEER_BAN),
         }
+
         let (_, may_have) = &mut wanted.offers[part.offer_index];
         if outcome == PartOutcome::Abandoned {
             // Request nothing more from this peer in this call. Otherwise many unresponsive peers
@@ -353,9 +367,9 @@ impl Sources {
             // failed.
             may_have.fill(false);
         }
-        part.chunks
-            .iter()
-            .for_each(|index| may_have[*index] = false);
+        for index in &part.chunks {
+            may_have[*index] = false;
+        }
     }
 
     /// Returns true if a source is temporarily excluded after failing or sending corrupt data.
@@ -372,20 +386,12 @@ impl Sources {
         } else {
             DEFAULT_PEER_PACE
         };
-        let index = self
-            .tracked
-            .iter()
-            .position(|source| source.id == id)
-            .unwrap_or_else(|| {
-                let idle = self
-                    .tracked
-                    .iter()
-                    .enumerate()
-                    .filter(|(_, source)| source.parts_in_flight == 0);
-                let oldest = idle
-                    .min_by_key(|(_, source)| source.last_activity_at.max(source.backoff_until));
-                if let Some((oldest, _)) = oldest.filter(|_| self.tracked.len() >= MAX_SOURCES) {
-                    self.tracked.swap_remove(oldest);
+
+        let index = match self.tracked.iter().position(|source| source.id == id) {
+            Some(index) => index,
+            None => {
+                if self.tracked.len() >= MAX_SOURCES {
+                    self.forget_oldest_idle_source();
                 }
                 self.tracked.push(Source {
                     id,
@@ -397,7 +403,9 @@ impl Sources {
                     backoff_until: now,
                 });
                 self.tracked.len() - 1
-            });
+            }
+        };
+
         let source = &mut self.tracked[index];
         if source.parts_in_flight == 0
             && now.since(source.last_activity_at) > MEASUREMENT_TTL + source.pace * REPROBE_FACTOR
@@ -406,5 +414,17 @@ impl Sources {
             source.samples = 0;
         }
         source
+    }
+
+    fn forget_oldest_idle_source(&mut self) {
+        let oldest = self
+            .tracked
+            .iter()
+            .enumerate()
+            .filter(|(_, source)| source.parts_in_flight == 0)
+            .min_by_key(|(_, source)| source.last_activity_at.max(source.backoff_until));
+        if let Some((index, _)) = oldest {
+            self.tracked.swap_remove(index);
+        }
     }
 }

@@ -154,6 +154,7 @@ impl ChunkSlab {
             may_share_call,
             ..
         } = *request;
+
         if let Some(slot) = self.slot(&id) {
             let jobs = &mut self.get_mut(slot).wanted_by;
             // A job adds all its chunks before the next job does, so if this job is in the list, it
@@ -164,6 +165,7 @@ impl ChunkSlab {
             jobs.add(job);
             return Some(slot);
         }
+
         let chunk = Chunk {
             id,
             file,
@@ -178,10 +180,14 @@ impl ChunkSlab {
             was_overtaken: false,
             wanted_by: JobList::One(job),
         };
-        let slot = self.free_slots.pop().unwrap_or_else(|| {
-            self.slots.push(None);
-            u32::try_from(self.slots.len() - 1).expect("MAX_CHUNKS is below 2^32")
-        });
+
+        let slot = match self.free_slots.pop() {
+            Some(slot) => slot,
+            None => {
+                self.slots.push(None);
+                u32::try_from(self.slots.len() - 1).expect("MAX_CHUNKS is below 2^32")
+            }
+        };
         self.slots[slot as usize] = Some(chunk);
         self.by_id.insert(id, slot);
         Some(slot)

@@ -65,6 +65,7 @@ impl ConcurrencyWindow {
             self.restart_measurement(now);
             return;
         }
+
         self.received_bytes += u64::from(bytes);
         self.arrivals += 1;
         let elapsed = now.since(self.measuring_since);
@@ -94,14 +95,19 @@ impl ConcurrencyWindow {
                 return;
             }
         }
+
         self.base_bytes_per_s = bytes_per_s;
         self.in_trial = self.cooldown == 0 && self.size < MAX_IN_FLIGHT;
         self.cooldown = self.cooldown.saturating_sub(1);
-        self.size += usize::from(self.in_trial);
+        if self.in_trial {
+            self.size += 1;
+        }
     }
 
     fn restart_measurement(&mut self, now: Tick) {
-        (self.measuring_since, self.received_bytes, self.arrivals) = (now, 0, 0);
+        self.measuring_since = now;
+        self.received_bytes = 0;
+        self.arrivals = 0;
     }
 }
 

@@ -168,10 +168,14 @@ impl Dispatcher {
         if old == class {
             return;
         }
+
         // A chunk that an application reads is taken out of its group, so that the application does
         // not have to wait for a whole file.
         let is_read = class.is_some_and(|class| class <= Class::READ_AHEAD);
-        self.chunks.get_mut(slot).is_grouped &= class.is_some() && !is_read;
+        if class.is_none() || is_read {
+            self.chunks.get_mut(slot).is_grouped = false;
+        }
+
         match (self.chunks.get(slot).stage, class) {
             (Stage::Idle, _) => self.queue(slot, Queues::push_back),
             (Stage::Queued, _) => {
@@ -193,13 +197,12 @@ impl Dispatcher {
             (Stage::InFlight, _) if is_read && self.is_in_grouped_call(slot) => {
                 self.abandon_call_of(slot, out)
             }
-            // If reader calls could be freely downgraded to bulk work, bulk work could occupy every
-            // slot and block the next reader.
-            (Stage::InFlight, Some(class))
-                if self.admission.allows(class)
-                    && (class == Class::READER || self.bulk_in_flight() < MAX_IN_FLIGHT) => {}
             (Stage::InFlight, Some(class)) if self.admission.allows(class) => {
-                self.abandon_call_of(slot, out)
+                // If reader calls could be freely downgraded to bulk work, bulk work could occupy
+                // every slot and block the next reader.
+                if class != Class::READER && self.bulk_in_flight() >= MAX_IN_FLIGHT {
+                    self.abandon_call_of(slot, out);
+                }
             }
             (Stage::InFlight, _) => self.abandon(slot, out),
         }
@@ -231,24 +234,20 @@ impl Dispatcher {
         out: &mut VecDeque<PlannerAction>,
     ) {
         self.admission = admission;
-        let class = |slot| {
-            self.chunks
-                .get(slot)
-                .class
-                .expect("a chunk in flight has a class")
-        };
-        let stopped: Vec<u32> = self
-            .requests
-            .iter()
-            .map(|flight| flight.slot)
-            .filter(|slot| !admission.allows(class(*slot)))
-            .collect();
+
+        let mut stopped = Vec::new();
+        for flight in &self.requests {
+            let class = self.chunks.get(flight.slot).class;
+            if !admission.allows(class.expect("a chunk in flight has a class")) {
+                stopped.push(flight.slot);
+            }
+        }
+
         // Each chunk goes to the front of its queue, so iterating in reverse restores the original
         // order.
-        stopped
-            .into_iter()
-            .rev()
-            .for_each(|slot| self.abandon(slot, out));
+        for slot in stopped.into_iter().rev() {
+            self.abandon(slot, out);
+        }
     }
 
     /// Removes a chunk in any state.
@@ -349,9 +348,9 @@ impl Dispatcher {
         }
         let later = self.retries.split_off(&(Tick(now.0.saturating_add(1)), 0));
         let due = std::mem::replace(&mut self.retries, later);
-        due.into_iter()
-            .rev()
-            .for_each(|(_, slot)| self.queue(slot, Queues::push_front));
+        for (_, slot) in due.into_iter().rev() {
+            self.queue(slot, Queues::push_front);
+        }
     }
 
     /// Abandons the less urgent chunks in flight that would delay the first queued chunk. Does
@@ -386,6 +385,7 @@ impl Dispatcher {
             is_grouped,
             ..
         } = *self.chunks.get(slot);
+
         let kind = CallKind::of(self.chunks.get(slot));
         let max_shared_bytes = chunker::AVG_BYTES.max(self.budget.max_shared_call_bytes() as usize);
         let open_call = open_batch.filter(|call| {
@@ -393,6 +393,7 @@ impl Dispatcher {
                 || (kind == CallKind::Shared && call.bytes >= max_shared_bytes);
             (call.class, call.kind) == (class, kind) && !is_full
         });
+
         let may_start = match &open_call {
             Some(_) if is_grouped => !self.must_wait(slot),
             // Together, these small files delay other work no more than a single chunk would.
@@ -410,10 +411,12 @@ impl Dispatcher {
         if !may_start {
             return None;
         }
+
         if self.requests.is_empty() {
             self.budget.begin(now);
             self.preemption.begin(now);
         }
+
         let id = self.next_request;
         self.next_request = RequestId(id.0 + 1);
         let mut call = open_call.unwrap_or(OpenBatch {
@@ -427,6 +430,7 @@ impl Dispatcher {
         call.bytes += size_bytes as usize;
         let call_id = call.call_id;
         self.open_batch = Some(call);
+
         self.queues.unlink(class, slot);
         let chunk = self.chunks.get_mut(slot);
         chunk.stage = Stage::InFlight;
@@ -480,11 +484,10 @@ impl Dispatcher {
             .queues
             .first()
             .and_then(|(class, slot)| self.earliest_start(class, slot));
-        let retried = self
-            .retries
-            .first()
-            .map(|(due_at, _)| *due_at)
-            .filter(|_| self.admission != Admission::Closed);
+        if self.admission == Admission::Closed {
+            return queued;
+        }
+        let retried = self.retries.first().map(|(due_at, _)| *due_at);
         [queued, retried].into_iter().flatten().min()
     }
 
@@ -501,8 +504,10 @@ impl Dispatcher {
                 && self.budget.can_start_call(self.bytes_ahead_of(class))
                 && !self.must_wait(slot)
         };
-        (has_free_call && self.admission.allows(class))
-            .then(|| self.server_backoff.resumes_at(class))
+        if !has_free_call || !self.admission.allows(class) {
+            return None;
+        }
+        Some(self.server_backoff.resumes_at(class))
     }
 
     /// Returns the bytes in flight that are at least as urgent as `class`. Always 0 for Readers,
@@ -557,10 +562,9 @@ impl Dispatcher {
             .iter()
             .filter(|flight| Some(flight.call_id) == call_id);
         let slots: Vec<u32> = call_requests.map(|flight| flight.slot).collect();
-        slots
-            .into_iter()
-            .rev()
-            .for_each(|slot| self.abandon(slot, out));
+        for slot in slots.into_iter().rev() {
+            self.abandon(slot, out);
+        }
     }
 
     /// Puts the chunk of a request back at the front of its queue.

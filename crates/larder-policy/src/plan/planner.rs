@@ -93,6 +93,7 @@ impl Planner {
     pub fn handle(&mut self, now: Tick, event: PlannerEvent) -> Result<()> {
         self.now = self.now.max(now);
         self.dispatcher.close_batch();
+
         match event {
             PlannerEvent::TransferRequest(request) => return self.add_job(request),
             PlannerEvent::Group(id) => self.group_chunks(id),
@@ -211,6 +212,7 @@ impl Planner {
         if self.jobs.contains_key(&id) {
             return Err(Error::exists(format!("transfer {} already exists", id.0)));
         }
+
         let is_bulk = matches!(
             urgency,
             Urgency::Prefetch | Urgency::Requested(_) | Urgency::Pin
@@ -222,6 +224,7 @@ impl Planner {
         {
             return Err(Error::unavailable("too many transfers are queued"));
         }
+
         let mut job = Job {
             class: Class::from_urgency(urgency),
             is_paused: false,
@@ -235,6 +238,7 @@ impl Planner {
             speed: Speed::default(),
         };
         job.apply_reader_deadline(self.now, &self.settings);
+
         for (chunk, size_bytes) in chunks.iter().copied().filter(|(chunk, _)| !chunk.is_hole()) {
             if let Some(slot) = dispatcher.chunks.add_job(chunk, size_bytes, &transfer) {
                 dispatcher.raise_class(slot, job.class, self.now, &mut self.pending_actions);
@@ -246,6 +250,7 @@ impl Planner {
                 job.slots.push(slot);
             }
         }
+
         let is_done = job.is_done();
         self.jobs.insert(id, job);
         if is_done {
@@ -299,7 +304,9 @@ impl Planner {
             .filter(|(_, job)| job.is_paused)
             .map(|(id, _)| *id)
             .collect();
-        paused.into_iter().for_each(|id| self.update_class(id));
+        for id in paused {
+            self.update_class(id);
+        }
         self.update_admission();
     }
 
@@ -327,10 +334,11 @@ impl Planner {
                 continue;
             };
             let needs_storage = matches!(job.class.urgency(), Urgency::Requested(_) | Urgency::Pin);
-            if let Some(kind) = store_error.filter(|_| needs_storage) {
+            if needs_storage && let Some(kind) = store_error {
                 self.finish_job(id, JobOutcome::Rejected(kind));
                 continue;
             }
+
             job.record_arrival(self.now, chunk.size_bytes);
             if job.is_done() {
                 self.finish_job(id, JobOutcome::Done);
@@ -345,6 +353,7 @@ impl Planner {
         let Some(flight) = dispatcher.remove_request(|flight| flight.request == request) else {
             return;
         };
+
         let outcome = match failure {
             RequestFailure::Unavailable { retry_after } => {
                 dispatcher.record_server_failure(request, self.now, retry_after, jitter);
@@ -359,6 +368,7 @@ impl Planner {
             }
             RequestFailure::Rejected(kind) => Some(JobOutcome::Rejected(kind)),
         };
+
         match outcome {
             None => dispatcher.schedule_retry(
                 flight.slot,
@@ -368,11 +378,9 @@ impl Planner {
             ),
             Some(outcome) => {
                 let chunk = dispatcher.remove(flight.slot, &mut self.pending_actions);
-                chunk
-                    .wanted_by
-                    .jobs()
-                    .iter()
-                    .for_each(|id| self.finish_job(*id, outcome));
+                for id in chunk.wanted_by.jobs() {
+                    self.finish_job(*id, outcome);
+                }
             }
         }
     }
@@ -445,7 +453,9 @@ impl Planner {
             self.timers.remove(&(old, id));
         }
         job.timer = times_out_at;
-        self.timers.extend(times_out_at.map(|at| (at, id)));
+        if let Some(at) = times_out_at {
+            self.timers.insert((at, id));
+        }
     }
 
     fn update_admission(&mut self) {

@@ -108,7 +108,8 @@ impl Preemption {
         {
             return false;
         }
-        let mut is_only_bulk_fetch = true;
+
+        let mut has_other_bulk_fetch = false;
         let mut delays_others = false;
         for chunk in in_flight {
             if next.is_less_urgent_than(chunk) {
@@ -117,9 +118,11 @@ impl Preemption {
                 }
                 delays_others = true;
             }
-            is_only_bulk_fetch &= chunk.class <= lowest_read_class;
+            if chunk.class > lowest_read_class {
+                has_other_bulk_fetch = true;
+            }
         }
-        !is_only_bulk_fetch && (delays_others || next.was_preempted)
+        has_other_bulk_fetch && (delays_others || next.was_preempted)
     }
 
     fn takes_longer(&self, bytes: u64, threshold: Duration) -> bool {

@@ -62,7 +62,8 @@ impl RequestBudget {
     pub(super) fn begin(&mut self, now: Tick) {
         let idle = now.since(self.last_arrival_at);
         if idle >= MIN_MEASUREMENT {
-            (self.measuring_since, self.received_bytes) = (now, 0);
+            self.measuring_since = now;
+            self.received_bytes = 0;
         }
         if idle > MAX_IDLE {
             self.bytes = INITIAL_BYTES;
@@ -79,12 +80,14 @@ impl RequestBudget {
         if elapsed < MIN_MEASUREMENT {
             return;
         }
+
         let target_bytes =
             self.received_bytes as f64 * TARGET_DRAIN_TIME.as_secs_f64() / elapsed.as_secs_f64();
         self.bytes = (target_bytes as u64)
             .max(self.bytes / 2)
             .clamp(MIN_BYTES, MAX_BYTES);
-        (self.measuring_since, self.received_bytes) = (now, 0);
+        self.measuring_since = now;
+        self.received_bytes = 0;
     }
 }
 

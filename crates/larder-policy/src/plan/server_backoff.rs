@@ -68,7 +68,8 @@ impl ServerBackoff {
     pub(super) fn reset(&mut self) {
         self.bulk.succeeded();
         self.urgent.succeeded();
-        (self.bulk_until, self.urgent_until) = (Tick(0), Tick(0));
+        self.bulk_until = Tick(0);
+        self.urgent_until = Tick(0);
     }
 
     /// Returns when requests of `class` may start again.

@@ -83,9 +83,12 @@ impl Burst {
         if self.is_over(now) {
             self.first_change_at = now;
         }
-        (self.last_change_at, self.last_entry) = (now, entry.number);
+        self.last_change_at = now;
+        self.last_entry = entry.number;
+
         if self.pending_since.is_none() {
-            (self.pending_since, self.largest_file_bytes) = (Some(now), 0);
+            self.pending_since = Some(now);
+            self.largest_file_bytes = 0;
         }
         self.largest_file_bytes = entry
             .manifest_roots()
@@ -140,28 +143,32 @@ pub(super) struct Activity {
 impl Activity {
     pub(super) fn record_queued(&mut self, now: Tick, entry: &QueuedEntry, folders: &[NodeId]) {
         self.next_entry = entry.number + 1;
-        for key in folders
-            .iter()
-            .copied()
-            .map(Some)
-            .chain(folders.is_empty().then_some(None))
-        {
-            if self.bursts.len() >= MAX_FOLDERS {
-                self.bursts
-                    .retain(|_, burst| burst.pending_since.is_some() || !burst.is_over(now));
-            }
-            let has_room = self.bursts.len() < MAX_FOLDERS;
-            let has_active_burst = self
-                .bursts
-                .get(&key)
-                .is_some_and(|burst| !burst.is_over(now));
-            let burst_key =
-                key.filter(|_| has_active_burst || (overwrites_content(entry) && has_room));
-            self.bursts
-                .entry(burst_key)
-                .or_insert_with(|| Burst::new(now))
-                .add(entry, now);
+        if folders.is_empty() {
+            self.add_to_burst(now, entry, None);
         }
+        for folder in folders {
+            self.add_to_burst(now, entry, Some(*folder));
+        }
+    }
+
+    /// Adds `entry` to the burst of `folder`, or else to the burst that all other folders share.
+    fn add_to_burst(&mut self, now: Tick, entry: &QueuedEntry, folder: Option<NodeId>) {
+        if self.bursts.len() >= MAX_FOLDERS {
+            self.bursts
+                .retain(|_, burst| burst.pending_since.is_some() || !burst.is_over(now));
+        }
+
+        let has_room = self.bursts.len() < MAX_FOLDERS;
+        let has_active_burst = self
+            .bursts
+            .get(&folder)
+            .is_some_and(|burst| !burst.is_over(now));
+        let has_own_burst = has_active_burst || (overwrites_content(entry) && has_room);
+        let burst_key = if has_own_burst { folder } else { None };
+        self.bursts
+            .entry(burst_key)
+            .or_insert_with(|| Burst::new(now))
+            .add(entry, now);
     }
 
     /// Takes a new cut if the previous cut has been sent and either a folder is due, `has_retries`

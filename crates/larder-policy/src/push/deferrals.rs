@@ -123,10 +123,12 @@ impl Deferrals {
         let deferred_numbers = self.entries.range(from..=last).map(|(number, _)| *number);
         let gone: Vec<u64> = deferred_numbers.filter(is_gone).collect();
         for number in gone {
-            let reason = self.remove(number);
-            self.moved
-                .extend(reason.map(|reason| (reason.op_id, reason)));
+            if let Some(reason) = self.remove(number) {
+                self.moved.insert(reason.op_id, reason);
+            }
         }
+
+        // An entry keeps its reason if it reappears under another number.
         for entry in page {
             if let Some(reason) = self.moved.remove(&entry.op_id) {
                 self.insert(now, entry.number, reason);
@@ -184,15 +186,20 @@ impl Deferrals {
 
     /// Returns the time of the next retry; `None` if no entry is deferred.
     pub(super) fn wake_at(&self) -> Option<Tick> {
-        self.retry_at.filter(|_| !self.entries.is_empty())
+        if self.entries.is_empty() {
+            return None;
+        }
+        self.retry_at
     }
 
     /// Makes all entries due at once.
     pub(super) fn retry_now(&mut self, now: Tick) {
-        self.retry_at = self.retry_at.map(|_| now);
-        self.entries
-            .values_mut()
-            .for_each(|reason| reason.not_before = now);
+        if self.retry_at.is_some() {
+            self.retry_at = Some(now);
+        }
+        for reason in self.entries.values_mut() {
+            reason.not_before = now;
+        }
     }
 
     /// Releases up to [`MAX_RETRY_BATCH`] due entries, in round-robin order. Returns true if the

@@ -74,30 +74,29 @@ impl DeferredEntries {
     /// contents. Moves stay in order, because a folder may be moved into one of its former
     /// descendants. A recursive delete waits for all deferred entries.
     pub fn blocks(&self, entry: &QueuedEntry) -> bool {
-        entry.steps.iter().any(|step| {
-            let change = Change::from_step(step);
-            let is_changed =
-                |id: &NodeId| self.modified_nodes.contains(id) || self.attrs.contains(id);
-            change.names.iter().any(|name| self.names.contains(name))
-                || change.attrs.iter().any(is_changed)
-                || change
-                    .modified_nodes
-                    .iter()
-                    .any(|id| is_changed(id) || self.folders.contains(id))
-                || change
-                    .folders
-                    .iter()
-                    .any(|id| self.modified_nodes.contains(id))
-                || (self.has_moves && is_move(step))
-                || (self.has_any
-                    && matches!(
-                        step,
-                        OutboxStep::Unlink {
-                            what: Removal::Tree,
-                            ..
-                        }
-                    ))
-        })
+        entry.steps.iter().any(|step| self.blocks_step(step))
+    }
+
+    fn blocks_step(&self, step: &OutboxStep) -> bool {
+        let is_recursive_delete = matches!(
+            step,
+            OutboxStep::Unlink {
+                what: Removal::Tree,
+                ..
+            }
+        );
+        if (self.has_any && is_recursive_delete) || (self.has_moves && is_move(step)) {
+            return true;
+        }
+
+        let change = Change::from_step(step);
+        let is_modified = |id: &NodeId| self.modified_nodes.contains(id);
+        let is_changed = |id: &NodeId| is_modified(id) || self.attrs.contains(id);
+        let is_used = |id: &NodeId| is_changed(id) || self.folders.contains(id);
+        change.names.iter().any(|name| self.names.contains(name))
+            || change.attrs.iter().any(is_changed)
+            || change.modified_nodes.iter().any(is_used)
+            || change.folders.iter().any(is_modified)
     }
 }
 

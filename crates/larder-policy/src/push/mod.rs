@@ -201,8 +201,9 @@ impl PushSchedule {
     /// Returns the reason that the first deferred entry is waiting. Returns `None` during a
     /// backoff, whose cause takes precedence.
     pub fn deferral_reason(&self) -> Option<&Error> {
-        self.deferrals
-            .first_error()
-            .filter(|_| self.retry_at.is_none())
+        if self.retry_at.is_some() {
+            return None;
+        }
+        self.deferrals.first_error()
     }
 }

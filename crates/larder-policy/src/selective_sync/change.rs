@@ -48,13 +48,14 @@ impl RulesChange {
                         })
                     }
                 };
-                lines.remove(
-                    index
-                        .ok_or_else(|| Error::not_found(format!("there is no rule {selector}")))?,
-                );
+                let Some(index) = index else {
+                    return Err(Error::not_found(format!("there is no rule {selector}")));
+                };
+                lines.remove(index);
                 lines.iter().flat_map(|line| [*line, "\n"]).collect()
             }
         };
+
         new_text.parse::<Rules>()?;
         Ok(new_text)
     }

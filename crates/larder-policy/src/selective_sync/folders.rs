@@ -97,6 +97,7 @@ pub fn with_folders(text: &str, folders: &[SyncFolder]) -> Result<FoldersChange>
         .map(SyncFolder::rule)
         .collect::<Result<Vec<Rule>>>()?;
     let folder_rules = Rules::new(rules)?;
+
     let mut change = FoldersChange {
         text: folder_rules.to_string(),
         removed_pins: Vec::new(),
@@ -130,12 +131,14 @@ pub fn with_placement(text: &str, path: &DrivePath, placement: Placement) -> Res
         include_subfolders: true,
         placement,
     };
+
     // Comments and empty lines do not parse.
     let parse_line = |line: &str| line.trim().parse::<Rule>().ok();
     let target_path = new_rule.path();
     let is_for_target =
         |line: &str| parse_line(line).is_some_and(|rule| rule.path() == target_path);
     let mut lines: Vec<&str> = text.lines().filter(|line| !is_for_target(line)).collect();
+
     let inherited = lines
         .join("\n")
         .parse::<Rules>()?
@@ -153,10 +156,12 @@ pub fn with_placement(text: &str, path: &DrivePath, placement: Placement) -> Res
 
 /// Returns true if `rule` pins a path that `chosen` hides.
 fn is_hidden_pin(rule: &Rule, chosen: &Rules) -> bool {
-    let path = rule.path().filter(|_| rule.placement == Placement::Pinned);
+    if rule.placement != Placement::Pinned {
+        return false;
+    }
     // The path may refer to a file. Only `--no-subfolders` rules treat files and folders
     // differently, and the pin is kept in that case.
-    path.is_some_and(|path| {
+    rule.path().is_some_and(|path| {
         chosen.placement(&path, NodeKind::Folder).placement == Placement::Excluded
     })
 }
@@ -164,9 +169,10 @@ fn is_hidden_pin(rule: &Rule, chosen: &Rules) -> bool {
 /// Returns the path that a rule shows or hides. Returns `None` if the rule is a pin, if its pattern
 /// is not a plain path, or if the path contains a name that is not UTF-8.
 fn listed_folder(rule: &Rule) -> Option<DrivePath> {
-    let path = rule
-        .path()
-        .filter(|_| rule.placement != Placement::Pinned)?;
+    if rule.placement == Placement::Pinned {
+        return None;
+    }
+    let path = rule.path()?;
     let is_text = path
         .names()
         .iter()

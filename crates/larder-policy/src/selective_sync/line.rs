@@ -62,35 +62,27 @@ fn rule(line: &str, parse_pattern: fn(&str) -> Result<Pattern, SyntaxError>) -> 
             "invalid rule {line:?}: {word:?} at character {character} {why}\n{marked}"
         ))
     };
+
     let words = words(line).map_err(|at| {
-        invalid_word(
-            at,
-            line.len() - at,
-            "has no closing quote before a space or the end of the line",
-        )
+        let why = "has no closing quote before a space or the end of the line";
+        invalid_word(at, line.len() - at, why)
     })?;
     let mut words = words.into_iter();
+
     let (at, word) = words.next().unwrap_or((line.len(), ""));
-    let placement = PLACEMENTS
-        .iter()
-        .find(|(name, _)| *name == word)
-        .map(|(_, placement)| *placement);
-    let placement = placement.ok_or_else(|| {
-        invalid_word(
-            at,
-            word.len(),
-            "is not a placement; expected pin, on-demand or exclude",
-        )
-    })?;
-    let (start, pattern) = words.next().ok_or_else(|| {
-        invalid_word(
-            line.len(),
-            0,
-            "is not a pattern; expected a folder such as Photos, or a pattern such as *.iso",
-        )
-    })?;
+    let Some(&(_, placement)) = PLACEMENTS.iter().find(|(name, _)| *name == word) else {
+        let why = "is not a placement; expected pin, on-demand or exclude";
+        return Err(invalid_word(at, word.len(), why));
+    };
+
+    let Some((start, pattern)) = words.next() else {
+        let why = "is not a pattern; expected a folder such as Photos, or a pattern such as *.iso";
+        return Err(invalid_word(line.len(), 0, why));
+    };
+
     let pattern =
         parse_pattern(pattern).map_err(|(at, len, why)| invalid_word(start + at, len, &why))?;
+
     let include_subfolders = match words.next() {
         None => true,
         Some((_, NO_SUBFOLDERS)) => false,
@@ -106,7 +98,8 @@ fn rule(line: &str, parse_pattern: fn(&str) -> Result<Pattern, SyntaxError>) -> 
     }
 }
 
-const UNEXPECTED_WORD: &str = "is unexpected; only --no-subfolders may follow the pattern, and a pattern with spaces needs quotes";
+const UNEXPECTED_WORD: &str = "is unexpected; only --no-subfolders may follow the pattern, and a \
+                               pattern with spaces needs quotes";
 
 /// Parses one rule per line. Ignores empty lines and lines that start with `#`.
 impl FromStr for Rules {
@@ -157,27 +150,20 @@ fn words(line: &str) -> Result<Vec<(usize, &str)>, usize> {
         if at == line.len() {
             return Ok(words);
         }
-        let is_quoted = line[at..].starts_with('"');
-        let start = at + usize::from(is_quoted);
-        let is_delimiter = |character: char| {
-            if is_quoted {
-                character == '"'
-            } else {
-                character.is_whitespace()
+
+        if let Some(rest) = line[at..].strip_prefix('"') {
+            let len = find_unescaped(rest, |character| character == '"').ok_or(at)?;
+            if rest[len + 1..].starts_with(|character: char| !character.is_whitespace()) {
+                return Err(at);
             }
-        };
-        let end = find_unescaped(&line[start..], is_delimiter).map(|length| start + length);
-        let end = if is_quoted {
-            end.ok_or(at)?
+            words.push((at + 1, &rest[..len]));
+            at += len + 2;
         } else {
-            end.unwrap_or(line.len())
-        };
-        words.push((start, &line[start..end]));
-        let next = end + usize::from(is_quoted);
-        if is_quoted && line[next..].starts_with(|character: char| !character.is_whitespace()) {
-            return Err(at);
+            let rest = &line[at..];
+            let len = find_unescaped(rest, char::is_whitespace).unwrap_or(rest.len());
+            words.push((at, &rest[..len]));
+            at += len;
         }
-        at = next;
     }
 }
 
@@ -198,10 +184,13 @@ fn quoted(pattern: &str) -> String {
     if is_plain {
         return pattern.to_owned();
     }
+
     let mut quoted = String::from('"');
     let mut is_escaped = false;
     for character in pattern.chars() {
-        quoted.extend((character == '"' && !is_escaped).then_some('\\'));
+        if character == '"' && !is_escaped {
+            quoted.push('\\');
+        }
         quoted.push(character);
         is_escaped = character == '\\' && !is_escaped;
     }

@@ -60,20 +60,24 @@ impl Pattern {
     pub fn from_path(path: &DrivePath) -> Result<Self> {
         let mut source = String::from("/");
         for name in path.names() {
-            source.extend((source.len() > 1).then_some('/'));
-            match std::str::from_utf8(name.as_bytes()) {
-                Ok(text) => text
-                    .chars()
-                    .for_each(|character| write_char(&mut source, character)),
-                // In a name that is not valid UTF-8, keep the ASCII characters and escape the other
-                // bytes. All of them are compared as bytes.
-                Err(_) => name.as_bytes().iter().for_each(|byte| {
-                    if byte.is_ascii() {
-                        write_char(&mut source, char::from(*byte))
-                    } else {
-                        write_byte(&mut source, *byte)
-                    }
-                }),
+            if source.len() > 1 {
+                source.push('/');
+            }
+            if let Ok(text) = std::str::from_utf8(name.as_bytes()) {
+                for character in text.chars() {
+                    write_char(&mut source, character);
+                }
+                continue;
+            }
+
+            // In a name that is not valid UTF-8, keep the ASCII characters and escape the other
+            // bytes. All of them are compared as bytes.
+            for &byte in name.as_bytes() {
+                if byte.is_ascii() {
+                    write_char(&mut source, char::from(byte));
+                } else {
+                    write_byte(&mut source, byte);
+                }
             }
         }
         Self::parse(&source)
@@ -184,32 +188,25 @@ fn kind(text: &str) -> Result<Kind, SyntaxError> {
             Wildcard::check_name(name)
                 .map_err(|why| syntax_error(format!("is not a valid pattern: {why}")))?;
         } else if !name.is_empty() {
-            let name = Name::new(normalized(&scanned.bytes));
-            path.push(
-                name.map_err(|error| syntax_error(format!("is not a valid name: {error}")))?
-                    .as_bytes(),
-            );
+            let name = Name::new(normalized(&scanned.bytes))
+                .map_err(|error| syntax_error(format!("is not a valid name: {error}")))?;
+            path.push(name.as_bytes());
         }
         at += name.len() + 1;
     }
+
     if !has_wildcard {
-        let too_long = || {
-            (
-                0,
-                text.len(),
-                format!("is a path of more than {MAX_PATTERN_BYTES} bytes"),
-            )
+        let Some(full_path) = path.full_path() else {
+            let why = format!("is a path of more than {MAX_PATTERN_BYTES} bytes");
+            return Err((0, text.len(), why));
         };
-        return Ok(Kind::Path(path.full_path().ok_or_else(too_long)?.into()));
+        return Ok(Kind::Path(full_path.into()));
     }
-    match byte_escape {
-        Some(at) => Err((
-            at,
-            4,
-            "cannot be combined with wildcards; write ? for the byte".to_owned(),
-        )),
-        None => Ok(Kind::Wildcard(Arc::new(Wildcard::new(text)))),
+    if let Some(at) = byte_escape {
+        let why = "cannot be combined with wildcards; write ? for the byte";
+        return Err((at, r"\xNN".len(), why.to_owned()));
     }
+    Ok(Kind::Wildcard(Arc::new(Wildcard::new(text))))
 }
 
 /// One path component of a pattern.
@@ -237,27 +234,26 @@ fn scan_name(at: usize, name: &str) -> Result<ScannedName, SyntaxError> {
             }
             '*' | '?' | '[' => scanned.has_wildcard = true,
             '{' | '}' => {
-                let why = "is not supported; write one rule per alternative, or \\{ and \\} for the characters";
+                let why = "is not supported; write one rule per alternative, or \\{ and \\} for \
+                           the characters";
                 return Err(syntax_error(1, why));
             }
             '\\' if name[offset..].starts_with("\\x") => {
-                scanned.bytes.push(
-                    parse_byte_escape(&name[offset..])
-                        .map_err(|(len, why)| syntax_error(len, why))?,
-                );
+                let byte = parse_byte_escape(&name[offset..])
+                    .map_err(|(len, why)| syntax_error(len, why))?;
+                scanned.bytes.push(byte);
                 scanned.byte_escape_offset = Some(at + offset);
                 // Skips the x and both digits.
                 characters.nth(2);
                 continue;
             }
-            '\\' => {
-                character = characters
-                    .next()
-                    .ok_or_else(|| syntax_error(1, "is not followed by a character"))?
-                    .1
-            }
+            '\\' => match characters.next() {
+                Some((_, escaped)) => character = escaped,
+                None => return Err(syntax_error(1, "is not followed by a character")),
+            },
             _ => {}
         }
+
         scanned
             .bytes
             .extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());

@@ -50,7 +50,10 @@ impl RetryDeadline {
     ) -> Option<Tick> {
         let lost_at = *self.lost_at.get_or_insert(now);
         let may_wait = self.retry_forever || (self.has_started && now.since(lost_at) <= MAX_STALL);
-        may_wait.then(|| self.retry.failed(now, retry_after, jitter))
+        if !may_wait {
+            return None;
+        }
+        Some(self.retry.failed(now, retry_after, jitter))
     }
 }
 

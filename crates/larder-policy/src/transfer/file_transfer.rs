@@ -196,6 +196,7 @@ impl FileTransfer {
             }
             return Ok(Vec::new());
         }
+
         match input {
             TransferInput::Arrived(bytes) => return Ok(self.on_arrived(bytes)),
             TransferInput::Rejected(reason) => self.reject_source(reason),
@@ -217,6 +218,7 @@ impl FileTransfer {
                 "the file did not arrive in time".to_owned(),
             ),
         }
+
         let event = match self.state {
             state if state == before => None,
             TransferState::Paused => Some(TransferEvent::Paused),
