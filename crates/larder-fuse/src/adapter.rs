@@ -282,14 +282,10 @@ impl Filesystem for Adapter {
             flags: flags.0,
         };
         let may_wait = |mount: &Mount| write.may_wait(mount);
-        self.0.write(
-            self.0.operation(Op::Write, ino, req),
-            may_wait,
-            data,
-            move |view, op, data| {
-                reply.send(op.run(|| view.write(&caller, &write, data)));
-            },
-        );
+        let op = self.0.operation(Op::Write, ino, req);
+        self.0.write(op, may_wait, data, move |view, op, data| {
+            reply.send(op.run(|| view.write(&caller, &write, data)));
+        });
     }
 
     fn flush(&self, req: &Request, ino: INodeNo, fh: FileHandle, _: LockOwner, reply: ReplyEmpty) {

@@ -108,34 +108,43 @@ impl View {
         fh: Option<u64>,
     ) -> FuseResult<FileAttr> {
         let inode = Inode(id);
-        if let (Some(size), Some(fh), true) = (args.size, fh, self.is_replaced(inode)) {
+        if let (Some(size), Some(fh)) = (args.size, fh)
+            && self.is_replaced(inode)
+        {
             // The file was replaced while open, and open handles keep writing to the old content.
             // The other attributes belong to the file that now has the name, so leave them
             // unchanged.
             let node = self.mount.resize_inode(inode, Handle(fh), size)?;
             return Ok(self.attr_with_inode(&node, inode));
         }
+
         let now = self.drive.clock().now();
         let id = self.node_for_write(id)?;
         let actor = &caller.actor;
         let mut attrs = Attrs {
             mode: args.mode.map(|mode| (mode & 0o7777) as u16),
-            // If this mount does not check owners, ignore owner changes instead of rejecting them.
-            // When run as root, `cp -a` and `tar -x` set the owner, and that must not fail.
-            uid: args.uid.filter(|_| self.owners.are_checked()),
-            gid: args.gid.filter(|_| self.owners.are_checked()),
+            uid: args.uid,
+            gid: args.gid,
             atime: args.atime.map(|time| timestamp(time, now)),
             mtime: args.mtime.map(|time| timestamp(time, now)),
             btime: None,
         };
-        let clears_privileges = args.clears_privileges(actor.uid == 0);
-        if attrs.mode.is_none() && clears_privileges {
-            let node = self.mount.node(id)?;
-            attrs.mode = privileges::mode_without_set_id(&node, || caller.is_in_group(node.gid));
+        // If this mount does not check owners, ignore owner changes instead of rejecting them.
+        // When run as root, `cp -a` and `tar -x` set the owner, and that must not fail.
+        if !self.owners.are_checked() {
+            attrs.uid = None;
+            attrs.gid = None;
         }
-        if clears_privileges {
+
+        if args.clears_privileges(actor.uid == 0) {
+            if attrs.mode.is_none() {
+                let node = self.mount.node(id)?;
+                attrs.mode =
+                    privileges::mode_without_set_id(&node, || caller.is_in_group(node.gid));
+            }
             self.clear_capabilities(actor, id)?;
         }
+
         if let Some(size) = args.size {
             self.mount.set_size(actor, id, size, fh.map(Handle))?;
         }

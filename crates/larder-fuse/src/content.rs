@@ -102,6 +102,7 @@ impl View {
         if self.running_executables.would_truncate(inode, raw_flags) {
             return Err(Errno::ETXTBSY.into());
         }
+
         let flags = parse_open_flags(raw_flags);
         if flags.write {
             self.detect_capabilities(node);
@@ -110,6 +111,7 @@ impl View {
         if flags.truncate && caller.actor.uid != 0 && self.may_have_privileges() {
             self.clear_privileges(caller, id)?;
         }
+
         // The kernel retries a rejected open once, on the same thread.
         let is_retry = self.rejected_threads.lock().remove(&caller.thread);
         let handle = self.mount.open_inode(&caller.actor, inode, flags)?;
@@ -118,6 +120,7 @@ impl View {
             let _ = self.mount.release(handle);
             return Err(Errno::ESTALE.into());
         }
+
         self.invalidator.on_open(inode);
         self.running_executables.on_open(inode, handle, raw_flags);
         Ok((handle, self.open_flags(node, flags)))
@@ -195,9 +198,11 @@ impl View {
     /// Closes a handle without waiting for a server. Returns `None` if only [`View::release`] can
     /// do it.
     pub(crate) fn try_release_reader(&self, id: u64, handle: u64) -> Option<()> {
-        self.mount
-            .try_close_reader(Handle(handle))
-            .then(|| self.on_close(id, handle))
+        if !self.mount.try_close_reader(Handle(handle)) {
+            return None;
+        }
+        self.on_close(id, handle);
+        Some(())
     }
 
     fn on_close(&self, id: u64, handle: u64) {

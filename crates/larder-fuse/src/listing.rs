@@ -49,14 +49,17 @@ impl View {
         if after == 0 {
             *cursor = DirCursor::default();
         }
-        if self.add_dots(&folder, after, sink)? {
+        let is_full = self.add_dots(&folder, after, sink)?;
+        if is_full {
             return Ok(());
         }
+
         let mut after = match cursor.find(after) {
             Some(name) => Some(name.clone()),
             None if after <= DOT_COOKIES[1] => None,
             None => self.find_by_cookie(folder.id, after)?,
         };
+
         let has_previous_reply = cursor.last_reply_len > 0;
         let mut batch_size = (cursor.last_reply_len + BATCH_SLACK).clamp(INITIAL_BATCH, MAX_BATCH);
         let mut names = Vec::with_capacity(batch_size);
@@ -64,7 +67,8 @@ impl View {
             let entries = self.entries(folder.id, after.as_ref(), batch_size)?;
             let is_last_batch = entries.len() < batch_size;
             for DirEntry { name, node } in entries {
-                if self.add_entry(sink, &name, &node) {
+                let is_full = self.add_entry(sink, &name, &node);
+                if is_full {
                     break 'reply;
                 }
                 names.push(name);
@@ -72,6 +76,7 @@ impl View {
             if is_last_batch {
                 break;
             }
+
             after = names.last().cloned();
             batch_size = if has_previous_reply {
                 INITIAL_BATCH
@@ -79,6 +84,7 @@ impl View {
                 (batch_size * 2).min(MAX_BATCH)
             };
         }
+
         cursor.record_reply(names);
         Ok(())
     }

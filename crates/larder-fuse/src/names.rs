@@ -197,6 +197,7 @@ impl View {
             NOREPLACE_WHITEOUT => RenameFlags::Whiteout { replace: false },
             _ => return Err(fuser::Errno::EINVAL.into()),
         };
+
         let from = (self.folder(args.ino), to_name(&args.name)?);
         let to = (self.folder(to), to_name(new_name)?);
         if matches!(flags, RenameFlags::Replace | RenameFlags::NoReplace)
@@ -207,6 +208,7 @@ impl View {
         {
             return self.trash(&args.actor, &from, to);
         }
+
         let replaced = if flags.replace() {
             self.mount.lookup(to.0, &to.1).ok()
         } else {
@@ -217,6 +219,7 @@ impl View {
         if let Some(node) = replaced {
             self.remember_unlinked(node);
         }
+
         let is_file = self
             .mount
             .lookup(parent, &name)

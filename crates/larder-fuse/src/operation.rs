@@ -89,10 +89,12 @@ impl Operation {
         let op = self.op.name();
         let ino = self.ino;
         let pid = self.pid;
+
         let outcome = catch_unwind(AssertUnwindSafe(|| self.while_connected(work)));
         let counts = self.requests.counts_for(self.op);
         let now = self.clock.monotonic();
         counts.durations.record(now.saturating_sub(self.arrived_at));
+
         match outcome {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) if error.is_fault() => {
@@ -221,6 +223,7 @@ impl Dispatcher {
         if !self.view.may_fetch() {
             return work(&self.view, op);
         }
+
         let names_pool = &self.view.names_pool;
         let content_pool = &self.view.content_pool;
         match op.op {
@@ -290,13 +293,12 @@ impl Dispatcher {
         work: impl FnOnce(&View) -> FuseResult<T> + Send + 'static,
     ) {
         // If everything is local, `work` runs on this thread anyway.
-        match self
-            .view
-            .may_fetch()
-            .then(|| op.begin(|| Ok(fast_path(&self.view))))
+        if self.view.may_fetch()
+            && let Ok(Some(response)) = op.begin(|| Ok(fast_path(&self.view)))
         {
-            Some(Ok(Some(response))) => reply.send(op.run(|| Ok(response))),
-            _ => self.dispatch(op, move |view, op| reply.send(op.run(|| work(view)))),
+            reply.send(op.run(|| Ok(response)));
+        } else {
+            self.dispatch(op, move |view, op| reply.send(op.run(|| work(view))));
         }
         self.finish();
     }
@@ -332,12 +334,14 @@ impl Dispatcher {
         } = request;
         let context = op.context();
         let reply = self.with_thumbnail(&op, reply);
-        match op.begin(|| {
+
+        let started = op.begin(|| {
             self.view
                 .mount
                 .start_read(handle, offset, len, context)
                 .map_err(errno::from_read_error)
-        }) {
+        });
+        match started {
             Ok(StartedRead::Done(parts)) => reply(op.run(|| Ok(parts))),
             Ok(StartedRead::Partial(read)) => {
                 read.fetch_missing(context, move |parts| {

@@ -94,29 +94,22 @@ impl Owners {
                     ..actor.clone()
                 };
                 // Do not add group write permission if the umask, such as 077, keeps files private.
-                let unmasked_bits = if mode.umask & GROUP_READ == 0 {
-                    GROUP_WRITE
-                } else {
-                    0
-                };
-                (
-                    actor,
-                    NewMode {
-                        umask: mode.umask & !unmasked_bits,
-                        ..mode
-                    },
-                )
+                let mut umask = mode.umask;
+                if umask & GROUP_READ == 0 {
+                    umask &= !GROUP_WRITE;
+                }
+                (actor, NewMode { umask, ..mode })
             }
             Self::Stored | Self::Shared { .. } => (actor.clone(), mode),
             // The node gets the owner of the root folder, like files that arrive over the REST API.
-            Self::Mounter { .. } => (
-                Actor {
+            Self::Mounter { .. } => {
+                let actor = Actor {
                     uid: root.uid,
                     gid: root.gid,
                     ..actor.clone()
-                },
-                mode,
-            ),
+                };
+                (actor, mode)
+            }
         }
     }
 }

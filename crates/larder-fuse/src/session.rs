@@ -95,14 +95,13 @@ pub fn spawn(drive: &Arc<Drive>, mountpoint: &Path, options: &FuseOptions) -> Re
     let attached = mount_stack::mount(&point, options)?;
     let mountpoint = point.path().to_path_buf();
     drop(point);
-    serve(
-        attached,
-        None,
-        View::new(drive.clone(), options),
-        mountpoint.clone(),
-        options,
-    )
-    .inspect_err(|_| drop(attach::unmount(&mountpoint, true)))
+
+    let view = View::new(drive.clone(), options);
+    let served = serve(attached, None, view, mountpoint.clone(), options);
+    if served.is_err() {
+        let _ = attach::unmount(&mountpoint, true);
+    }
+    served
 }
 
 /// Serves a mount of `drive` that root made at `mountpoint`, a path without symbolic links.
@@ -140,33 +139,35 @@ fn serve(
         Poller::new(&connection),
     ));
     let session = open_session(adapter, connection, options.threads).map_err(to_error)?;
+
     let entry = mountinfo::mounted_at(&mountpoint).map_err(to_error)?;
     let (device, source) = entry
         .map(|entry| (entry.device, entry.source))
         .unwrap_or_default();
     let notifier = KernelNotifier::new(session.notifier(), view.mount.inodes().clone(), device);
     view.invalidator.connect(notifier.clone());
+
     // Subscribe before handling the first request, because the kernel caches replies until it is
     // notified.
     let subscription = Some(subscribe(&view));
     let session = session.spawn().map_err(to_error)?;
+
     let is_passed = root_supervisor.is_some();
     let mut supervisor = root_supervisor.map(Arc::new);
     if !is_passed {
         attach::raise_read_ahead(device);
     }
     if !is_passed && options.supervised {
-        let [source, mountpoint] = [&source, &mountpoint].map(PathBuf::clone);
-        let server_pid = std::process::id();
         let mount = SupervisedMount {
-            server_pid,
+            server_pid: std::process::id(),
             minor: device.minor,
-            source,
-            mountpoint,
+            source: source.clone(),
+            mountpoint: mountpoint.clone(),
             remount_args: Vec::new(),
         };
         supervisor = Some(Arc::new(Supervisor::start(&mount)?));
     }
+
     let closed = Arc::new(ClosedFlag::default());
     let closed_flag = closed.clone();
     let session_view = view.clone();
@@ -190,6 +191,7 @@ fn serve(
     })?];
     threads.extend(start_notifiers(&view, notifier)?);
     register_lock_probe(&view, device);
+
     Ok(FuseMount {
         mountpoint,
         device,
@@ -370,6 +372,7 @@ impl FuseMount {
         if let Some(supervisor) = &self.supervisor {
             supervisor.shut_down();
         }
+
         if self.view.is_disconnected.load(Ordering::SeqCst) {
             // The threads stay until the last process leaves the mount, or this process exits. It
             // cannot exit while a thread is notifying the kernel.
@@ -385,6 +388,7 @@ impl FuseMount {
         } else {
             tracing::error!(mountpoint = %self.mountpoint.display(), "mount threads did not stop");
         }
+
         self.view.mount.final_sync()
     }
 
@@ -392,14 +396,10 @@ impl FuseMount {
     /// be in use by local processes, or by a container that has a copy of the mount.
     fn detach(&self) {
         let abort_file = attach::AbortFile::open(self.device.minor);
-        match self
-            .supervisor
-            .as_ref()
-            .filter(|supervisor| supervisor.is_started_by_root())
-        {
+        match &self.supervisor {
             // If the mount stays in use, `Supervisor::shut_down` aborts the connection.
-            Some(supervisor) => supervisor.unmount(),
-            None => {
+            Some(supervisor) if supervisor.is_started_by_root() => supervisor.unmount(),
+            _ => {
                 for path in self.mount_points().unwrap_or_default() {
                     if let Err(error) = crate::unmount(&path) {
                         tracing::error!(%error, "failed to unmount");
@@ -407,6 +407,7 @@ impl FuseMount {
                 }
             }
         }
+
         let open_inodes = self.view.invalidator.open_inodes();
         let grace_period = if open_inodes.is_empty() {
             IDLE_GRACE_PERIOD
@@ -420,6 +421,7 @@ impl FuseMount {
                 self.view.invalidator.pages.push(id);
             }
         }
+
         if self.closed.wait(Some(grace_period)) {
             return;
         }

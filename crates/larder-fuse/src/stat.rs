@@ -21,6 +21,7 @@ pub(crate) fn to_file_attr(node: &Node) -> FileAttr {
         _ if node.is_folder() => (FOLDER_BYTES, 0),
         _ => (node.size_bytes(), 0),
     };
+
     FileAttr {
         ino: INodeNo(node.id.0),
         size,

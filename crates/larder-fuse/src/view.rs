@@ -60,19 +60,16 @@ impl View {
     /// Creates the state of a mount of `drive`.
     pub(crate) fn new(drive: Arc<Drive>, options: &FuseOptions) -> Self {
         let mount = drive.mount();
-        let folders = OpenFolders::default();
-        let unlinked_inodes = UnlinkedInodes::default();
         let invalidator = Arc::new(Invalidator::new(mount.number()));
-        let running_executables = RunningExecutables::default();
         Self {
             drive,
             mount,
-            folders,
-            unlinked_inodes,
+            folders: OpenFolders::default(),
+            unlinked_inodes: UnlinkedInodes::default(),
             invalidator,
             names_pool: BlockingPool::new(blocking_pool::MAX_NAME_THREADS),
             content_pool: BlockingPool::new(blocking_pool::MAX_CONTENT_THREADS),
-            running_executables,
+            running_executables: RunningExecutables::default(),
             rejected_threads: Mutex::default(),
             requests: options.requests.clone(),
             is_disconnected: Arc::default(),

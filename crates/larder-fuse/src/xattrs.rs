@@ -80,6 +80,7 @@ impl View {
         if let Some(virtual_name) = name.strip_prefix(VIRTUAL_PREFIX) {
             return self.virtual_xattr(Inode(id), virtual_name);
         }
+
         let value = self
             .mount
             .xattr(self.node_id(id)?, name)
@@ -87,6 +88,7 @@ impl View {
         if name != acl::ACCESS {
             return Ok(value);
         }
+
         // Apply the current mode to the stored ACL, because the kernel enforces the ACL that is
         // returned here.
         Ok(Acl::decode(&value)?
@@ -122,6 +124,7 @@ impl View {
             libc::XATTR_REPLACE => XattrMode::Replace,
             _ => return Err(Errno::EINVAL.into()),
         };
+
         if args.name == COMMAND_XATTR {
             return self.store_command(caller, id, &args.value);
         }
@@ -129,6 +132,7 @@ impl View {
         if name == acl::ACCESS {
             return self.set_acl(caller, id, &args.value);
         }
+
         self.record_xattr(name);
         let xattr = Xattr {
             mode,
@@ -151,6 +155,7 @@ impl View {
     ) -> FuseResult<()> {
         let uid = caller.actor.uid;
         let mut commands = self.commands.lock();
+
         // A user who never reads responses displaces only their own commands once they reach the
         // per-user limit.
         let own_commands: Vec<(u32, u32)> = commands
@@ -162,13 +167,12 @@ impl View {
         } else if commands.len() >= MAX_COMMANDS {
             commands.pop_first();
         }
-        commands.insert(
-            (uid, caller.thread),
-            SentCommand {
-                folder,
-                command: command.to_vec(),
-            },
-        );
+
+        let sent = SentCommand {
+            folder,
+            command: command.to_vec(),
+        };
+        commands.insert((uid, caller.thread), sent);
         Ok(())
     }
 
@@ -199,34 +203,39 @@ impl View {
         if !self.owners.are_checked() || caller.actor.uid == 0 {
             return true;
         }
-        let has_permission = |node: &Node, permission: u16| {
-            let FileAttr { perm, uid, gid, .. } = self.owners.apply(to_file_attr(node));
-            if uid == caller.actor.uid {
-                return perm >> 6 & permission != 0;
-            }
-            let stored_acl = self.mount.xattr(node.id, acl::ACCESS);
-            let has_no_acl = stored_acl.is_err_and(|error| error.kind() == ErrorKind::NotFound);
-            let granted = if caller.is_in_group(gid) {
-                perm >> 3
-            } else {
-                perm
-            };
-            has_no_acl && granted & permission != 0
-        };
-        if !has_permission(node, READ) {
+        if !self.has_permission(caller, node, READ) {
             return false;
         }
+
         let mut ancestor = node.parent;
         for _ in 0..name::MAX_PATH_DEPTH {
             if ancestor == NodeId::ROOT {
                 return true;
             }
             match self.drive.catalog().node(ancestor) {
-                Ok(folder) if has_permission(&folder, SEARCH) => ancestor = folder.parent,
+                Ok(folder) if self.has_permission(caller, &folder, SEARCH) => {
+                    ancestor = folder.parent
+                }
                 _ => return false,
             }
         }
         false
+    }
+
+    fn has_permission(&self, caller: &CallingProcess, node: &Node, permission: u16) -> bool {
+        let FileAttr { perm, uid, gid, .. } = self.owners.apply(to_file_attr(node));
+        if uid == caller.actor.uid {
+            return (perm >> 6) & permission != 0;
+        }
+
+        let stored_acl = self.mount.xattr(node.id, acl::ACCESS);
+        let has_no_acl = stored_acl.is_err_and(|error| error.kind() == ErrorKind::NotFound);
+        let granted = if caller.is_in_group(gid) {
+            perm >> 3
+        } else {
+            perm
+        };
+        has_no_acl && granted & permission != 0
     }
 
     /// Sets a file's ACL and the corresponding mode. The kernel has already checked that the caller
@@ -239,12 +248,14 @@ impl View {
         if !caller.is_in_group(node.gid) {
             mode &= !SET_GID;
         }
+
         let actor = &caller.actor;
         let attrs = Attrs {
             mode: Some(mode),
             ..Attrs::default()
         };
         let set_mode = || self.mount.set_attrs(actor, node.id, attrs).map(drop);
+
         // The order in which the ACL and the mode are set ensures that no user temporarily gains
         // permissions.
         if !acl.is_minimal() {
@@ -253,6 +264,7 @@ impl View {
             return Ok(set_mode()?);
         }
         set_mode()?;
+
         // `cp -a` sets a minimal ACL on every file. Most files have no stored ACL to remove, and a
         // lookup is cheaper than a commit.
         let found = self.mount.xattr(node.id, acl::ACCESS);
@@ -281,6 +293,7 @@ impl View {
                 _ => placements.explain(decision).into_bytes(),
             });
         }
+
         let text = match (name, node.manifest_root()) {
             (b"state", _) => self.drive.local_state(&node)?.0.label().to_owned(),
             (b"percent", Some(_)) => self.drive.local_state(&node)?.1.to_string(),
@@ -298,7 +311,9 @@ impl View {
                 for old in versions(self.drive.catalog(), node.id) {
                     // Empty content is not listed as a version, and a permanently deleted version
                     // is empty.
-                    count += usize::from(old?.node.size_bytes() > 0);
+                    if old?.node.size_bytes() > 0 {
+                        count += 1;
+                    }
                 }
                 count.to_string()
             }

@@ -101,26 +101,25 @@ impl Invalidator {
                 state.listed_folders.remove(node);
             }
         }
+
         let is_own = event.frontend == Frontend::Mount && [0, self.mount].contains(&event.mount);
-        if !is_own
-            && event
-                .changes
-                .iter()
-                .any(|change| is_moved(change, event.changes))
-        {
-            state.listed_folders.clear();
-        }
         if is_own || event.changes.is_empty() {
             drop(state);
             return self.record_own_commit(event.changes);
         }
-        for change in event.changes {
-            state.changes.push(change, event.changes);
+
+        let changes = event.changes;
+        if changes.iter().any(|change| is_moved(change, changes)) {
+            state.listed_folders.clear();
+        }
+        for change in changes {
+            state.changes.push(change, changes);
         }
         // The kernel does not cache records, so a commit that changes only records needs no
         // notification.
-        let has_stale = !state.changes.is_empty();
-        state.commits_seen += u64::from(has_stale);
+        if !state.changes.is_empty() {
+            state.commits_seen += 1;
+        }
         drop(state);
         self.changed.notify_all();
     }
@@ -238,6 +237,7 @@ impl Invalidator {
         let Some(notifier) = self.notifier.get() else {
             return;
         };
+
         let mut state = self.state.lock();
         loop {
             self.changed
@@ -245,6 +245,7 @@ impl Invalidator {
             if state.is_shut_down {
                 return;
             }
+
             let commits_seen = state.commits_seen;
             let (batch, invalidate_all) = state.changes.take();
             let open: Vec<Inode> = if invalidate_all {
@@ -253,6 +254,7 @@ impl Invalidator {
                 Vec::new()
             };
             drop(state);
+
             let mut is_full = false;
             if invalidate_all {
                 invalidate_names(notifier, drive);
@@ -260,8 +262,11 @@ impl Invalidator {
             }
             let mut invalidated = HashSet::new();
             for stale in &batch {
-                is_full |= !self.notify(stale, notifier, drive, &mut invalidated);
+                if !self.notify(stale, notifier, drive, &mut invalidated) {
+                    is_full = true;
+                }
             }
+
             state = self.state.lock();
             state.changes.mark_sent(&batch);
             if is_full {
@@ -296,10 +301,12 @@ impl Invalidator {
             Stale::Entry { parent, name, .. } => {
                 notifier.invalidate_entry(*parent, name.as_bytes())
             }
-            Stale::Node { id, content } if invalidated.insert((*id, *content)) => {
-                return self.notify_node(*id, *content, notifier, drive);
+            Stale::Node { id, content } => {
+                let is_first = invalidated.insert((*id, *content));
+                if is_first {
+                    return self.notify_node(*id, *content, notifier, drive);
+                }
             }
-            Stale::Node { .. } => {}
         }
         true
     }
@@ -314,13 +321,15 @@ impl Invalidator {
         if content_changed {
             (drive.refresh)(id);
         }
+
         let renumbered = notifier.inodes().take_renumbered();
-        let are_names_invalidated = renumbered
-            .iter()
-            .all(|id| (drive.find)(*id).is_none_or(|node| notifier.invalidate_renumbered(&node)));
-        if !are_names_invalidated {
-            invalidate_names(notifier, drive);
+        for node in renumbered.iter().filter_map(|id| (drive.find)(*id)) {
+            if !notifier.invalidate_renumbered(&node) {
+                invalidate_names(notifier, drive);
+                break;
+            }
         }
+
         let node = (drive.find)(id);
         if let Some(node) = &node {
             notifier.barrier(node.parent);
@@ -332,9 +341,13 @@ impl Invalidator {
         } else {
             notifier.invalidate_attributes(id);
         }
+
         // Queue the file's pages to be dropped if its content changed, unless it was renumbered. A
         // new inode has no cached pages.
-        !content_changed || renumbered.contains(&id) || self.pages.push(id)
+        if content_changed && !renumbered.contains(&id) {
+            return self.pages.push(id);
+        }
+        true
     }
 
     /// Invalidates the content of the inodes in `open`. Returns false if the page drop queue stays
@@ -346,16 +359,20 @@ impl Invalidator {
         drive: &DriveAccess<'_>,
     ) -> bool {
         for inode in open {
-            if let InodeTarget::Current(id) = notifier.inodes().find(*inode) {
-                (drive.refresh)(id);
-                notifier.invalidate_attributes(id);
-                // The file is open for writing and kept its inode, so its old pages must be
-                // dropped.
-                if notifier.inodes().current(id) == *inode && !self.pages.push(id) {
-                    self.pages.flush(QUEUE_FULL_WAIT);
-                    if !self.pages.push(id) {
-                        return false;
-                    }
+            let InodeTarget::Current(id) = notifier.inodes().find(*inode) else {
+                continue;
+            };
+            (drive.refresh)(id);
+            notifier.invalidate_attributes(id);
+            if notifier.inodes().current(id) != *inode {
+                continue;
+            }
+
+            // The file is open for writing and kept its inode, so its old pages must be dropped.
+            if !self.pages.push(id) {
+                self.pages.flush(QUEUE_FULL_WAIT);
+                if !self.pages.push(id) {
+                    return false;
                 }
             }
         }
@@ -365,9 +382,9 @@ impl Invalidator {
 
 /// Invalidates all names.
 fn invalidate_names(notifier: &KernelNotifier, drive: &DriveAccess<'_>) {
-    (drive.entries)(NodeId::ROOT)
-        .iter()
-        .for_each(|name| notifier.invalidate_entry(NodeId::ROOT, name.as_bytes()));
+    for name in (drive.entries)(NodeId::ROOT) {
+        notifier.invalidate_entry(NodeId::ROOT, name.as_bytes());
+    }
     notifier.invalidate_pages(Inode(NodeId::ROOT.0));
 }
 

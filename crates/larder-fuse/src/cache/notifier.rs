@@ -30,6 +30,7 @@ impl KernelNotifier {
         use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
         struct EmptyFs;
         impl fuser::Filesystem for EmptyFs {}
+
         let pair = socketpair(
             AddressFamily::UNIX,
             SocketType::SEQPACKET,
@@ -37,12 +38,14 @@ impl KernelNotifier {
             None,
         );
         let (kernel, our_socket) = pair.expect("the sockets are created");
+
         // Length, operation (FUSE_INIT) and protocol version. Source: struct fuse_in_header and
         // struct fuse_init_in in include/uapi/linux/fuse.h.
         let mut init = [0_u32; 26];
         (init[0], init[1], init[10], init[11]) = (104, 26, 7, 31);
         rustix::io::write(&kernel, &init.map(u32::to_ne_bytes).concat())
             .expect("the request is sent");
+
         let session = fuser::Session::from_fd(
             EmptyFs,
             our_socket,

@@ -139,7 +139,9 @@ impl PageDropQueue {
                 continue;
             };
             parking_lot::MutexGuard::unlocked(&mut state, || drop_pages(inode(id)));
-            state.processed += u64::from(is_from_queue);
+            if is_from_queue {
+                state.processed += 1;
+            }
             state.pending.remove(&id);
             self.changed.notify_all();
         }
@@ -162,6 +164,7 @@ impl PageDropQueue {
                 .store(state.deferred.len(), Ordering::SeqCst);
             return Some((id, false));
         }
+
         while let Some(id) = state.queue.pop_front() {
             state.deferred.push(id);
             // Publish before checking, so that a read that finishes after the check wakes this

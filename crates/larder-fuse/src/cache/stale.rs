@@ -43,6 +43,7 @@ impl StaleQueue {
         if self.queue.len() >= MAX_QUEUED && !self.all_stale {
             self.mark_all_stale();
         }
+
         let (entry, nodes) = match change {
             CatalogChange::Linked { parent, name, node } => {
                 let entry = Stale::Entry {
@@ -64,13 +65,20 @@ impl StaleQueue {
             CatalogChange::Content(node) | CatalogChange::Attrs(node) => (None, vec![*node]),
             CatalogChange::Record { .. } | CatalogChange::Lock(_) => return,
         };
+
         if self.all_stale {
-            if self.queue.len() < MAX_QUEUED {
-                self.queue.extend(entry.filter(Stale::is_in_root));
+            if let Some(entry) = entry
+                && entry.is_in_root()
+                && self.queue.len() < MAX_QUEUED
+            {
+                self.queue.push_back(entry);
             }
             return;
         }
-        self.queue.extend(entry);
+
+        if let Some(entry) = entry {
+            self.queue.push_back(entry);
+        }
         let content = matches!(change, CatalogChange::Content(_));
         for id in nodes {
             self.nodes.add(id);

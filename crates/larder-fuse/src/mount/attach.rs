@@ -43,25 +43,27 @@ pub fn is_available() -> Result<()> {
         }
         Err(_) => {
             return Err(Error::unsupported(
-                "/dev/fuse does not exist: run `modprobe fuse` as root, or start the container with \
-                 `--device /dev/fuse --cap-add SYS_ADMIN`",
+                "/dev/fuse does not exist: run `modprobe fuse` as root, or start the container \
+                 with `--device /dev/fuse --cap-add SYS_ADMIN`",
             ));
         }
     }
+
     if may_mount() {
         return Ok(());
     }
     if rustix::process::geteuid().is_root() {
-        let message = "root is not allowed to mount here: start the container with `--cap-add SYS_ADMIN --device \
-             /dev/fuse`";
+        let message = "root is not allowed to mount here: start the container with \
+                       `--cap-add SYS_ADMIN --device /dev/fuse`";
         return Err(Error::unsupported(message));
     }
-    match Command::new(FUSERMOUNT)
+
+    let status = Command::new(FUSERMOUNT)
         .arg("-V")
         .stdout(Stdio::null())
         .stderr(Stdio::null())
-        .status()
-    {
+        .status();
+    match status {
         Ok(status) if status.success() => Ok(()),
         _ => Err(Error::unsupported(
             "fusermount3 is missing: run `apt-get install fuse3` as root",
@@ -98,6 +100,7 @@ pub(crate) fn mount_directly(point: &MountPoint, options: &FuseOptions) -> Resul
     let flags = OFlags::RDWR | OFlags::CLOEXEC;
     let device = rustix::fs::open("/dev/fuse", flags, Mode::empty())
         .map_err(|e| Error::io("open /dev/fuse", e.into()))?;
+
     let user = rustix::process::getuid().as_raw();
     let group = rustix::process::getgid().as_raw();
     let fd = device.as_raw_fd();
@@ -109,6 +112,7 @@ pub(crate) fn mount_directly(point: &MountPoint, options: &FuseOptions) -> Resul
         data.push_str(",default_permissions");
     }
     let data = CString::new(data).expect("mount options have no NUL");
+
     let source = options.source.as_str();
     rustix::mount::mount(
         source,
@@ -118,6 +122,7 @@ pub(crate) fn mount_directly(point: &MountPoint, options: &FuseOptions) -> Resul
         data.as_c_str(),
     )
     .map_err(|e| Error::io(context(), e.into()))?;
+
     if options.read_only
         && let Err(error) = allow_writes_elsewhere(point.path())
     {
@@ -148,11 +153,9 @@ pub(crate) fn remount(mountpoint: &Path, options: &FuseOptions) -> Result<()> {
         );
         return Err(Error::denied(message));
     }
-    match rustix::mount::mount_remount(
-        point.fd_path(),
-        mount_flags(options) | MountFlags::BIND,
-        c"",
-    ) {
+
+    let flags = mount_flags(options) | MountFlags::BIND;
+    match rustix::mount::mount_remount(point.fd_path(), flags, c"") {
         Ok(()) => Ok(()),
         Err(Errno::PERM) => Err(Error::denied(
             "only root can change the options of a mount: unmount it first",
@@ -193,6 +196,7 @@ pub(crate) fn mount_with_fusermount(mountpoint: &Path, options: &FuseOptions) ->
         None,
     )
     .map_err(to_error)?;
+
     let mut option_list = format!(
         "fsname={},subtype=larder,noatime",
         escape_source(&options.source)
@@ -211,6 +215,7 @@ pub(crate) fn mount_with_fusermount(mountpoint: &Path, options: &FuseOptions) ->
             option_list.push_str(option);
         }
     }
+
     let child = Command::new(FUSERMOUNT)
         .args(["-o", &option_list, "--"])
         .arg(mountpoint)
@@ -221,6 +226,7 @@ pub(crate) fn mount_with_fusermount(mountpoint: &Path, options: &FuseOptions) ->
         .spawn()
         .map_err(|e| Error::io("run fusermount3", e))?;
     drop(theirs);
+
     let received = receive_fd(&ours);
     let output = child
         .wait_with_output()
@@ -271,8 +277,9 @@ pub(crate) fn unmount_at(mountpoint: &Path, flags: UnmountFlags) -> rustix::io::
     let (Some(parent), Some(name)) = (mountpoint.parent(), mountpoint.file_name()) else {
         return rustix::mount::unmount(mountpoint, flags);
     };
-    let folder = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let folder = rustix::fs::open(parent, folder, Mode::empty())?;
+
+    let open_flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let folder = rustix::fs::open(parent, open_flags, Mode::empty())?;
     let fd_path = PathBuf::from(format!("/proc/self/fd/{}", folder.as_raw_fd()));
     match std::fs::read_link(&fd_path) {
         Ok(real) if real == parent => rustix::mount::unmount(fd_path.join(name), flags),

@@ -26,19 +26,21 @@ pub fn bind_mount(first: &Path, dir: &Path, options: &FuseOptions) -> Result<()>
     let mount = original
         .mount()
         .map_err(to_error)?
-        .filter(|mount| mount.fs_type == FS_TYPE);
-    let mount =
-        mount.ok_or_else(|| Error::conflict(format!("{} was unmounted", first.display())))?;
-    let existing = point.mount().map_err(to_error)?;
-    if existing
-        .is_some_and(|existing| existing.device == mount.device && has_flags(&existing, options))
+        .filter(|mount| mount.fs_type == FS_TYPE)
+        .ok_or_else(|| Error::conflict(format!("{} was unmounted", first.display())))?;
+
+    if let Some(existing) = point.mount().map_err(to_error)?
+        && existing.device == mount.device
+        && has_flags(&existing, options)
     {
         return Ok(());
     }
+
     check_compatible(&mount, point.path(), options)?;
     mount_stack::prepare(&point, options)?;
     rustix::mount::mount_bind(original.fd_path(), point.fd_path())
         .map_err(|errno| to_error(errno.into()))?;
+
     let options = FuseOptions {
         source: mount.source.display().to_string(),
         ..options.clone()

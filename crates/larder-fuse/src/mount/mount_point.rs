@@ -56,7 +56,8 @@ impl MountPoint {
         let id = fdinfo
             .lines()
             .find_map(|line| line.strip_prefix("mnt_id:")?.trim().parse().ok());
-        let mount = id.map(mountinfo::find_by_id).transpose()?.flatten();
+        let Some(id) = id else { return Ok(None) };
+        let mount = mountinfo::find_by_id(id)?;
         Ok(mount.filter(|mount| mount.mountpoint == self.path))
     }
 

@@ -89,11 +89,14 @@ pub(crate) fn prepare(
 pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attached> {
     attach::is_available()?;
     let mountpoint = point.path();
-    let (state, underlying) = prepare(point, options)?;
+    let (state, mut underlying) = prepare(point, options)?;
+
     if attach::may_mount() {
         // Do not keep the folder open inside a tmpfs from `mount_cover`, because the descriptor
         // would keep that tmpfs busy.
-        let underlying = underlying.filter(|_| !mountpoint.parent().is_some_and(is_cover));
+        if underlying.is_some() && mountpoint.parent().is_some_and(is_cover) {
+            underlying = None;
+        }
         return Ok(Attached {
             connection: attach::mount_directly(point, options)?,
             underlying,
@@ -105,12 +108,14 @@ pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attache
             underlying,
         });
     }
+
     // fusermount3 accesses its mount point, so it cannot cover a dead mount. Until the new mount is
     // in place, applications may write to the underlying folder.
     attach::unmount(mountpoint, true)?;
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let underlying = rustix::fs::open(mountpoint, flags, Mode::empty()).ok();
     let connection = attach::mount_with_fusermount(mountpoint, options)?;
+
     let hidden = underlying
         .as_ref()
         .and_then(|underlying| entries(underlying).ok())
@@ -118,7 +123,11 @@ pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attache
     if !hidden.is_empty() {
         let mountpoint = mountpoint.display();
         let hidden = describe_entries(&hidden, MAX_NAMED_STRAY_ENTRIES);
-        tracing::warn!(%mountpoint, %hidden, "mount hides new files: unmount it and move them elsewhere");
+        tracing::warn!(
+            %mountpoint,
+            %hidden,
+            "mount hides new files: unmount it and move them elsewhere"
+        );
     }
     Ok(Attached {
         connection,
@@ -147,7 +156,10 @@ pub fn mount_cover(mountpoint: &Path, url: &str, may_hide: bool) -> Result<()> {
     let to_error = |e| Error::io(format!("mount at {}", mountpoint.display()), e);
     let point = MountPoint::open(mountpoint).map_err(to_error)?;
     match probe(mountpoint)? {
-        MountpointState::Free => drop(open_underlying(mountpoint, may_hide)?),
+        MountpointState::Free => {
+            // Only check that the mount may hide the folder.
+            open_underlying(mountpoint, may_hide)?;
+        }
         MountpointState::Dead => {}
         // Mounting a drive inside the folder would block on the trigger until this mount is
         // complete.
@@ -160,6 +172,7 @@ pub fn mount_cover(mountpoint: &Path, url: &str, may_hide: bool) -> Result<()> {
                 .with_hint("remove x-systemd.automount from its options"));
         }
     }
+
     let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     rustix::mount::mount(
         url,
@@ -192,6 +205,7 @@ fn probe(mountpoint: &Path) -> Result<MountpointState> {
         Some(entry) if entry.fs_type == "autofs" => return Ok(MountpointState::Trigger),
         _ => return Ok(MountpointState::Free),
     }
+
     let (sender, response) = std::sync::mpsc::channel();
     let path = mountpoint.to_owned();
     // A mount whose server is stopped never responds, so probe on a separate thread that is allowed
@@ -202,6 +216,7 @@ fn probe(mountpoint: &Path) -> Result<MountpointState> {
             let _ = sender.send(is_dead(&path));
         });
     started.map_err(|e| Error::io(context(), e))?;
+
     match response.recv_timeout(PROBE_TIMEOUT) {
         Ok(true) => Ok(MountpointState::Dead),
         Ok(false) => {
@@ -263,7 +278,7 @@ pub(crate) fn remove_dead_mounts(mountpoint: &Path) {
 /// `NotADirectory`; `NotEmpty` if the folder has entries, unless `may_hide` is true; errors of
 /// reading it.
 pub(crate) fn open_underlying(mountpoint: &Path, may_hide: bool) -> Result<OwnedFd> {
-    let what = || format!("mount point {}", mountpoint.display());
+    let context = || format!("mount point {}", mountpoint.display());
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let folder =
         rustix::fs::open(mountpoint, flags, Mode::empty()).map_err(|errno| match errno {
@@ -271,17 +286,19 @@ pub(crate) fn open_underlying(mountpoint: &Path, may_hide: bool) -> Result<Owned
                 ErrorKind::NotADirectory,
                 format!("{} is not a folder", mountpoint.display()),
             ),
-            errno => Error::io(what(), errno.into()),
+            errno => Error::io(context(), errno.into()),
         })?;
+
     let names = match entries(&folder) {
         Ok(names) => names,
         // A folder that can be entered but not read can still be mounted on.
         Err(Errno::ACCESS) => Vec::new(),
-        Err(errno) => return Err(Error::io(what(), errno.into())),
+        Err(errno) => return Err(Error::io(context(), errno.into())),
     };
     if names.is_empty() {
         return Ok(folder);
     }
+
     let mountpoint = mountpoint.display();
     let hidden = describe_entries(&names, MAX_NAMED_ENTRIES);
     if may_hide {
@@ -289,8 +306,8 @@ pub(crate) fn open_underlying(mountpoint: &Path, may_hide: bool) -> Result<Owned
         return Ok(folder);
     }
     let hint = "move its contents elsewhere, or mount with -o nonempty";
-    let what = format!("{mountpoint} is not empty: the mount would hide {hidden}; {hint}");
-    Err(Error::new(ErrorKind::NotEmpty, what))
+    let message = format!("{mountpoint} is not empty: the mount would hide {hidden}; {hint}");
+    Err(Error::new(ErrorKind::NotEmpty, message))
 }
 
 /// Returns the number of entries, and the names of the first `max_named`, for a message.

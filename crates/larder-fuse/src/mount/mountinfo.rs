@@ -112,6 +112,7 @@ fn parse(line: &[u8]) -> Option<MountEntry> {
         major: major.parse().ok()?,
         minor: minor.parse().ok()?,
     };
+
     let split_options = |field| {
         String::from_utf8_lossy(field)
             .split(',')
@@ -121,10 +122,13 @@ fn parse(line: &[u8]) -> Option<MountEntry> {
     let is_fs_root = fields.next()? == b"/";
     let mountpoint = unescape_path(fields.next()?);
     let flags = split_options(fields.next()?);
+
+    // A hyphen ends the optional fields.
     let mut fields = fields.skip_while(|field| *field != b"-").skip(1);
     let fs_type = String::from_utf8_lossy(fields.next()?).into_owned();
     let source = unescape_path(fields.next()?);
     let options = split_options(fields.next()?);
+
     Some(MountEntry {
         id,
         device,
@@ -142,25 +146,19 @@ pub fn unescape_path(field: &[u8]) -> PathBuf {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
     while let Some((byte, after)) = rest.split_first() {
-        let octal = after
-            .get(..3)
-            .filter(|_| *byte == b'\\')
-            .and_then(|digits| {
-                digits.iter().try_fold(0u32, |n, d| {
-                    (b'0'..=b'7')
-                        .contains(d)
-                        .then(|| n * 8 + u32::from(d - b'0'))
-                })
-            });
-        match octal.and_then(|n| u8::try_from(n).ok()) {
-            Some(byte) => {
-                out.push(byte);
-                rest = &after[3..];
-            }
-            None => {
-                out.push(*byte);
-                rest = after;
-            }
+        if let [
+            b'\\',
+            high @ b'0'..=b'3',
+            middle @ b'0'..=b'7',
+            low @ b'0'..=b'7',
+            tail @ ..,
+        ] = rest
+        {
+            out.push((high - b'0') * 64 + (middle - b'0') * 8 + (low - b'0'));
+            rest = tail;
+        } else {
+            out.push(*byte);
+            rest = after;
         }
     }
     OsString::from_vec(out).into()

@@ -59,6 +59,7 @@ impl PassedMount {
             connection,
             underlying,
         } = mount_stack::mount(&point, request.options)?;
+
         let mountpoint = point.path().to_path_buf();
         let started = mountinfo::mounted_at(&mountpoint)
             .map_err(to_error)
@@ -67,29 +68,25 @@ impl PassedMount {
                     .map(|entry| (entry.device, entry.source))
                     .unwrap_or_default();
                 attach::raise_read_ahead(device);
-                let MountRequest {
-                    server_pid: server,
-                    remount_args,
-                    ..
-                } = request;
-                let mountpoint = mountpoint.clone();
                 Supervisor::start(&SupervisedMount {
-                    server_pid: server,
+                    server_pid: request.server_pid,
                     minor: device.minor,
                     source,
-                    mountpoint,
-                    remount_args,
+                    mountpoint: mountpoint.clone(),
+                    remount_args: request.remount_args,
                 })
             });
-        let supervisor = started.inspect_err(|_| drop(attach::unmount(&mountpoint, true)))?;
-        Ok((
-            Self {
-                connection,
-                supervisor: supervisor.socket,
-                underlying,
-            },
-            mountpoint,
-        ))
+        if started.is_err() {
+            let _ = attach::unmount(&mountpoint, true);
+        }
+        let supervisor = started?;
+
+        let mount = Self {
+            connection,
+            supervisor: supervisor.socket,
+            underlying,
+        };
+        Ok((mount, mountpoint))
     }
 
     /// Unmounts a mount that no server took over.

@@ -81,9 +81,13 @@ impl Supervisor {
             None,
         )
         .map_err(|e| to_error(e.into()))?;
+
         // Open the abort file now, because another mount may reuse the device number later.
-        let abort_file =
-            AbortFile::open(mount.minor).map_or(Stdio::null(), |abort_file| abort_file.0.into());
+        let abort_file = match AbortFile::open(mount.minor) {
+            Some(abort_file) => abort_file.0.into(),
+            None => Stdio::null(),
+        };
+
         let child = Command::new("/proc/self/exe")
             .arg0(NAME)
             .args([mount.server_pid.to_string(), mount.minor.to_string()])
@@ -94,10 +98,11 @@ impl Supervisor {
             .stdout(abort_file)
             .stderr(Stdio::null())
             .process_group(0)
-            .spawn();
+            .spawn()
+            .map_err(to_error)?;
         Ok(Self {
             socket,
-            child: Some(Mutex::new(child.map_err(to_error)?)),
+            child: Some(Mutex::new(child)),
         })
     }
 
@@ -140,6 +145,7 @@ pub fn supervise(jitter: fn() -> u32) -> Option<ExitCode> {
     if arguments.next()? != NAME {
         return None;
     }
+
     let server_pid = arguments.next()?.to_str()?.parse().ok()?;
     let minor = arguments.next()?.to_str()?.parse().ok()?;
     let source = arguments.next()?.into();
@@ -151,6 +157,7 @@ pub fn supervise(jitter: fn() -> u32) -> Option<ExitCode> {
         mountpoint,
         remount_args: arguments.collect(),
     };
+
     // Use a different name from the server, so that killing the server by name does not hit both.
     let _ = rustix::thread::set_name(c"mount-superv");
     let has_died = mount.watch(rustix::stdio::stdin(), rustix::stdio::stdout());
@@ -187,6 +194,7 @@ impl SupervisedMount {
                 }
                 continue;
             }
+
             match rustix::net::recv(socket, &mut message[..], rustix::net::RecvFlags::DONTWAIT) {
                 Ok((len, _)) if message[..len] == *DONE => break false,
                 Ok((len, _)) if message[..len] == *UNMOUNT => self.unmount(),
@@ -194,6 +202,7 @@ impl SupervisedMount {
                 Ok(_) | Err(_) => break true,
             }
         };
+
         // This has no effect if the connection is already closed.
         let _ = rustix::io::write(abort_file, b"1");
         has_died
