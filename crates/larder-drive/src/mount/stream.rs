@@ -67,13 +67,39 @@ impl Block {
     }
 }
 
+/// The state of a stream's full block.
+#[derive(Default)]
+enum Chunking {
+    /// There is no full block.
+    #[default]
+    Idle,
+    /// A thread is chunking the block.
+    InFlight(Arc<Block>),
+    /// The block's chunks could not be stored, so it is waiting for a retry.
+    Failed(Arc<Block>),
+}
+
+impl Chunking {
+    fn block(&self) -> Option<&Block> {
+        match self {
+            Self::Idle => None,
+            Self::InFlight(block) | Self::Failed(block) => Some(block),
+        }
+    }
+
+    fn take(&mut self) -> Option<Arc<Block>> {
+        match std::mem::take(self) {
+            Self::Idle => None,
+            Self::InFlight(block) | Self::Failed(block) => Some(block),
+        }
+    }
+}
+
 /// Buffers the end of a file, from offset `start`.
 pub(super) struct AppendStream {
     start: u64,
     /// The full block being chunked. It precedes `filling` in the file.
-    chunking: Option<Arc<Block>>,
-    /// True while a thread is chunking `chunking`.
-    pub in_flight: bool,
+    chunking: Chunking,
     filling: Block,
     spare: Option<Block>,
     /// True if the stream holds bytes that the file's other layers do not have.
@@ -111,8 +137,7 @@ impl AppendStream {
         }
         Some(Self {
             start,
-            chunking: None,
-            in_flight: false,
+            chunking: Chunking::Idle,
             filling,
             spare: None,
             dirty: false,
@@ -129,11 +154,16 @@ impl AppendStream {
 
     /// Returns the start of the part that can still be changed.
     pub fn filling_start(&self) -> u64 {
-        self.start + self.chunking.as_ref().map_or(0, |block| block.len() as u64)
+        self.start + self.chunking.block().map_or(0, |block| block.len() as u64)
     }
 
     pub fn is_chunking(&self) -> bool {
-        self.chunking.is_some()
+        self.chunking.block().is_some()
+    }
+
+    /// Returns true while a thread is chunking the full block.
+    pub fn is_in_flight(&self) -> bool {
+        matches!(self.chunking, Chunking::InFlight(_))
     }
 
     /// Returns true if the block has to be chunked before more bytes are appended.
@@ -180,7 +210,7 @@ impl AppendStream {
         let middle = self.filling_start();
         let chunking = self
             .chunking
-            .as_ref()
+            .block()
             .map_or(&[][..], |block| block.pending());
         let part = |bytes: &'_ [u8], start: u64| {
             let clip = |at: u64| at.saturating_sub(start).min(bytes.len() as u64) as usize;
@@ -207,19 +237,25 @@ impl AppendStream {
         next.to = HEADROOM_BYTES;
 
         let full = Arc::new(std::mem::replace(&mut self.filling, next));
-        self.chunking = Some(full.clone());
-        self.in_flight = true;
+        self.chunking = Chunking::InFlight(full.clone());
         Some(full)
     }
 
     /// Returns the block whose chunking failed, for another attempt.
     pub fn retry(&mut self) -> Option<Arc<Block>> {
-        if self.in_flight {
+        let Chunking::Failed(block) = &self.chunking else {
             return None;
-        }
-        let block = self.chunking.clone()?;
-        self.in_flight = true;
+        };
+        let block = block.clone();
+        self.chunking = Chunking::InFlight(block.clone());
         Some(block)
+    }
+
+    /// Records that the chunks of the full block could not be stored.
+    pub fn fail_chunking(&mut self) {
+        if let Some(block) = self.chunking.take() {
+            self.chunking = Chunking::Failed(block);
+        }
     }
 
     /// Chunks the current block in place. Used when there is no memory for a second block.
@@ -243,8 +279,7 @@ impl AppendStream {
 
     /// Records that the first `chunked_bytes` bytes of `block` have been stored as chunks.
     pub fn finish_chunking(&mut self, block: Arc<Block>, chunked_bytes: usize) {
-        self.in_flight = false;
-        self.chunking = None;
+        self.chunking = Chunking::Idle;
         self.start += chunked_bytes as u64;
         self.filling.prepend(&block.pending()[chunked_bytes..]);
         // Reuse the buffer, unless it belongs to the stream's first block and never grew to full

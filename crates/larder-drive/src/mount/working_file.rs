@@ -226,7 +226,7 @@ impl WorkingFile {
     /// Waits until no stream block is being chunked. A block that could not be stored stays in
     /// memory.
     pub fn wait_for_chunking(&self, data: &mut OpenFileGuard<'_>) {
-        while data.stream.as_ref().is_some_and(|stream| stream.in_flight) {
+        while data.stream.as_ref().is_some_and(AppendStream::is_in_flight) {
             data.manifest_users += 1;
             self.block_chunked.wait(data);
             data.manifest_users -= 1;

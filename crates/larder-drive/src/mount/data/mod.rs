@@ -384,7 +384,7 @@ impl OpenFileData {
         };
         match result {
             Err(error) => {
-                stream.in_flight = false;
+                stream.fail_chunking();
                 Err(error)
             }
             Ok(chunks) => {
