@@ -2,9 +2,10 @@
 
 use super::{Fixture, SECOND, path};
 use larder_core::{ErrorKind, Timestamp};
-use larder_drive::{BulkRestore, ChangeFilter};
+use larder_drive::{BulkRestore, ChangeFilter, CommitEvent};
 use larder_testkit::scaled;
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 fn by_user(user: &str) -> ChangeFilter {
     ChangeFilter {
@@ -171,20 +172,23 @@ fn one_failure_does_not_block_other_restores() {
 }
 
 #[test]
-fn restores_thousands_of_deletions_quickly() {
+fn restores_thousands_of_deletions_in_one_commit() {
     let files = scaled(2000).min(10_000) as usize;
     let f = Fixture::new();
     for number in 0..files {
         f.put(&format!("/{number}"), "x");
         f.rm(&format!("/{number}"));
     }
-    let started = Instant::now();
+
+    let commits = Arc::new(AtomicUsize::new(0));
+    let counter = commits.clone();
+    let count = move |_: &CommitEvent<'_>| {
+        counter.fetch_add(1, Ordering::Relaxed);
+    };
+    let _subscription = f.drive.subscribers().subscribe(Box::new(count), None);
+
     assert_eq!(f.restore_matching(&by_user("ann")).paths.len(), files);
     assert_eq!(f.tree().len(), files);
-    // One commit per file would take minutes. A release build needs a tenth of this limit.
-    assert!(
-        started.elapsed() < Duration::from_secs(60),
-        "it took {:?}",
-        started.elapsed()
-    );
+    // The second commit records how to take the restore back.
+    assert_eq!(commits.load(Ordering::Relaxed), 2);
 }
