@@ -87,7 +87,8 @@ pub(crate) struct Endpoint {
     pub(crate) is_idempotent: bool,
     /// True if the request can run as a background job, for clients that do not want to wait.
     pub(crate) can_run_as_job: bool,
-    /// True if this is an older form of another endpoint.
+    /// True if this endpoint duplicates another one, because the Sync/Transfer or the Progressive
+    /// Sync specification requires it. See `docs/guide/compatibility.md`.
     pub(crate) is_deprecated: bool,
     /// Memory that a request needs beyond a few KiB, in bytes.
     pub(crate) memory_bytes: usize,
@@ -147,7 +148,7 @@ impl Endpoint {
         }
     }
 
-    /// Returns a deprecated alias of this endpoint at its former path.
+    /// Returns a deprecated alias of this endpoint at the path that a specification requires.
     pub(crate) const fn deprecated_path(self, path: &'static str) -> Self {
         Self {
             path,
@@ -156,7 +157,7 @@ impl Endpoint {
         }
     }
 
-    /// Returns a deprecated alias of this endpoint with its former method.
+    /// Returns a deprecated alias of this endpoint with the method that a specification requires.
     pub(crate) const fn deprecated_method(self, method: &'static str) -> Self {
         Self {
             method,

@@ -1,5 +1,5 @@
-//! File transfer progress, using the field names of earlier APIs. External tools read these fields,
-//! both here and in `larder status --json`, so the names must not change.
+//! File transfer progress, using the field names of the Focused File Sync specification. External
+//! tools read these fields, both here and in `larder status --json`, so the names must not change.
 
 use larder_core::ByteSize;
 use larder_policy::transfer::percent_of;
@@ -9,7 +9,7 @@ use utoipa::ToSchema;
 /// The size of a slice, the unit of the slice counters, in bytes.
 const SLICE_BYTES: u64 = 1 << 20;
 
-/// The progress of a file transfer, using the field names of earlier APIs.
+/// The progress of a file transfer, using the field names of the Focused File Sync specification.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct FileProgress {
     /// The file name.

@@ -120,7 +120,7 @@ pub struct ScheduleEntry {
     #[serde(default)]
     #[schema(required = true)]
     pub id: String,
-    /// Same as `id`, for older clients.
+    /// Same as `id`, for the Progressive Sync specification.
     pub schedule_id: String,
     /// The ID of the device that runs the schedule, or null for a server task.
     pub device_id: Option<String>,

@@ -202,7 +202,7 @@ pub struct RequestedDownload {
     #[serde(default)]
     #[schema(required = true)]
     pub id: String,
-    /// Same as `id`, for older clients.
+    /// Same as `id`, for the Sync/Transfer specification.
     pub download_id: String,
     pub file: RequestedFile,
     pub transfer_info: TransferInfo,

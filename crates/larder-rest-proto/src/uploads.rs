@@ -51,7 +51,7 @@ pub struct StartedUpload {
     #[serde(default)]
     #[schema(required = true)]
     pub id: String,
-    /// Same as `id`, for older clients.
+    /// Same as `id`, for the Progressive Sync specification.
     pub upload_id: String,
     /// The size of every chunk except the last, in bytes.
     pub chunk_size: u64,
@@ -128,7 +128,7 @@ pub struct ChunkRange {
 pub struct OpenUpload {
     /// The upload ID: 32 hexadecimal digits.
     pub id: String,
-    /// Same as `id`, for older clients.
+    /// Same as `id`, for the Progressive Sync specification.
     pub upload_id: String,
     /// The project ID.
     pub project: Option<String>,

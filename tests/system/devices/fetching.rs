@@ -229,7 +229,7 @@ fn fetch_survives_a_device_crash() {
     world.shut_down(device);
 }
 
-/// Checks this row of the plan that older clients follow: "| Prioritization | ✅ Mentioned | ✅
+/// Checks this row of the Focused File Sync plan: "| Prioritization | ✅ Mentioned | ✅
 /// Priority levels 1-10 | Complete |"
 #[test]
 fn higher_priorities_come_first() {

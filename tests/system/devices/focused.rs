@@ -1,5 +1,5 @@
-//! Tests focused sync between two real devices, using the examples from the plan that older clients
-//! follow. Comments quote that plan and name its functions.
+//! Tests focused sync between two real devices, using the examples from the Focused File Sync plan.
+//! Comments quote that plan and name its functions.
 
 #![cfg(target_os = "linux")]
 

@@ -36,13 +36,14 @@ pub struct TransferNotice {
     source_device_id: Option<String>,
     /// Why the transfer failed.
     error_message: Option<String>,
-    /// The same event in the format of older interfaces, which the REST API sends alongside.
+    /// The same event in the format of the Sync/Transfer specification, which the REST API sends
+    /// alongside.
     #[serde(skip)]
     pub data: TransferNoticeData,
 }
 
-/// A transfer event with the field names and units of older interfaces. Other applications depend
-/// on them, so they must not change.
+/// A transfer event with the field names and units of the Sync/Transfer specification. Other
+/// applications depend on them, so they must not change.
 #[derive(Clone, Debug, Serialize)]
 pub struct TransferNoticeData {
     transfer_id: String,

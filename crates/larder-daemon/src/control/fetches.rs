@@ -145,10 +145,9 @@ pub struct TransferResponse {
     pub limit_bytes_per_s: Option<u64>,
     /// The reason for the failure, if the fetch failed.
     pub reason: Option<String>,
-    /// The same progress again, under the field names that older interfaces use, for compatibility
-    /// with other applications.
+    /// The same progress again, under the field names of the Focused File Sync specification.
     #[serde(flatten, skip_deserializing)]
-    pub older: FileProgress,
+    pub focused_sync: FileProgress,
 }
 
 /// What caused a file to be fetched.
@@ -285,7 +284,7 @@ pub fn progress(drive: &Drive, file: &FileFetch) -> TransferResponse {
     let speed_bytes_per_s = speed_bytes_per_s as u64;
 
     TransferResponse {
-        older: FileProgress::new(&path, done.bytes, total.bytes, speed_bytes_per_s),
+        focused_sync: FileProgress::new(&path, done.bytes, total.bytes, speed_bytes_per_s),
         path,
         state,
         priority: (file.priority > 0).then_some(file.priority),

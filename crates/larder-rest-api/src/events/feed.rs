@@ -358,7 +358,8 @@ impl EventSource for EventFeed {
     fn transfer_message(&self, notice: &TransferNotice) -> Result<String, CloseReason> {
         let cursor = self.cursor().map_err(stream_ended)?;
         let TransferNotice { kind, data, .. } = notice;
-        // Applications written for older interfaces read `type` and `data`, and ignore the rest.
+        // Applications written for the Sync/Transfer specification read `type` and `data`, and
+        // ignore the rest.
         let message = json!({
             "type": kind,
             "data": data,

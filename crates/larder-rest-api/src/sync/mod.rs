@@ -2,7 +2,7 @@
 //!
 //! - `devices` shows the status of devices and sends them commands.
 //! - `placements` configures selective sync, and `limits` configures rate limits. `selective` and
-//!   `bandwidth` do the same in the formats of older clients.
+//!   `bandwidth` do the same in the formats of the Progressive Sync specification.
 //! - `schedules` configures when devices sync folders, and `runs` is used by the devices that run
 //!   those schedules.
 

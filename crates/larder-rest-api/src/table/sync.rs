@@ -198,7 +198,7 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
     RUN_SCHEDULE,
     CLAIM_RUN,
     REPORT_RUN,
-    // Alternative URLs that third-party applications use.
+    // The URLs of the Progressive Sync specification.
     START_UPLOAD.deprecated_path("/api/sync/upload/start"),
     STORE_CHUNK.deprecated_path("/api/sync/upload/{id}/chunk/{number}"),
     SHOW_UPLOAD.deprecated_path("/api/sync/upload/{id}/progress"),

@@ -1,5 +1,5 @@
 //! Tests the limits that a room enforces. The doc comments on the tests quote the limits in the
-//! original specification of this feature, which older clients follow.
+//! Chunked File Transfer specification.
 
 use crate::support::{
     PART_BYTES, PROOF, ROOM, Server, error_kind, file_offer, read_available, test_bytes, user,

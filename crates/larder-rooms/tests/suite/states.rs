@@ -1,5 +1,5 @@
 //! Tests transfer states and timeouts. The doc comments on the tests quote the error cases in the
-//! original specification of this feature, which older clients follow.
+//! Chunked File Transfer specification.
 
 use crate::support::{
     PART_BYTES, Person, ROOM, Server, error_kind, file_offer, read_available, test_bytes, user,

@@ -12,7 +12,8 @@ use http::{Method, Request, Uri};
 use larder_rest_api::RoomToken;
 use larder_rest_proto::ROOM_TOKEN_HEADER;
 
-/// Prefixes the path of a file transfer call with `/api`, which older clients omit.
+/// Prefixes the path of a file transfer call with `/api`, which the Chunked File Transfer
+/// specification omits.
 pub(crate) fn rewrite_legacy_path<B>(request: &mut Request<B>) {
     let room_and_rest = request
         .uri()

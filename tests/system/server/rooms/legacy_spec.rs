@@ -1,5 +1,5 @@
-//! Tests the paths, messages, chunks and performance targets of the design document ("the plan")
-//! that older clients follow. The plan's transfer object, limits and errors are tested in
+//! Tests the paths, messages, chunks and performance targets of the Chunked File Transfer
+//! specification ("the plan"). The plan's transfer object, limits and errors are tested in
 //! `larder-rooms`, where tests control the clock.
 
 use super::participant::{PROOF, Participant, ROOM, open_room, text};

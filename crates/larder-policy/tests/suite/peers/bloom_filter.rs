@@ -1,4 +1,4 @@
-//! Checks the Bloom filter parameters against the design document that older clients follow. The
+//! Checks the Bloom filter parameters against the Focused File Sync specification. The
 //! quotations are from that document.
 
 use larder_core::ChunkId;

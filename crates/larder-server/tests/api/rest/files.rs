@@ -248,7 +248,7 @@ fn folders_are_listed_in_every_order() {
     }
     assert_eq!(
         old, expected,
-        "older clients use a different URL, and paths with a leading slash"
+        "the Sync/Transfer specification has a different URL, and paths with a leading slash"
     );
     for (order, expected) in [
         ("", "abcde"),
