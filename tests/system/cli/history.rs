@@ -49,7 +49,7 @@ fn restores_versions_and_deleted_files() {
     assert!(server.stop().success());
 
     // Listing versions also works without a running server.
-    let versions = env.json(&["versions", "note.txt"], 60);
+    let versions = env.json(&["versions", "/note.txt"], 60);
     assert!(
         versions.as_array().expect("there is a list").len() >= 4,
         "{versions}"
@@ -157,15 +157,15 @@ fn versions_of_a_path_are_found_after_its_folder_was_replaced() {
     client.ok("PUT", "/dav/home/d/a", &[], b"one");
     client.ok("DELETE", "/dav/home/d", &[], b"");
     client.ok("MKCOL", "/dav/home/d", &[], b"");
-    assert_eq!(env.json(&["versions", "d/a"], 60)[0]["deleted"], true);
-    let rejected = env.run(&["restore", "d", "--version", "1"], 60);
+    assert_eq!(env.json(&["versions", "/d/a"], 60)[0]["deleted"], true);
+    let rejected = env.run(&["restore", "/d", "--version", "1"], 60);
     assert!(
         rejected.code() != 0 && rejected.stderr.contains("--to"),
         "{rejected}"
     );
-    env.run(&["restore", "d/a"], 60).ok();
+    env.run(&["restore", "/d/a"], 60).ok();
     assert_eq!(client.ok("GET", "/dav/home/d/a", &[], b"").text(), "one");
-    env.run(&["restore", "d", "--version", "1", "--to", "/d.old"], 60)
+    env.run(&["restore", "/d", "--version", "1", "--to", "/d.old"], 60)
         .ok();
     assert_eq!(
         client.ok("GET", "/dav/home/d.old/a", &[], b"").text(),
@@ -178,7 +178,7 @@ fn versions_of_a_path_are_found_after_its_folder_was_replaced() {
         &[("Destination", "/dav/home/e2")],
         b"",
     );
-    let versions = env.json(&["versions", "d/a"], 60);
+    let versions = env.json(&["versions", "/d/a"], 60);
     let now_at = |version: &serde_json::Value| version["now_at"].as_str().map(str::to_owned);
     let found: Vec<_> = versions
         .as_array()
@@ -188,7 +188,7 @@ fn versions_of_a_path_are_found_after_its_folder_was_replaced() {
         .collect();
     assert!(found.contains(&"e2/a".to_owned()), "{versions}");
     assert!(
-        env.run(&["versions", "d/a"], 60)
+        env.run(&["versions", "/d/a"], 60)
             .ok()
             .stdout
             .contains("/e2/a")
@@ -369,9 +369,9 @@ fn a_path_may_begin_with_its_project() {
         "sand"
     );
 
-    // Earlier releases treated a path without a project as a path in `home`, and that still works.
+    // An absolute path outside of any mount is a path in `home`.
     client.ok("PUT", "/dav/home/film.mkv", &[], b"film");
-    let versions = env.json(&["versions", "film.mkv"], 60);
+    let versions = env.json(&["versions", "/film.mkv"], 60);
     assert_eq!(versions[0]["size"], 4, "{versions}");
     assert!(server.stop().success());
 }

@@ -14,7 +14,6 @@ use clap::Args;
 use larder_core::percent::encoded;
 use larder_core::{DrivePath, Error, ErrorKind, Result};
 use larder_daemon::config::StoreSettings;
-use larder_daemon::config::paths::is_set_up;
 use larder_daemon::control::client;
 use larder_daemon::control::protocol::{ControlRequest, StoreRequest};
 use larder_daemon::control::store::GcResponse;
@@ -290,9 +289,7 @@ impl PathHistory {
 
     /// Interprets `argument` as `PROJECT/PATH`.
     ///
-    /// Returns `None` for a local path or a path in a mount. Also returns `None` if the first
-    /// component is not a project and there is a local drive, because earlier releases looked up
-    /// such paths in `home`, and that should keep working.
+    /// Returns `None` for a local path or a path in a mount.
     fn in_project(context: &CliContext, argument: &Path) -> Result<Option<Self>> {
         let Some(text) = argument.to_str().filter(|text| !is_local_path(text)) else {
             return Ok(None);
@@ -302,20 +299,13 @@ impl PathHistory {
         }
         let ProjectPath { project, path, .. } = ProjectPath::parse(text)?;
         let server = ServerOption::default().find(context)?;
-        match server.project_api_path(&project) {
-            Err(error)
-                if error.kind() == ErrorKind::NotFound && is_set_up(&context.store()?.data) =>
-            {
-                Ok(None)
-            }
-            api_path => Ok(Some(Self {
-                api_path: api_path?,
-                server,
-                project: Some(project),
-                path,
-                store: None,
-            })),
-        }
+        Ok(Some(Self {
+            api_path: server.project_api_path(&project)?,
+            server,
+            project: Some(project),
+            path,
+            store: None,
+        }))
     }
 
     /// Calls `send` with the server that has the history, and with the API path of the project

@@ -447,8 +447,6 @@ pub struct MountPolicy {
 #[serde(rename_all = "kebab-case")]
 pub enum PausedReads {
     /// Fetch the data anyway
-    #[value(alias = "go")]
-    #[serde(alias = "go")]
     Fetch,
     /// Wait until the fetch is resumed, for up to --reader-deadline seconds
     Wait,

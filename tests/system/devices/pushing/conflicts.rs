@@ -180,7 +180,7 @@ fn conflict_policy_keeps_the_loser_as_a_version() {
             (vec!["letter.txt".to_owned()], 0)
         );
         // The losing content can still be restored on the server.
-        let versions = world.server_env.json(&["versions", "letter.txt"], 30);
+        let versions = world.server_env.json(&["versions", "/letter.txt"], 30);
         let sizes: Vec<_> = versions
             .as_array()
             .expect("there are versions")
