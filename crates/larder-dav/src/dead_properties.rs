@@ -2,9 +2,9 @@
 //! stored as extended attributes that are hidden from mounts.
 //!
 //! The attribute is named `dav.{NAMESPACE}LOCAL`. Its value is the whole element including
-//! namespace declarations, as written by [`crate::xml_writer`]. Older values are stored as the
-//! client sent them, and another frontend may have stored anything at all. A value that is not a
-//! well-formed element of that name is not served, but is kept until it is replaced or removed.
+//! namespace declarations, as written by [`crate::xml_writer`]. However, another frontend may have
+//! stored anything at all. A value that is not a well-formed element of that name is not served,
+//! but is kept until it is replaced or removed.
 
 use crate::xml::parse_stored;
 use crate::xml_names::PropName;
@@ -17,8 +17,8 @@ use larder_store::catalog::MAX_XATTR_NAME_BYTES;
 const PREFIX: &str = "dav.{";
 /// The maximum length of a property name including its namespace, in bytes.
 pub(crate) const MAX_NAME_BYTES: usize = 1024;
-/// The maximum total size of a node's properties in bytes, including their names. Properties stored
-/// before this limit existed can still be read and removed.
+/// The maximum total size of a node's properties in bytes, including their names. Properties that
+/// another frontend stored beyond this limit can still be read and removed.
 pub(crate) const MAX_NODE_BYTES: usize = 1 << 20;
 const _: () = assert!(PREFIX.len() + MAX_NAME_BYTES + "}".len() <= MAX_XATTR_NAME_BYTES);
 

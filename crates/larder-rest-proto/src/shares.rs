@@ -63,8 +63,7 @@ pub struct Share {
     /// allowed.
     pub upload_bytes: Option<u64>,
     /// The link as a URL, or as a path if the server does not know its public URL. Because it
-    /// contains the secret token, it is only returned to its creator. Null for other users, and for
-    /// links created by an older release.
+    /// contains the secret token, it is only returned to its creator. Null for other users.
     pub link: Option<String>,
     /// How many times the link has been opened.
     pub opened: u64,

@@ -2,21 +2,67 @@
 //! support.
 
 use crate::access::HOME;
-use crate::records::{Precondition, ProjectRecord, RecordChanges, Records, Versioned};
+use crate::accounts::{ADDED_USERS_GUARD, ADMINS_GUARD};
+use crate::records::{Account, Precondition, ProjectRecord, RecordChanges, Records, Versioned};
 use larder_core::{Error, ProjectNumber, Result};
-use larder_store::catalog::RawTable;
+use larder_store::Catalog;
+use larder_store::catalog::{MAX_RECORDS_PER_PAGE, RawTable, RecordRange, RecordScan, RecordTable};
 
 /// The name of the guard record (a shared counter) whose count holds the format version of the
 /// records.
 const FORMAT_GUARD: &str = "format";
-/// The current format. Format 1 had no guard, and kept users and devices in raw tables.
+/// The format of the records since Larder 0.1.0.
 const CURRENT_FORMAT: u64 = 2;
+
+/// Checks that a drive is not older than the first release. Only reads from `home`, the catalog of
+/// the home project.
+///
+/// # Errors
+/// `Unsupported` if the drive is older; catalog errors.
+pub fn reject_prerelease_drive(home: &dyn Catalog) -> Result<()> {
+    if is_prerelease(home)? {
+        let message = "this drive was written by a development build older than Larder 0.1.0";
+        let hint = "copy its files out with `larder export FOLDER`, and add them to a new drive";
+        return Err(Error::unsupported(message).with_hint(hint));
+    }
+    Ok(())
+}
+
+/// Recognizes a development build by how it stored users, because its format versions may be the
+/// same as those of 0.1.0.
+fn is_prerelease(home: &dyn Catalog) -> Result<bool> {
+    for table in [RawTable::Users, RawTable::Devices] {
+        if !home.records_page(table, None, 1)?.is_empty() {
+            return Ok(true);
+        }
+    }
+
+    // A release creates both guards in the same commit as the first admin.
+    let admins = home.versioned_record(RecordTable::Guards, ADMINS_GUARD.as_bytes())?;
+    let added_users = home.versioned_record(RecordTable::Guards, ADDED_USERS_GUARD.as_bytes())?;
+    if admins.is_none() || added_users.is_some() {
+        return Ok(false);
+    }
+
+    // The guard may have been lost to damage, which must not lock everyone out. Builds without the
+    // guard had no private projects either.
+    let scan = RecordScan {
+        table: RecordTable::Accounts,
+        index: None,
+        range: RecordRange::All,
+    };
+    let has_private_project = home
+        .versioned_records_page(&scan, None, MAX_RECORDS_PER_PAGE)?
+        .iter()
+        .filter_map(|(_, stored)| serde_json::from_slice::<Account>(&stored.value).ok())
+        .any(|account| account.private_project.is_some());
+    Ok(!has_private_project)
+}
 
 /// Creates the `home` project and records the format version, if not done already.
 ///
 /// # Errors
-/// `Unsupported` for records in format 1 or in a newer format, which are left unchanged; catalog
-/// errors.
+/// `Unsupported` for records that are too old or too new, which are left unchanged; catalog errors.
 pub(crate) fn initialize(records: &Records) -> Result<()> {
     let format = records.guard(FORMAT_GUARD)?;
     // Newer records may restrict access in ways that this version would ignore.
@@ -24,18 +70,11 @@ pub(crate) fn initialize(records: &Records) -> Result<()> {
         let message = "this drive was written by a newer version of Larder";
         return Err(Error::unsupported(message).with_hint("install that version"));
     }
+    reject_prerelease_drive(records.catalog())?;
     if format.record.count == CURRENT_FORMAT {
         return Ok(());
     }
-    // Without this check, the server would find no accounts and create a new admin.
-    for table in [RawTable::Users, RawTable::Devices] {
-        if !records.catalog().records_page(table, None, 1)?.is_empty() {
-            let message =
-                "this drive stores its users in an old format that is no longer supported";
-            let hint = "open it with the build that created it, and copy its files to a new drive";
-            return Err(Error::unsupported(message).with_hint(hint));
-        }
-    }
+
     let mut changes = RecordChanges::default();
     let home: Option<Versioned<ProjectRecord>> =
         records.find(&ProjectRecord::key_for(ProjectNumber::HOME))?;

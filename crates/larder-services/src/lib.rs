@@ -69,6 +69,7 @@ pub use callers::{
     SERVER,
 };
 pub use drives::{Drives, id_offset};
+pub use format::reject_prerelease_drive;
 pub use hosts::{CacheLink, Caches, HostConnection, HostDevices, HostInfo};
 pub use idempotency::{
     IdempotencyStore, IdempotentRequest, MultiStepRequest, PriorResponse, RequestIdentity, StepIds,
@@ -181,7 +182,6 @@ impl SharedDeps {
         let callers = Callers::new(&deps, &records);
         let hosts = HostDevices::new(&deps, &records);
         let drives = Drives::new(&deps, &records, &hosts);
-        drives.track_documents(ProjectNumber::HOME, &deps.home);
         let recent_views = access::RecentViews::new(deps.clock.clone(), settings.time_zone.clone());
         let access = Access::new(&records, &callers, &drives, recent_views);
         let ServicesDeps {

@@ -91,14 +91,8 @@ pub(crate) fn unmatchable_hash(random: fn(&mut [u8])) -> String {
 pub(crate) fn verify_password(password: &str, hash: &str) -> Result<bool> {
     let parsed = PasswordHash::new(hash)
         .map_err(|e| Error::corrupt("damaged password hash").with_source(e.to_string()))?;
-    let matches = |text: &str| {
-        Argon2::default()
-            .verify_password(text.as_bytes(), &parsed)
-            .is_ok()
-    };
-    let composed = normalized(password);
-    // Older releases hashed a password as it was typed.
-    Ok(matches(&composed) || (composed != password && matches(password)))
+    let verified = Argon2::default().verify_password(normalized(password).as_bytes(), &parsed);
+    Ok(verified.is_ok())
 }
 
 /// Returns the composed form (NFC), because systems encode accented letters differently. Source:

@@ -168,7 +168,7 @@ impl Projects {
         Ok(ProjectRecord::new(number, id, name))
     }
 
-    /// Returns the private project of `user`. The first admin and the users of older drives start
+    /// Returns the private project of `user`. The first admin starts
     /// without one, so the first call creates it. This does not check whether a caller's
     /// credentials cover the project.
     ///

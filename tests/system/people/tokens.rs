@@ -1,5 +1,4 @@
-//! Tests app passwords and the audit log, and that users and devices created by earlier releases
-//! keep their access.
+//! Tests app passwords and the audit log.
 
 use crate::support::clock::MachineClock;
 use crate::support::http::{Client, JSON};

@@ -211,31 +211,6 @@ fn drives_from_earlier_versions_are_intact() {
     });
 }
 
-/// Drives from before the first release are in use too. Their archive has no second project and no
-/// backup.
-#[test]
-fn drives_and_devices_from_before_the_first_release_are_intact() {
-    if let Some(reason) = support::missing_requirement(true, &["fusermount3", "rsync", "cc"]) {
-        return support::skip(&reason);
-    }
-    let release = Release {
-        archive: format!("{ARCHIVES}/prerelease.tgz"),
-        clock_offset_s: 0,
-    };
-    let env = release.open("plain");
-    let server = env.start();
-    assert_same(&env.path("expected"), &env.mount_point());
-    assert_eq!(
-        server
-            .client()
-            .ok("GET", "/dav/home/versions.txt", &[], b"")
-            .text(),
-        "three\n"
-    );
-    server.stop();
-    check_device(&release);
-}
-
 #[test]
 fn old_users_and_devices_keep_their_access() {
     for_each_release(|release| {

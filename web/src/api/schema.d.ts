@@ -3359,7 +3359,7 @@ export interface components {
             /** @description The human-readable message. */
             message: string;
         };
-        /** @description The progress of a file transfer, using the field names of earlier APIs. */
+        /** @description The progress of a file transfer, using the field names of the Focused File Sync specification. */
         FileProgress: {
             /**
              * Format: u-int64
@@ -4186,7 +4186,7 @@ export interface components {
              * @description The file size in bytes.
              */
             total_size: number;
-            /** @description Same as `id`, for older clients. */
+            /** @description Same as `id`, for the Progressive Sync specification. */
             upload_id: string;
         };
         /** @description An open room. */
@@ -4595,7 +4595,7 @@ export interface components {
         };
         /** @description The response to a download request. */
         RequestedDownload: {
-            /** @description Same as `id`, for older clients. */
+            /** @description Same as `id`, for the Sync/Transfer specification. */
             download_id: string;
             file: components["schemas"]["RequestedFile"];
             /** @description The transfer ID. */
@@ -5113,7 +5113,7 @@ export interface components {
             resolve_conflicts?: "keep_both" | "keep_newest" | "keep_local" | "keep_server" | null;
             /** @description True while a run is in progress. */
             running: boolean;
-            /** @description Same as `id`, for older clients. */
+            /** @description Same as `id`, for the Progressive Sync specification. */
             schedule_id: string;
             /** @enum {string} */
             schedule_type: "daily" | "weekly" | "monthly" | "on_change";
@@ -5263,8 +5263,7 @@ export interface components {
             last_opened_at?: string | null;
             /**
              * @description The link as a URL, or as a path if the server does not know its public URL. Because it contains the
-             *     secret token, it is only returned to its creator. Null for other users, and for links created by an
-             *     older release.
+             *     secret token, it is only returned to its creator. Null for other users.
              */
             link?: string | null;
             /**
@@ -5406,7 +5405,7 @@ export interface components {
              * @description The number of chunks. Chunks are numbered from 0.
              */
             total_chunks: number;
-            /** @description Same as `id`, for older clients. */
+            /** @description Same as `id`, for the Progressive Sync specification. */
             upload_id: string;
         };
         /** @description A request to rename a device or app password. */

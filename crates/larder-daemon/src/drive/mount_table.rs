@@ -29,9 +29,8 @@ pub struct MountEntry {
 }
 
 impl MountEntry {
-    /// Returns the mount(8) options that recreate this mount, except for `suid` and `dev`. Earlier
-    /// releases set those two on every mount created by root, so the table does not show whether
-    /// they were requested.
+    /// Returns the mount(8) options that recreate this mount, except for `suid` and `dev`. Those
+    /// two grant privileges, so they have to be requested again.
     pub fn remount_options(&self) -> Vec<String> {
         let has_option = |name: &&str| self.options.iter().any(|option| option == name);
         let preserved = [

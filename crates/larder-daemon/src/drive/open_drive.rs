@@ -121,6 +121,14 @@ impl OpenDrive {
     ) -> Result<Self> {
         let clock = Clock::system();
         let catalog = Arc::new(KvCatalog::open(store.kv(), clock.now(), actor::ids())?);
+        // Other errors must not keep a damaged drive from being opened for repair.
+        if let Err(error) = larder_services::reject_prerelease_drive(&*catalog)
+            && error.kind() == ErrorKind::Unsupported
+        {
+            store.close()?;
+            return Err(error);
+        }
+
         let projects = Arc::new(Projects::open(
             catalog.clone(),
             store.clone(),

@@ -128,8 +128,8 @@ fn commit(server: &Server, ops: Vec<Op>) {
         .expect("the change is committed");
 }
 
-/// Sets a property the way an earlier release did, without a size limit.
-fn set_legacy_property(server: &Server, node: NodeId, name: &str, value: String) {
+/// Sets a property directly, which bypasses the size limit.
+fn set_raw_property(server: &Server, node: NodeId, name: &str, value: String) {
     let name = format!("dav.{{u}}{name}").into_bytes();
     let ops = vec![Op::SetXattr {
         node,
@@ -249,7 +249,7 @@ fn many_properties_are_listed_in_bounded_memory() {
     let server = Server::start();
     for n in 0..300 {
         let value = format!("<p{n} xmlns=\"u\">{}</p{n}>", "x".repeat(65_000));
-        set_legacy_property(&server, NodeId::ROOT, &format!("p{n}"), value);
+        set_raw_property(&server, NodeId::ROOT, &format!("p{n}"), value);
     }
     let (length, _) = propfind_with_memory_limit(&server, "0", "", "</D:response>");
     assert!(
@@ -370,7 +370,7 @@ fn property_size_limit_keeps_existing_properties() {
         "{full}"
     );
     let node: Node = server.node("f");
-    set_legacy_property(
+    set_raw_property(
         &server,
         node.id,
         "old",

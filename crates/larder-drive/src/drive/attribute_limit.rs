@@ -19,9 +19,8 @@ const ALWAYS_FITTING_COUNT: usize = MAX_BYTES_PER_NODE / (MAX_XATTR_NAME_BYTES +
 /// Maps each changed attribute to the length of its new value, or to `None` if it is being removed.
 type AttributeChanges<'a> = BTreeMap<&'a [u8], Option<usize>>;
 
-/// Checks that `ops` keep every node within the attribute limits. An earlier release had no limits,
-/// so a node may already exceed them. Changes that do not make such a node's attributes any larger
-/// are allowed.
+/// Checks that `ops` keep every node within the attribute limits. If a node already exceeds them,
+/// changes that do not make its attributes any larger are allowed.
 ///
 /// Nodes created by `ops` are not checked, because a copy has no more attributes than its source
 /// and request sizes are bounded. Concurrent commits do not see each other, so together they can

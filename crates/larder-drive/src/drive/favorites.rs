@@ -6,7 +6,7 @@
 
 use crate::{Clock, is_in_tree};
 use larder_core::{Error, NodeId, Result};
-use larder_store::catalog::{RawTable, records};
+use larder_store::catalog::RawTable;
 use larder_store::kv_catalog::documents;
 use larder_store::{Catalog, Commit, Durability, Op};
 
@@ -29,20 +29,6 @@ impl Favorites<'_> {
         }
         nodes.sort_unstable();
         Ok(nodes)
-    }
-
-    /// Returns the document ids of the favorites of all users.
-    pub fn all_document_ids(&self) -> Result<Vec<NodeId>> {
-        let mut ids = Vec::new();
-        for record in records(self.catalog, RawTable::Favorites) {
-            ids.extend(
-                record?
-                    .0
-                    .last_chunk()
-                    .map(|id| NodeId(u64::from_be_bytes(*id))),
-            );
-        }
-        Ok(ids)
     }
 
     fn document_ids(&self, user: &str) -> Result<Vec<NodeId>> {

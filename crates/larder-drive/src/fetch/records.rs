@@ -25,9 +25,7 @@ pub(super) struct FetchRecord {
     /// Requests with a smaller number are served first.
     pub(super) order: u64,
     pub(super) is_paused: bool,
-    /// Rate limit in bytes per second. Encoded after the other fields, because older records lack
-    /// it.
-    #[serde(skip)]
+    /// Rate limit in bytes per second.
     pub(super) limit_bytes_per_s: Option<u64>,
 }
 
@@ -97,10 +95,8 @@ pub(super) struct FetchRecords {
 }
 
 pub(super) fn file_op(id: NodeId, request: Option<&FetchRecord>) -> Op {
-    let value = request.map(|request| {
-        postcard::to_stdvec(&(request, request.limit_bytes_per_s))
-            .expect("plain values always encode")
-    });
+    let value =
+        request.map(|request| postcard::to_stdvec(request).expect("plain values always encode"));
     Op::SetRecord {
         table: RawTable::Fetches,
         key: id.0.to_be_bytes().to_vec(),
@@ -128,11 +124,7 @@ pub(super) fn load(catalog: &dyn Catalog) -> Result<FetchRecords> {
         let (key, value) = record?;
         match <[u8; 8]>::try_from(key.as_slice()) {
             Ok(id) => {
-                let (mut request, rest): (FetchRecord, _) =
-                    postcard::take_from_bytes(&value).map_err(corrupt)?;
-                if !rest.is_empty() {
-                    request.limit_bytes_per_s = postcard::from_bytes(rest).map_err(corrupt)?;
-                }
+                let request = postcard::from_bytes(&value).map_err(corrupt)?;
                 recorded
                     .files
                     .push((NodeId(u64::from_be_bytes(id)), request));

@@ -137,7 +137,7 @@ fn limits_the_number_of_attributes() {
 fn oversized_nodes_can_still_be_copied_and_shrunk() {
     let drive = drive();
     let node = folder(&drive);
-    // Commit directly to the catalog, to simulate an earlier release that had no limit.
+    // Commit directly to the catalog, which bypasses the limit.
     let ops = (0..2 * MAX_LARGE_COUNT)
         .map(|number| set_xattr_op(node, number, Some(MAX_XATTR_BYTES)))
         .collect();

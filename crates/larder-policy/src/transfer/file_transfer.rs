@@ -98,7 +98,7 @@ pub struct FileTransfer {
     /// The failure reason, if the transfer failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
-    /// The code of the failure. Records written before codes existed do not have it.
+    /// The code of the failure, if it has one.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",

@@ -135,8 +135,8 @@ fn the_feed_can_be_read_in_pages() {
     assert_eq!(after, world.cursor(&ann));
 }
 
-/// Gives `node` the given number of 64 KiB extended attributes. Such nodes can exist because an
-/// earlier release did not limit their number.
+/// Gives `node` the given number of 64 KiB extended attributes. Such nodes can exist because
+/// concurrent commits can overshoot the limit.
 fn add_large_xattrs(world: &World, node: NodeId, attributes: usize) {
     for number in 0..attributes {
         let name = format!("user.{number:04}").into_bytes();

@@ -28,10 +28,10 @@ pub const ADMIN: &str = "admin";
 const MAX_EMAIL_BYTES: usize = 254;
 /// The name of the guard record (a counter that commits use as a precondition) that counts the
 /// admins who can log in. It is created together with the first admin.
-const ADMINS_GUARD: &str = "admins";
+pub(crate) const ADMINS_GUARD: &str = "admins";
 /// The name of the guard record that counts the accounts ever created, so that concurrent requests
 /// cannot create names that differ only in case.
-const ADDED_USERS_GUARD: &str = "added-users";
+pub(crate) const ADDED_USERS_GUARD: &str = "added-users";
 /// Maximum length of a display name, in characters.
 const MAX_DISPLAY_NAME_CHARS: usize = 64;
 

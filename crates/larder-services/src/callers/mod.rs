@@ -243,7 +243,7 @@ impl Caller {
     }
 
     /// Returns true if the caller may list and revoke the tokens of all users. Admins' devices may
-    /// do so, for compatibility with releases that had no scopes.
+    /// do so even without the `admin` scope.
     pub fn manages_all_tokens(&self) -> bool {
         let is_device = self
             .token()

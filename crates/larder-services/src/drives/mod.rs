@@ -8,15 +8,12 @@ use crate::ServicesDeps;
 use crate::cache::Cache;
 use crate::callers::SERVER;
 use crate::hosts::HostDevices;
-use crate::records::{
-    ProjectRecord, Records, ShareLink, Versioned, project_range, unknown_project,
-};
-use larder_core::{ChunkId, DAY_NS, DrivePath, ProjectNumber, Result, existing};
+use crate::records::{ProjectRecord, Records, Versioned, unknown_project};
+use larder_core::{ChunkId, DAY_NS, DrivePath, ProjectNumber, Result};
 use larder_drive::{Actor, Clock, Drive, DriveDeps, Frontend, Losses, NO_QUOTA, ProjectSettings};
 use larder_store::catalog::record_keys::settings;
 use larder_store::catalog::{HostedContent, RawTable, records};
-use larder_store::kv_catalog::documents;
-use larder_store::{Commit, Durability, Op, ProjectStore};
+use larder_store::{Durability, Op, ProjectStore};
 use parking_lot::Mutex;
 use quota::{PayerQuota, QuotaShare};
 use std::collections::{HashMap, HashSet};
@@ -120,7 +117,6 @@ impl Drives {
             // is restored.
             self.store.enable_read_checks(number);
         }
-        self.track_documents(number, &drive);
         drives.insert(number, drive.clone());
         Ok(drive)
     }
@@ -322,35 +318,6 @@ impl Drives {
         self.reload_settings(project.number)?;
         self.remove_deleted_devices(&drive)?;
         Ok(drive.retention().purge_history()?.count)
-    }
-
-    /// Makes the share links and favorites of an older release survive saving. Writes nothing for
-    /// newer ones. A failure is only logged, because it must not keep the drive from opening.
-    pub(crate) fn track_documents(&self, project: ProjectNumber, drive: &Drive) {
-        if let Err(error) = self.try_track_documents(project, drive) {
-            tracing::warn!(%error, "failed to update older share links and favorites");
-        }
-    }
-
-    fn try_track_documents(&self, project: ProjectNumber, drive: &Drive) -> Result<()> {
-        let catalog = drive.catalog();
-        let links: Vec<Versioned<ShareLink>> = self
-            .records
-            .all(Some(ShareLink::BY_CREATOR), &project_range(project))?;
-        for id in links
-            .iter()
-            .map(|link| link.record.node)
-            .chain(drive.favorites().all_document_ids()?)
-        {
-            let Some(node) = existing(catalog.node(documents::current_node(catalog, id)?))? else {
-                continue;
-            };
-            let (_, ops) = documents::track(catalog, &node)?;
-            if !ops.is_empty() {
-                catalog.commit(Commit::new(self.clock.now(), ops, Durability::Process))?;
-            }
-        }
-        Ok(())
     }
 
     /// Removes the rules and ID ranges of deleted devices. In `home`, this already happens when the

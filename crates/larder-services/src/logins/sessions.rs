@@ -85,7 +85,7 @@ impl Logins {
         origin: &SessionOrigin,
     ) -> Result<(BrowserSession, String)> {
         let has_fixed_expiry = origin.is_brief;
-        // The first admin and the users of older drives get their private project now.
+        // The first admin has no private project until now.
         if let Err(error) = self.projects.private_project(&caller.user) {
             tracing::debug!(%error, "cannot create a private project");
         }

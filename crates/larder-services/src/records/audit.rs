@@ -61,7 +61,7 @@ pub struct AuditEvent {
     pub token_id: Option<String>,
     /// The client and its request, or `None` for a command run on the server's machine.
     pub client: Option<Arc<RequestClient>>,
-    /// The name of the event, such as `token_id-made`.
+    /// The name of the event, such as `token-made`.
     pub event: &'static str,
     /// Why a login failed, such as `wrong-password`.
     pub reason: Option<&'static str>,
@@ -94,10 +94,10 @@ pub struct AuditEntry {
     /// The address of the client; `None` for a command on the server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub address: Option<IpAddr>,
-    /// The name of the client: see [`RequestClient::name`]. Early releases did not record it.
+    /// The name of the client: see [`RequestClient::name`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
-    /// The ID of the request: see [`RequestClient::request_id`]. Early releases did not record it.
+    /// The ID of the request: see [`RequestClient::request_id`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "request")]
     pub request_id: Option<String>,

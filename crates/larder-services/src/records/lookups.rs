@@ -32,8 +32,8 @@ impl Records {
         self.find(name.as_bytes())
     }
 
-    /// Like `account`, for a name that a person has typed in any case. An exact match takes
-    /// precedence, because older drives may have names that differ only in case.
+    /// Like `account`, for a name that a person has typed in any case. Beyond the first
+    /// [`MAX_SEARCHED_ACCOUNTS`] accounts, only an exact match is found.
     pub(crate) fn account_ignoring_case(&self, typed: &str) -> Result<Option<Versioned<Account>>> {
         // Search even if there is an exact match, so that timing does not reveal which names exist.
         let lowercase = typed.to_lowercase();

@@ -27,11 +27,9 @@ pub struct ShareLink {
     /// files.
     #[serde(rename = "by")]
     pub creator: String,
-    /// The secret, encrypted for this link, so that its creator can copy it again. `None` for links
-    /// created by an older release.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The secret, encrypted for this link, so that its creator can copy it again.
     #[serde(rename = "sealed")]
-    pub(crate) encrypted_secret: Option<String>,
+    pub(crate) encrypted_secret: String,
     /// When the link was created.
     #[serde(rename = "made")]
     pub created_at: Timestamp,

@@ -87,9 +87,7 @@ pub struct Upload {
     /// The random token with which the client resumes the upload.
     #[serde(rename = "secret")]
     pub resume_token: String,
-    /// When the upload was last started, resumed or written to, accurate to a minute. Missing in
-    /// uploads from older releases.
-    #[serde(default)]
+    /// When the upload was last started, resumed or written to, accurate to a minute.
     #[serde(rename = "used")]
     pub last_used_at: Timestamp,
     /// When the upload expires. It can still be resumed until a sweep removes it.

@@ -143,16 +143,12 @@ impl ShareLinks {
         let id = link.current_node(drive.catalog())?;
         let path = existing(drive.path_of(id))?;
         let node = existing(drive.node(id))?;
-        let encrypted = link
-            .encrypted_secret
-            .as_deref()
-            .filter(|_| link.creator == caller.user);
-        let decrypted = match encrypted {
-            Some(encrypted) => self
-                .secrets_key
-                .cipher()?
-                .decrypt(&secret_context(&link.id), encrypted),
-            None => None,
+
+        let decrypted = if link.creator == caller.user {
+            let cipher = self.secrets_key.cipher()?;
+            cipher.decrypt(&secret_context(&link.id), &link.encrypted_secret)
+        } else {
+            None
         };
         let visits: Option<Versioned<LinkVisits>> = self.records.find(&link.key)?;
         let secret = decrypted.and_then(|secret| String::from_utf8(secret).ok());

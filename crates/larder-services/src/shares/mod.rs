@@ -155,11 +155,10 @@ impl ShareLinks {
         let id = Token::new_id(self.random);
         let link = ShareLink {
             key,
-            encrypted_secret: Some(
-                self.secrets_key
-                    .cipher()?
-                    .encrypt(&secret_context(&id), secret.as_bytes()),
-            ),
+            encrypted_secret: self
+                .secrets_key
+                .cipher()?
+                .encrypt(&secret_context(&id), secret.as_bytes()),
             id,
             project: handle.number,
             node: document,

@@ -3,14 +3,11 @@
 use crate::support::{SECOND, add_home_member, error_kind, log_in, operator, sent_by, services};
 use larder_core::{ErrorKind, ProjectNumber, Role, Timestamp};
 use larder_services::{
-    ANONYMOUS, AuditEntry, AuditFilter, Caller, HOME, NewToken, OPERATOR, ProjectChange, Services,
-    UserChange, WRONG_PASSWORD,
+    AuditEntry, AuditFilter, Caller, HOME, NewToken, OPERATOR, ProjectChange, Services, UserChange,
+    WRONG_PASSWORD,
 };
 use larder_store::Op;
-use larder_store::catalog::{NewRecord, RecordTable};
 use larder_testkit::faulty::StoreCall;
-use serde_json::json;
-use std::net::IpAddr;
 
 /// Returns the events that match `filter`, newest first, read in pages of two.
 fn events(services: &Services, filter: &AuditFilter) -> Vec<AuditEntry> {
@@ -191,7 +188,7 @@ fn event_records_the_request_and_its_credentials() {
 }
 
 #[test]
-fn failed_login_has_a_reason_except_in_old_records() {
+fn failed_login_has_a_reason() {
     let (services, store) = services();
     add_home_member(&services, "ann", Role::Editor);
     let stranger = sent_by(operator(), "curl/8")
@@ -217,23 +214,7 @@ fn failed_login_has_a_reason_except_in_old_records() {
     services
         .accounts()
         .audit_failed_login("a password", &stranger, WRONG_PASSWORD);
-    // An event in the format of earlier releases. Its key sorts last.
-    let old = json!({
-        "at": 5,
-        "actor": ANONYMOUS,
-        "address": "10.0.0.2",
-        "event": "log-in-failed",
-        "object": "ann",
-    });
-    store.commit(vec![Op::Put(Box::new(NewRecord {
-        table: RecordTable::Audit,
-        key: vec![u8::MAX; 16],
-        value: old.to_string().into_bytes(),
-        indexes: Vec::new(),
-        expires: None,
-        manifest_root: None,
-        feed_project: None,
-    }))]);
+
     let mut failed = events(&services, &AuditFilter::default());
     failed.retain(AuditEntry::is_failure);
     let reasons: Vec<_> = failed
@@ -245,12 +226,7 @@ fn failed_login_has_a_reason_except_in_old_records() {
         [
             ("ann", Some("user-disabled")),
             ("ann", Some(WRONG_PASSWORD)),
-            ("ann", None)
         ]
-    );
-    assert_eq!(
-        (failed[2].address, &failed[2].client),
-        (Some(IpAddr::from([10, 0, 0, 2])), &None)
     );
 }
 

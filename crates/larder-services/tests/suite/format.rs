@@ -1,8 +1,8 @@
 //! Tests that records in an unsupported format are rejected and left unchanged.
 
-use crate::support::{Store, error_kind};
-use larder_core::ErrorKind;
-use larder_services::{GuardRecord, Precondition, RecordChanges};
+use crate::support::{Store, add_home_member, error_kind, services};
+use larder_core::{ErrorKind, Role};
+use larder_services::{GuardRecord, Precondition, RecordChanges, Services};
 use larder_store::Op;
 use larder_store::catalog::RawTable;
 use larder_testkit::faulty::StoreCall;
@@ -54,12 +54,50 @@ fn a_newer_format_is_rejected_without_a_commit() {
     assert_eq!(error_kind(store.open()), ErrorKind::Unsupported);
 }
 
+fn remove_user_counter(services: &Services) {
+    let records = services.records();
+    let mut changes = RecordChanges::default();
+    changes.remove(&records.guard("added-users").expect("users are counted"));
+    records.commit(changes).expect("the guard is removed");
+}
+
 #[test]
-fn a_converted_drive_opens_despite_leftover_records() {
-    let store = Store::new();
-    store.open().expect("a new store opens");
-    // The conversion from format 1 left damaged records in the old tables.
-    store_old_record(&store, RawTable::Users);
-    store_old_record(&store, RawTable::Devices);
-    store.open().expect("the leftover records are ignored");
+fn a_prerelease_drive_is_rejected_without_a_commit() {
+    let (services, store) = services();
+    services
+        .accounts()
+        .ensure_admin(None)
+        .expect("the admin is created");
+    remove_user_counter(&services);
+    store
+        .faults
+        .fail(StoreCall::Commit, 0, u64::MAX, ErrorKind::Unavailable);
+
+    let Err(error) = store.open() else {
+        panic!("the drive opens");
+    };
+    assert_eq!(error.kind(), ErrorKind::Unsupported);
+    assert!(error.message().contains("older than Larder 0.1.0"));
+    assert!(
+        error
+            .hint()
+            .is_some_and(|hint| hint.contains("larder export"))
+    );
+}
+
+#[test]
+fn a_damaged_drive_is_not_mistaken_for_a_prerelease_drive() {
+    let (services, store) = services();
+    services
+        .accounts()
+        .ensure_admin(None)
+        .expect("the admin is created");
+    add_home_member(&services, "ann", Role::Editor);
+    services
+        .projects()
+        .private_project("ann")
+        .expect("the project is created");
+    remove_user_counter(&services);
+
+    store.open().expect("the drive opens");
 }

@@ -12,7 +12,7 @@ use larder_services::{
     Caller, NewShare, ProjectAction, ProjectRecord, ServerRole, Services, ShareKind, ShareLink,
     ShareTarget, ShareUpdate, UserChange, retry,
 };
-use larder_store::catalog::{RawTable, RecordTable, Unlink};
+use larder_store::catalog::{RecordTable, Unlink};
 use larder_store::{Durability, Op};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -628,7 +628,7 @@ fn every_upload_link_has_a_byte_limit() {
             .upload_bytes_left
     };
     assert_eq!(bytes_left(), 0);
-    // Like the links of older releases, this link has no stored limit.
+    // The link has no stored limit, so the default applies.
     change(ShareUpdate {
         kind: Some(ShareKind::Upload),
         ..ShareUpdate::default()
@@ -998,77 +998,6 @@ fn link_does_not_open_a_purged_file() {
         .purge_deleted(&actor(), &deleted[0].deletion)
         .expect("the folder is purged");
     assert_eq!(error_kind(open(&services, &secret)), ErrorKind::NotFound);
-}
-
-#[test]
-fn links_and_stars_of_an_older_release_survive_saving() {
-    let Fixture {
-        services,
-        store,
-        ann,
-        project,
-        drive,
-    } = fixture();
-    let id = |drive: &Drive, text: &str| {
-        drive
-            .lookup(NodeId::ROOT, &name(text))
-            .expect("the file exists")
-            .id
-    };
-    let commit = |drive: &Drive, ops| {
-        drive
-            .commit(&actor(), Vec::new(), ops, Durability::Process)
-            .expect("it is committed")
-    };
-    let (_, secret) =
-        create_link(&services, &ann, &project, &new_share("a")).expect("the link is created");
-    commit(
-        &drive,
-        drive
-            .favorites()
-            .set_ops("ann", id(&drive, "b"), true)
-            .expect("there is room"),
-    );
-    for (key, _) in drive
-        .catalog()
-        .records_page(RawTable::Documents, None, 99)
-        .expect("they are readable")
-    {
-        commit(
-            &drive,
-            vec![Op::SetRecord {
-                table: RawTable::Documents,
-                key,
-                value: None,
-            }],
-        );
-    }
-    let services = store.open().expect("the services restart");
-    let drive = services
-        .access()
-        .open_project(&ann, &project, ProjectAction::Read)
-        .expect("it opens")
-        .drive;
-    for file in ["a", "b"] {
-        write(&drive, "tmp", 6).expect("the file is written");
-        let [from, to] = ["tmp", file].map(|text| (NodeId::ROOT, name(text)));
-        commit(
-            &drive,
-            vec![Op::Rename {
-                from,
-                to,
-                replace: larder_store::catalog::Replace::Posix,
-            }],
-        );
-    }
-    assert_eq!(
-        open(&services, &secret).expect("the link works").node.id,
-        id(&drive, "a")
-    );
-    assert_eq!(
-        drive.favorites().list("ann").expect("they are readable"),
-        [id(&drive, "b")]
-    );
 }
 
 #[test]

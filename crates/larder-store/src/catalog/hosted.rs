@@ -38,13 +38,10 @@ pub struct HostedContent {
     pub hosts: Vec<HostDevice>,
     /// True if the content was derived from device-hosted content. The host devices do not know
     /// about the derived content and may drop its chunks, so the server must fetch all the chunks
-    /// once a commit references the content. Serialized after the other fields, because older
-    /// records lack this field.
-    #[serde(skip)]
+    /// once a commit references the content.
     pub is_derived: bool,
     /// The BLAKE3 hash of the content, as reported by a host device. `None` if the manifest root
-    /// already provides it. Serialized last, because older records lack it.
-    #[serde(skip)]
+    /// already provides it.
     pub hash: Option<ChunkId>,
 }
 
@@ -114,8 +111,7 @@ impl HostedContent {
 
     /// Returns the operation that stores this record for the content `root`.
     pub fn to_op(&self, root: &ManifestRoot) -> Op {
-        let value = postcard::to_stdvec(&(self, self.is_derived, self.hash))
-            .expect("plain records always encode");
+        let value = postcard::to_stdvec(self).expect("plain records always encode");
         Op::SetRecord {
             table: RawTable::Hosted,
             key: root.digest().to_vec(),
@@ -128,18 +124,8 @@ impl HostedContent {
     /// # Errors
     /// `Corrupt`.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self> {
-        let invalid =
-            |error| Error::corrupt("invalid device-hosted content record").with_source(error);
-        let (hosted, rest): (Self, _) = postcard::take_from_bytes(bytes).map_err(invalid)?;
-        let (is_derived, hash) = match rest {
-            [] => (false, None),
-            [_] => (postcard::from_bytes(rest).map_err(invalid)?, None),
-            _ => postcard::from_bytes(rest).map_err(invalid)?,
-        };
-        Ok(Self {
-            is_derived,
-            hash,
-            ..hosted
+        postcard::from_bytes(bytes).map_err(|error| {
+            Error::corrupt("invalid device-hosted content record").with_source(error)
         })
     }
 }
@@ -149,29 +135,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn decodes_older_records_without_trailing_fields() {
-        let hash = Some(ChunkId([7; 32]));
-        let plain = HostedContent::new(Timestamp(1), KeepHosted::Cache, Vec::new());
-        let derived = HostedContent {
+    fn encoding_is_stable() {
+        let hosted = HostedContent {
             is_derived: true,
-            ..plain.clone()
+            hash: Some(ChunkId([7; 32])),
+            ..HostedContent::new(Timestamp(1), KeepHosted::Cache, Vec::new())
         };
-        let complete = HostedContent {
-            hash,
-            ..derived.clone()
-        };
-        let Op::SetRecord {
-            value: Some(stored),
-            ..
-        } = complete.to_op(&ManifestRoot::default())
-        else {
-            panic!("a record is stored");
-        };
-        // The hash takes 33 bytes, and the flag before it takes 1.
-        for (missing_bytes, expected) in [(0, complete), (33, derived), (34, plain)] {
-            let read = HostedContent::decode(&stored[..stored.len() - missing_bytes])
-                .expect("the record is valid");
-            assert_eq!(read, expected, "without {missing_bytes} bytes");
-        }
+        let no_hosts: &[HostDevice] = &[];
+        let fields = (
+            Timestamp(1),
+            false,
+            hosted.keep,
+            no_hosts,
+            true,
+            hosted.hash,
+        );
+        let stored = postcard::to_stdvec(&fields).expect("the fields encode");
+
+        assert_eq!(
+            HostedContent::decode(&stored).expect("the record is valid"),
+            hosted
+        );
     }
 }

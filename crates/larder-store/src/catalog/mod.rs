@@ -140,7 +140,7 @@ pub trait Catalog:
     }
 
     /// Returns a node's names in sorted order, including names in deleted folders. If a file's hard
-    /// links were created by a server or by an earlier version of Larder, only the newest may be
+    /// links were created by a server, only the newest may be
     /// known.
     ///
     /// # Errors

@@ -17,13 +17,11 @@ pub type RawRecord = (Vec<u8>, Vec<u8>);
 pub enum RawTable {
     /// WebDAV locks by token. Only [`Op::Lock`](super::Op::Lock) changes them.
     Locks = 1,
-    /// No longer written. The logs of drives that were converted from an older format still contain
-    /// users in this table.
+    /// Never written. A record in this table identifies a drive that is too old to open.
     Users = 2,
     /// Settings changed while running.
     Settings = 3,
-    /// No longer written. The logs of drives that were converted from an older format still contain
-    /// devices in this table.
+    /// Never written, like [`RawTable::Users`].
     Devices = 4,
     /// The part of the server's catalog that a mirror knows, by folder.
     Mirror = 5,

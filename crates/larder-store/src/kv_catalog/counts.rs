@@ -25,7 +25,7 @@ pub(super) struct Totals {
 }
 
 /// The stored form of [`Totals`]. If the byte count exceeds 2^64 - 1, the excess is appended as a
-/// big-endian u128, which older versions ignore.
+/// big-endian u128.
 #[derive(Serialize, Deserialize)]
 struct TotalsRecord {
     counts: Counts,

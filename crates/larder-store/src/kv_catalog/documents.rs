@@ -44,7 +44,7 @@ struct VacatedName {
     author: Option<Author>,
     /// When the author made the change. On an offline device, this is long before the commit.
     changed_at: Timestamp,
-    /// No longer used, but part of the stored layout.
+    /// Unused, but part of the layout that 0.1.0 stores.
     reserved: (Timestamp, bool),
     /// The file that took the name in time, while the node still had a regular name elsewhere.
     successor: Option<NodeId>,

@@ -86,7 +86,7 @@ impl Codec {
     }
 
     /// Encodes the payload of a META record. A large payload is compressed only if `may_compress`
-    /// is true, because older versions of Larder cannot read compressed META records.
+    /// is true, because compressed META records need format version 3.
     pub(crate) fn encode_meta(&self, plain: Vec<u8>, may_compress: bool) -> Payload {
         let raw_len = plain.len() as u32;
         let compressed = may_compress.then(|| compress(&plain)).flatten();

@@ -667,7 +667,7 @@ fn recount_corrects_wrong_counts() {
     }])
     .expect("the change is committed");
     let correct = f.counts();
-    // A record as an earlier release wrote it: a format byte, nodes, bytes and the next id.
+    // A record with wrong totals: a format byte, nodes, bytes and the next id.
     let wrong = vec![1, 9, 3, 100];
     let edits = vec![(b"m".to_vec(), Some(wrong))];
     let batch = larder_store::kv::WriteBatch {

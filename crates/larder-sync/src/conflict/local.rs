@@ -28,8 +28,8 @@ pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location
     {
         return Ok(location);
     }
-    // Older releases did not record the name. This is rare enough that searching the tree is
-    // acceptable.
+    // The catalog may not know the names of links made on the server. This is rare enough that
+    // searching the tree is acceptable.
     let mut folders = vec![NodeId::ROOT];
     while let Some(folder) = folders.pop() {
         for entry in entries(catalog, folder) {

@@ -100,8 +100,7 @@ impl Round<'_> {
         for (node, observed) in observed {
             let recorded = journal.times(node);
             if recorded.is_none() && !remote.contains_key(&node) {
-                // Older releases recorded no times. The server's mtime is recorded after its next
-                // change.
+                // There is nothing to compare with until the server reports the folder's mtime.
                 continue;
             }
             let mut record = recorded.unwrap_or_default();

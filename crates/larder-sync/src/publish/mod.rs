@@ -510,7 +510,7 @@ impl PublishState {
         let root_node = self.root_node()?;
         let mut path = TreePath::new();
         let mut current = node;
-        // Records written by older releases may form a cycle.
+        // The limit ends the loop if damaged records form a cycle.
         for _ in 0..MAX_PATH_DEPTH {
             if current == root_node {
                 return Ok(Some(path));

@@ -226,7 +226,7 @@ fn only_a_fresh_signature_for_this_origin_logs_in() {
 }
 
 #[test]
-fn passkey_stored_by_an_earlier_release_logs_in() {
+fn passkey_in_the_stored_format_logs_in() {
     let (services, store) = services();
     users(&services, ["ann"]);
     let recorded = include_str!("../../../src/logins/webauthn/recorded.json");

@@ -13,7 +13,7 @@ use super::in_parallel;
 use super::manifest::{self, BackupEntry, BackupManifest, EndMark, EntryRange, entry_name};
 use larder_core::{Error, ErrorKind, Result, Timestamp};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 /// The maximum number of deltas after a manifest. A restore reads them sequentially.
 pub(crate) const MAX_DELTAS: u32 = 64;
@@ -32,15 +32,7 @@ pub(crate) struct EpochMarker {
     /// The primary's host name, for messages.
     pub host: String,
     /// True if the primary has a WAL tail.
-    #[serde(deserialize_with = "false_if_absent")]
     pub is_in_cluster: bool,
-}
-
-/// Reads a flag at the end of an object. Objects from earlier releases end before it.
-fn false_if_absent<'de, D: Deserializer<'de>>(
-    deserializer: D,
-) -> std::result::Result<bool, D::Error> {
-    Ok(bool::deserialize(deserializer).unwrap_or(false))
 }
 
 /// The result of [`find_newest`].
@@ -215,7 +207,7 @@ pub(crate) fn find_newest(
         if found.is_none()
             && let Ok((number, copy)) = hint(objects, epoch)?
         {
-            (first, stored, found) = (number, stored.max(Some(number)), copy);
+            (first, stored, found) = (number, stored.max(Some(number)), Some(copy));
         }
         let mut number = match &found {
             Some(found) => found.entries.last + 1,
@@ -357,18 +349,9 @@ pub(crate) fn lost_error(names: &[String]) -> Error {
     })
 }
 
-/// Returns the number of a recent manifest of `epoch`, and a copy of it. Older backups have no
-/// copy.
-fn hint(objects: &EncryptedObjects, epoch: u32) -> Result<Lookup<(u32, Option<BackupManifest>)>> {
-    let name = hint_name(epoch);
-    let bytes = match look_up_bytes(objects, &name)? {
-        Ok(bytes) => bytes,
-        Err(loss) => return Ok(Err(loss)),
-    };
-    Ok(Ok(match manifest::decode(&name, &bytes) {
-        Ok((first, copy)) => (first, Some(copy)),
-        Err(_) => (manifest::decode(&name, &bytes)?, None),
-    }))
+/// Returns the number of a recent manifest of `epoch`, and a copy of it.
+fn hint(objects: &EncryptedObjects, epoch: u32) -> Result<Lookup<(u32, BackupManifest)>> {
+    look_up(objects, &hint_name(epoch))
 }
 
 /// Reads and decodes an object that may be lost.

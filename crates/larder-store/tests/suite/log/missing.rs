@@ -1,5 +1,5 @@
 //! Segments missing from the middle of the log. Without an index, such a store is rejected. Neither
-//! a crash nor an earlier release may make a complete store look incomplete.
+//! a crash nor an outdated segment list may make a complete store look incomplete.
 
 use super::fixture::*;
 use super::image::{DiskImage, Survives};
@@ -292,8 +292,8 @@ fn no_crash_makes_a_complete_store_look_incomplete() {
     }
 }
 
-/// Modifies the superblock as an earlier release without segment lists does on every start.
-fn simulate_older_release(folder: &Path) {
+/// Marks the segment list as outdated in the superblock, as a restore does.
+fn mark_list_outdated(folder: &Path) {
     let path = folder.join("superblock");
     let mut bytes = fs::read(&path).expect("the superblock is read");
     bytes[64..96].fill(0);
@@ -303,11 +303,11 @@ fn simulate_older_release(folder: &Path) {
 }
 
 #[test]
-fn directory_from_an_older_release_gets_a_segment_list() {
+fn outdated_segment_list_is_replaced() {
     let folder = scratch();
     let old_list = create_and_collect(folder.path());
-    // Simulate an earlier release having run the garbage collection.
-    simulate_older_release(folder.path());
+
+    mark_list_outdated(folder.path());
     fs::write(folder.path().join(LIST), old_list).expect("the file is written");
     delete_index(folder.path());
     let store = start(folder.path());

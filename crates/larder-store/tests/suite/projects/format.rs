@@ -1,4 +1,4 @@
-//! A data directory's format version is raised before writing the first key that earlier releases
+//! A data directory's format version is raised before writing the first key that format 1 readers
 //! do not understand, because their garbage collection would delete the chunks of other projects.
 
 use super::server::{HOME, PHOTOS, Server};
@@ -7,7 +7,7 @@ use larder_store::log::{IoEvent, IoTrace, LogDeps, LogStore};
 use std::path::Path;
 use std::sync::Arc;
 
-/// Returns the format version in the superblock. Earlier releases reject any version other than 1.
+/// Returns the format version in the superblock. Format 1 readers reject any version other than 1.
 fn version(folder: &Path) -> u8 {
     std::fs::read(folder.join("superblock")).expect("the superblock is read")[8]
 }
@@ -38,7 +38,7 @@ fn format_is_raised_before_the_first_project_key() {
         IoEvent::Write(name, _, bytes) => name.starts_with(file) && matches(bytes),
         _ => false,
     };
-    // 4 is the record kind for a META record with such keys. Earlier releases treat it as
+    // 4 is the record kind for a META record with such keys. Format 1 readers treat it as
     // corruption, and therefore delete nothing.
     let has_new_record = |bytes: &[u8]| bytes.windows(5).any(|bytes| bytes == b"LRD1\x04");
     let first = position(&|event| written(event, "segments/", &has_new_record));

@@ -206,7 +206,7 @@ impl Journal {
             }
             JournalRecord::Pair(pair) => self.pair = pair,
             JournalRecord::FeedPosition(position) => self.position = position,
-            JournalRecord::Blocks(_) => {}
+            JournalRecord::Reserved(_) => {}
             JournalRecord::Alias(path, name) => self.aliases.write().set(path, name),
             JournalRecord::Times(node, times) => self.set_times(node, times),
             JournalRecord::Begun(path, step) => drop(self.pending_steps.insert(path, step)),

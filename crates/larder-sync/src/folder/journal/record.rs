@@ -27,8 +27,8 @@ pub(crate) enum JournalRecord {
     Pair(Pair),
     /// The position up to which the server's changes were read.
     FeedPosition(FeedPosition),
-    /// Ids reserved by older releases. No longer used.
-    Blocks(Vec<u8>),
+    /// Never written. It keeps the indexes of the variants below.
+    Reserved(Vec<u8>),
     /// The on-disk alias for the last component of a path, or `None` if the real name is in use
     /// again.
     Alias(TreePath, Option<Vec<u8>>),

@@ -242,7 +242,7 @@ fn a_file_by_another_author_does_not_inherit() {
 }
 
 #[test]
-fn a_record_of_an_older_release_completes_its_save() {
+fn a_record_in_the_stored_layout_completes_its_save() {
     let (world, document) = World::new(true);
     world.run("mv a.txt aside; new a.txt");
     let now = Timestamp(world.device.clock.load(Ordering::Relaxed));
