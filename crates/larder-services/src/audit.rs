@@ -85,6 +85,7 @@ impl AuditLog {
         // The record is empty before the first start.
         let old_digests: BTreeMap<String, String> =
             serde_json::from_slice(&stored).unwrap_or_default();
+
         let digest = |value: &String| hex::encode(&blake3::hash(value.as_bytes()).as_bytes()[..8]);
         let new_digests: BTreeMap<String, String> = values
             .iter()
@@ -93,6 +94,7 @@ impl AuditLog {
         if new_digests == old_digests {
             return Ok(());
         }
+
         // A setting that is new in this release does not count as changed.
         let has_changed = |name: &&str| {
             old_digests
@@ -108,6 +110,7 @@ impl AuditLog {
                 ..event
             });
         }
+
         let (preconditions, mut ops) = self.records.commit_parts(changes);
         let value = Some(json!(new_digests).to_string().into_bytes());
         ops.push(Op::SetRecord {
@@ -153,7 +156,8 @@ impl AuditLog {
             )?,
             None => caller.require_admin()?,
         }
-        let (index, range) = match (actor, *project) {
+
+        let (index, prefix) = match (actor, *project) {
             (Some(actor), _) => (Some(AuditEntry::BY_ACTOR), AuditEntry::actor_prefix(actor)),
             (None, Some(project)) => (
                 Some(AuditEntry::BY_PROJECT),
@@ -161,16 +165,19 @@ impl AuditLog {
             ),
             (None, None) => (None, Vec::new()),
         };
-        let range = RecordRange::StartsWith(range);
+        let range = RecordRange::StartsWith(prefix);
         let mut page: RecordPage<AuditEntry> = self.records.list(index, range, after, limit)?;
+
         if let Some(since) = since {
             if page.items.last().is_some_and(|last| last.is_before(*since)) {
                 page.next = None;
             }
             page.items.retain(|entry| entry.at >= *since);
         }
-        page.items
-            .retain(|entry| project.is_none() || entry.project == *project);
+        if project.is_some() {
+            page.items.retain(|entry| entry.project == *project);
+        }
+
         // A record that aggregates several events is keyed by the end of the hour that it covers,
         // so sort by the actual time.
         page.items.sort_by_key(|entry| Reverse(entry.at));
@@ -239,7 +246,8 @@ impl AuditLog {
 
 /// Returns the client's address if the event is a successful login.
 fn login_address(entry: &AuditEntry) -> Option<IpAddr> {
-    entry
-        .address
-        .filter(|_| matches!(entry.event.as_str(), "logged-in" | "password-used"))
+    match entry.event.as_str() {
+        "logged-in" | "password-used" => entry.address,
+        _ => None,
+    }
 }

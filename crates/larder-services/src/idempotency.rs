@@ -134,13 +134,11 @@ impl IdempotentRequest {
             }
             *hasher.finalize().as_bytes()
         };
+
+        let body_key = derive("larder 2026 bodies of repeatable requests");
         Self {
             record_key: derive("larder 2026 names of repeatable requests").to_vec(),
-            body_hash: blake3::keyed_hash(
-                &derive("larder 2026 bodies of repeatable requests"),
-                body,
-            )
-            .to_string(),
+            body_hash: blake3::keyed_hash(&body_key, body).to_string(),
             cipher: DeterministicCipher::new(&derive("larder 2026 answers to repeatable requests")),
         }
     }
@@ -232,22 +230,24 @@ impl IdempotencyStore {
     pub fn begin_steps(&self, request: &IdempotentRequest) -> Result<MultiStepRequest> {
         retry(|| {
             let stored = self.find_record(request)?;
-            let precondition = stored.as_ref().map_or(Precondition::Absent, |stored| {
-                Precondition::Version(stored.version)
-            });
+            let precondition = match &stored {
+                Some(stored) => Precondition::Version(stored.version),
+                None => Precondition::Absent,
+            };
+
             let now = self.home.retention().accepted_now();
-            if let Some(Versioned { record, .. }) =
-                stored.filter(|stored| now < stored.record.expires_at)
+            if let Some(Versioned { record, .. }) = stored
+                && now < record.expires_at
             {
-                let decrypted = request.cipher.decrypt(SEED_CONTEXT, &record.response);
-                let decrypted = decrypted.filter(|_| record.body_hash == request.body_hash);
-                return match decrypted.and_then(|seed| seed.try_into().ok()) {
-                    Some(seed) => Ok(MultiStepRequest::InProgress(StepIds(seed))),
-                    None => self
-                        .prior_response(request)
-                        .map(MultiStepRequest::Completed),
-                };
+                if let Some(seed) = request.cipher.decrypt(SEED_CONTEXT, &record.response)
+                    && record.body_hash == request.body_hash
+                    && let Ok(seed) = seed.try_into()
+                {
+                    return Ok(MultiStepRequest::InProgress(StepIds(seed)));
+                }
+                return Ok(MultiStepRequest::Completed(self.prior_response(request)?));
             }
+
             let mut seed = [0; 16];
             (self.random)(&mut seed);
             // The request's first commit also makes the seed durable.

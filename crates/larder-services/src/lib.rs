@@ -178,23 +178,19 @@ impl SharedDeps {
         let catalog = deps.store.catalog(ProjectNumber::HOME, deps.clock.now())?;
         let records = Records::new(catalog, &deps, settings.audit_retention_ns);
         format::initialize(&records)?;
+
         let secrets_key = SecretsKey::new(&deps, &records);
         let callers = Callers::new(&deps, &records);
         let hosts = HostDevices::new(&deps, &records);
         let drives = Drives::new(&deps, &records, &hosts);
         let recent_views = access::RecentViews::new(deps.clock.clone(), settings.time_zone.clone());
         let access = Access::new(&records, &callers, &drives, recent_views);
-        let ServicesDeps {
-            home,
-            clock,
-            random,
-            ..
-        } = deps;
+
         Ok(Self {
             records,
-            home,
-            clock,
-            random,
+            home: deps.home,
+            clock: deps.clock,
+            random: deps.random,
             secrets_key,
             callers,
             hosts,
@@ -257,32 +253,18 @@ impl Services {
         let accounts = Accounts::new(&deps, &tokens, &members, &projects);
         let invites = Invites::new(&deps, &members, &accounts, &projects);
         let logins = Logins::new(&deps, &accounts, &projects);
-        let SharedDeps {
-            records,
-            home,
-            secrets_key,
-            callers,
-            hosts,
-            drives,
-            access,
-            ..
-        } = deps;
-        let ServicesSettings {
-            public_url,
-            oidc_provider_name,
-            ..
-        } = settings;
+
         let services = Arc::new(Self {
-            records,
+            records: deps.records,
             store,
-            home,
-            public_url,
-            oidc_provider_name,
-            secrets_key,
-            callers,
-            hosts,
-            drives,
-            access,
+            home: deps.home,
+            public_url: settings.public_url,
+            oidc_provider_name: settings.oidc_provider_name,
+            secrets_key: deps.secrets_key,
+            callers: deps.callers,
+            hosts: deps.hosts,
+            drives: deps.drives,
+            access: deps.access,
             audit,
             idempotency,
             tokens,
@@ -297,10 +279,12 @@ impl Services {
             logins,
             split_locks: KeyedLocks::default(),
         });
+
         services.drives.reload_settings(ProjectNumber::HOME)?;
         services
             .hosts
             .attach_drive(ProjectNumber::HOME, &services.home)?;
+
         if let Err(error) = services.finish_user_removals() {
             // The next sweep will retry. A damaged project must not prevent the server from
             // starting.

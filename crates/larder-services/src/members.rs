@@ -149,6 +149,7 @@ impl Members {
         authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         let NewMember { user, role } = new_member;
         let user = self.records.user_name(&user)?;
+
         // Read the account first. If the user joins a project concurrently, the account's version
         // changes, and this commit fails with a conflict.
         let account = self.records.user(&user)?;
@@ -160,6 +161,7 @@ impl Members {
         if !is_member {
             self.access.check_can_add_without_invite(caller, &user)?;
         }
+
         let Versioned {
             version,
             record: mut project,
@@ -188,20 +190,15 @@ impl Members {
         let found = self.access.resolve_including_deleted(caller, project)?;
         let user = self.records.user_name(user)?;
         let user = user.as_str();
+
         let is_self = user == caller.user;
-        authorize(
-            caller,
-            found.number,
-            found.role,
-            if is_self {
-                ProjectAction::Describe
-            } else {
-                ProjectAction::Manage
-            },
-        )?;
         if is_self {
+            authorize(caller, found.number, found.role, ProjectAction::Describe)?;
             caller.require_password_login()?;
+        } else {
+            authorize(caller, found.number, found.role, ProjectAction::Manage)?;
         }
+
         retry(|| {
             let Some(existing) = self.records.member(found.number, user)? else {
                 return self.records.wait_durable();
@@ -210,12 +207,14 @@ impl Members {
                 // The user is being deleted, which also removes this membership.
                 return Ok(());
             }
+
             let Versioned {
                 version,
                 record: mut project,
             } = self.records.project(found.number)?;
             let mut changes = RecordChanges::default();
             change_role(&mut changes, &mut project, &existing, None)?;
+
             // Remove the share links before committing the member's removal. In the opposite order,
             // a crash between the two steps would leave links that a later user with the same name
             // inherits.
@@ -224,6 +223,7 @@ impl Members {
             changes.audit(member_event(&project, caller, "member-removed", user));
             self.records.commit(changes)
         })?;
+
         self.release_locks_and_favorites(found.number, user)?;
         // Repeat, to catch links created in the meantime.
         self.shares.remove_created_by(found.number, user)?;
@@ -246,12 +246,14 @@ impl Members {
                 "`home` belongs to the server: add an owner instead",
             ));
         }
+
         let new_owner = self.records.user_name(new_owner)?;
         let new_owner = new_owner.as_str();
         if self.records.member(found.number, new_owner)?.is_none() {
             self.access
                 .check_can_add_without_invite(caller, new_owner)?;
         }
+
         let changes_payer = caller.user == new_owner || caller.is_admin();
         retry(|| {
             let account = self.records.user(new_owner)?;
@@ -262,24 +264,19 @@ impl Members {
             if changes_payer && project.payer.as_deref() != Some(new_owner) {
                 self.check_payer_quota(&account.record, found.number)?;
             }
+
             let mut changes = RecordChanges::default();
             self.upsert(&mut changes, &mut project, &account, Role::Owner)?;
             if changes_payer {
                 project.payer = Some(new_owner.to_owned());
-                let caller_member = self.records.member(found.number, &caller.user)?;
-                let caller_member = caller_member.filter(|caller_member| {
-                    caller_member.record.role == Role::Owner
-                        && caller_member.record.user != new_owner
-                });
-                if let Some(caller_member) = caller_member {
-                    change_role(
-                        &mut changes,
-                        &mut project,
-                        &caller_member,
-                        Some(Role::Editor),
-                    )?;
+                if let Some(own) = self.records.member(found.number, &caller.user)?
+                    && own.record.role == Role::Owner
+                    && own.record.user != new_owner
+                {
+                    change_role(&mut changes, &mut project, &own, Some(Role::Editor))?;
                 }
             }
+
             changes.put(&project, Precondition::Version(version));
             let event = if changes_payer {
                 "project-transferred"
@@ -295,9 +292,10 @@ impl Members {
         let Account {
             name, quota_bytes, ..
         } = account;
-        if quota_bytes.map_or(Ok(true), |quota_bytes| {
-            self.drives.fits_quota(name, quota_bytes, project)
-        })? {
+        let Some(quota_bytes) = *quota_bytes else {
+            return Ok(());
+        };
+        if self.drives.fits_quota(name, quota_bytes, project)? {
             return Ok(());
         }
         // Omit the numbers, which would reveal the user's usage in other projects.
@@ -456,6 +454,7 @@ pub(crate) fn change_role(
         role: old_role,
         ..
     } = &existing.record;
+
     project.update_counts(Some(*old_role), role);
     if *old_role == Role::Owner && role != Some(Role::Owner) {
         // A deleted project may lose its last owner, because an admin who restores it can add a new
@@ -471,6 +470,7 @@ pub(crate) fn change_role(
             return Err(Error::denied(message));
         }
     }
+
     match role {
         Some(role) => {
             let changed = MemberRecord {

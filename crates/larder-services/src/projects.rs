@@ -93,6 +93,7 @@ impl Projects {
             caller.require_admin()?;
         }
         let name = validate_name(&name)?;
+
         // Read the account first. If the user joins a project concurrently, the account's version
         // changes, and this commit fails with a conflict.
         let account = self.records.user(&caller.user)?;
@@ -105,6 +106,7 @@ impl Projects {
             );
             return Err(error.with_hint("ask an admin for a quota"));
         }
+
         let mut changes = RecordChanges::default();
         let payer = Some(caller.user.clone());
         let mut project = ProjectRecord {
@@ -119,6 +121,7 @@ impl Projects {
             .members
             .new_member(&project, &caller.user, Role::Owner, label);
         project.update_counts(None, Some(member.role));
+
         changes.put(&account.record, Precondition::Version(account.version));
         changes.put(&project, Precondition::Absent);
         changes.put(&member, Precondition::Absent);
@@ -244,37 +247,39 @@ impl Projects {
             member_peers,
             ..
         } = change;
+
         let number = current.record.number;
         let action = if quota_bytes.is_some() {
             ProjectAction::Administer
         } else {
             ProjectAction::Manage
         };
-        authorize(
-            caller,
-            number,
-            self.access.role_in(number, &caller.user)?,
-            action,
-        )?;
+        let role = self.access.role_in(number, &caller.user)?;
+        authorize(caller, number, role, action)?;
         if current.record.purge_at.is_some() {
             return Err(unknown_project());
         }
         if number == ProjectNumber::HOME && name.is_some() {
             return Err(Error::denied("`home` cannot be renamed"));
         }
+
         let settings = changed_names(&[
             (name.is_some(), "name"),
             (quota_bytes.is_some(), "quota"),
             (history_days.is_some(), "history_days"),
             (member_peers.is_some(), "member_peers"),
         ]);
+
         let mut after = current.record.clone();
         after.quota_bytes = quota_bytes.unwrap_or(after.quota_bytes);
         after.member_peers = member_peers.unwrap_or(after.member_peers);
         let mut purge_at = None;
-        if let Some(days) = history_days.filter(|days| *days != after.history_days) {
+        if let Some(days) = history_days
+            && days != after.history_days
+        {
             purge_at = self.set_history_retention(&mut after, days);
         }
+
         let mut changes = RecordChanges::default();
         if let Some(name) = name {
             after.name = validate_name(&name)?;
@@ -288,6 +293,7 @@ impl Projects {
             purge_at,
             ..event
         });
+
         self.records.commit(changes)?;
         self.drives.reload_settings(number)?;
         self.records.project(number)
@@ -355,12 +361,14 @@ impl Projects {
             } = self.find_managed(caller, project)?;
             let number = before.number;
             if let Some(purge_at) = before.purge_at {
-                return self.records.wait_durable().map(|()| (number, purge_at));
+                self.records.wait_durable()?;
+                return Ok((number, purge_at));
             }
             if before.number == ProjectNumber::HOME {
                 return Err(Error::denied("`home` cannot be deleted"));
             }
             check_not_shown(&before)?;
+
             let purge_at = self.records.expiry_after(RESTORE_WINDOW_NS);
             let mut changes = RecordChanges::default();
             let event = caller.audit_event("project-deleted", &before.id);
@@ -369,15 +377,15 @@ impl Projects {
                 purge_at: Some(purge_at),
                 ..event
             });
-            changes.put(
-                &ProjectRecord {
-                    purge_at: Some(purge_at),
-                    ..before
-                },
-                Precondition::Version(version),
-            );
-            self.records.commit(changes).map(|()| (number, purge_at))
+            let deleted = ProjectRecord {
+                purge_at: Some(purge_at),
+                ..before
+            };
+            changes.put(&deleted, Precondition::Version(version));
+            self.records.commit(changes)?;
+            Ok((number, purge_at))
         })?;
+
         self.drives.release_fetcher(number);
         Ok(purge_at)
     }
@@ -396,25 +404,27 @@ impl Projects {
             } = self.find_managed(caller, project)?;
             let number = before.number;
             if before.purge_at.is_none() {
-                return self.records.wait_durable().map(|()| number);
+                self.records.wait_durable()?;
+                return Ok(number);
             }
             check_not_shown(&before)?;
             self.drives.check_hosting_limits_on_restore(number)?;
+
             let mut changes = RecordChanges::default();
             let event = caller.audit_event("project-restored", &before.id);
             changes.audit(AuditEvent {
                 project: Some(before.number),
                 ..event
             });
-            changes.put(
-                &ProjectRecord {
-                    purge_at: None,
-                    ..before
-                },
-                Precondition::Version(version),
-            );
-            self.records.commit(changes).map(|()| number)
+            let restored = ProjectRecord {
+                purge_at: None,
+                ..before
+            };
+            changes.put(&restored, Precondition::Version(version));
+            self.records.commit(changes)?;
+            Ok(number)
         })?;
+
         self.drives.resume_fetching(number)
     }
 
@@ -454,19 +464,16 @@ impl Projects {
                 after,
                 limit,
             )?;
-            let project = |member: &Versioned<MemberRecord>| {
-                self.records
-                    .find::<ProjectRecord>(&ProjectRecord::key_for(member.record.project))
-                    .transpose()
-            };
-            (
-                memberships
-                    .iter()
-                    .filter_map(project)
-                    .collect::<Result<Vec<_>>>()?,
-                next,
-            )
+            let mut projects = Vec::new();
+            for member in memberships {
+                let key = ProjectRecord::key_for(member.record.project);
+                if let Some(project) = self.records.find(&key)? {
+                    projects.push(project);
+                }
+            }
+            (projects, next)
         };
+
         let mut items = Vec::new();
         for project in found {
             let ProjectRecord {
@@ -533,14 +540,12 @@ impl Projects {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog and disk errors.
     pub fn user_space(&self, caller: &Caller) -> Result<QuotaSpace> {
+        let account = self.records.user(&caller.user)?.record;
+
         let mut used_bytes: u64 = 0;
         let mut remaining_bytes: u64 = 0;
-        if let Some(quota_bytes) = self
-            .records
-            .user(&caller.user)?
-            .record
-            .quota_bytes
-            .filter(|bytes| *bytes > 0)
+        if let Some(quota_bytes) = account.quota_bytes
+            && quota_bytes > 0
         {
             used_bytes = self.drives.used_by(&caller.user)?;
             remaining_bytes = quota_bytes.saturating_sub(used_bytes);
@@ -559,6 +564,7 @@ impl Projects {
                 }
             }
         }
+
         Ok(QuotaSpace {
             used_bytes,
             available_bytes: remaining_bytes.min(self.home.quota().free_bytes()?),
@@ -586,6 +592,7 @@ pub(crate) fn validate_name(name: &str) -> Result<String> {
             "name: must not end with @ and a time, which names the past of a project",
         ));
     }
-    let rule = "name: expected at most 100 bytes of text, without control characters or leading or trailing spaces";
+    let rule = "name: expected at most 100 bytes of text, without control characters or leading \
+        or trailing spaces";
     text.map(str::to_owned).ok_or_else(|| Error::invalid(rule))
 }

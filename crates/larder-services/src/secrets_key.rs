@@ -46,6 +46,7 @@ impl SecretsKey {
                 .try_into()
                 .map_err(|_| Error::corrupt("the cursor encryption key is damaged"));
         }
+
         let mut key = [0; KEY_BYTES];
         (self.random)(&mut key);
         let name = settings::CURSOR_KEY.to_vec();
@@ -60,11 +61,13 @@ impl SecretsKey {
             }],
             durability: Durability::Power,
         };
+
         match catalog.commit(commit) {
+            Ok(_) => Ok(key),
             // If the disk is full, use the key without storing it, because listings need it for
             // their cursors and must keep working.
-            Err(error) if !error.kind().is_full() => Err(error),
-            _ => Ok(key),
+            Err(error) if error.kind().is_full() => Ok(key),
+            Err(error) => Err(error),
         }
     }
 }

@@ -29,19 +29,18 @@ impl Services {
     /// `Invalid` if the folder's name is not a valid project name; `Denied` for too many projects;
     /// store errors.
     pub fn show_folder(&self, dir: &Path) -> Result<ShownProject> {
-        let is_for_dir =
-            |project: &ProjectRecord| project.shown_folder.as_deref().map(Path::new) == Some(dir);
-        let project = match self
+        let found = self
             .shown_projects()?
             .into_iter()
-            .find(|stored| is_for_dir(&stored.record))
-        {
+            .find(|stored| stored.record.shown_folder.as_deref().map(Path::new) == Some(dir));
+        let project = match found {
             None => self.add_shown_project(dir)?,
             Some(Versioned {
                 version,
                 record: mut project,
             }) => {
-                if project.purge_at.take().is_some() {
+                if project.purge_at.is_some() {
+                    project.purge_at = None;
                     let unchanged = Precondition::Version(version);
                     self.commit_shown(
                         RecordChanges::default(),
@@ -53,13 +52,14 @@ impl Services {
                 project
             }
         };
+
         let ProjectRecord { number, name, .. } = project;
         let drive = self.drives.open(number)?;
         self.hosts.enable_hosted_fetching(number, &drive)?;
-        let name = self
-            .access
-            .own_project(number, ADMIN)?
-            .map_or(name, |own| own.name.to_string());
+        let name = match self.access.own_project(number, ADMIN)? {
+            Some(own) => own.name.to_string(),
+            None => name,
+        };
         Ok(ShownProject {
             number,
             name,

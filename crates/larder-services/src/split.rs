@@ -52,16 +52,16 @@ impl Services {
             .access
             .open_project(caller, project, ProjectAction::Write)?;
         let _lock = self.split_locks.lock(&handle.number.to_string())?;
+
         let path = DrivePath::from_text(&request.path)?;
         let (_, folder_name) = path
             .split()
             .ok_or_else(|| Error::invalid("path: this is already a project"))?;
-        let name = validate_name(
-            request
-                .name
-                .as_deref()
-                .unwrap_or(folder_name.to_string_lossy().trim()),
-        )?;
+        let name = match &request.name {
+            Some(name) => validate_name(name)?,
+            None => validate_name(folder_name.to_string_lossy().trim())?,
+        };
+
         let folder = handle.drive.resolve(&path)?;
         if !folder.is_folder() {
             return Err(Error::new(
@@ -69,6 +69,7 @@ impl Services {
                 format!("{path} is not a folder"),
             ));
         }
+
         let source = SplitSource {
             project: handle.number,
             folder: folder.id,
@@ -78,11 +79,14 @@ impl Services {
         // history.
         let _pin = handle.drive.commits().pin_snapshot();
         let snapshot = NodeSnapshot::new(&handle.drive, folder, location)?;
+
         let new = retry(|| self.begin_split(caller, source, &name))?;
         let moved = self.move_folder(caller, &handle, source.folder, &snapshot, new.number);
         // The last step must run even if the request has been canceled.
         let settled = Stop::new().scope(|| self.settle_split(caller, new.number));
-        moved.and(settled).map(|()| new.id)
+        moved?;
+        settled?;
+        Ok(new.id)
     }
 
     /// Completes or rolls back the splits that were interrupted. One failure does not stop the
@@ -114,18 +118,13 @@ impl Services {
         name: &str,
     ) -> Result<ProjectRecord> {
         // The new project gets the same quota, which doubles the space that an admin has granted.
-        if self
-            .records
-            .project(source.project)?
-            .record
-            .quota_bytes
-            .is_some()
-            && !caller.is_admin()
-        {
+        let source_project = self.records.project(source.project)?.record;
+        if source_project.quota_bytes.is_some() && !caller.is_admin() {
             return Err(Error::denied(
                 "only admins may split a project that has its own quota",
             ));
         }
+
         let mut changes = RecordChanges::default();
         let mut project = self.projects.allocate(&mut changes, name.to_owned())?;
         project.split_from = Some(source);
@@ -137,8 +136,10 @@ impl Services {
                 .check_can_add_without_invite(caller, &member.record.user)?;
             self.access.available_label(&member.record.user, &project)?;
         }
+
         changes.put(&project, Precondition::Absent);
-        self.records.commit(changes).map(|()| project)
+        self.records.commit(changes)?;
+        Ok(project)
     }
 
     /// Copies the folder into the project `to`, and then replaces it with the marker.
@@ -158,6 +159,7 @@ impl Services {
             suppresses_loss_alerts: true,
             ..Actor::new(Frontend::Api, uid, gid, &caller.user)
         };
+
         from.drive.locks().check(&actor, folder, true)?;
         drive.fill_from(&actor, &from.drive, folder)?;
         for action in [ProjectAction::Manage, ProjectAction::Write] {
@@ -165,15 +167,15 @@ impl Services {
                 return Err(unknown_project());
             }
         }
+
+        let marker = GuardRecord {
+            name: marker_name(to),
+            count: 1,
+        };
         let mut changes = RecordChanges::default();
-        changes.put(
-            &GuardRecord {
-                name: marker_name(to),
-                count: 1,
-            },
-            Precondition::Any,
-        );
-        snapshot.remove_with(&actor, self.records.commit_parts(changes).1)
+        changes.put(&marker, Precondition::Any);
+        let (_, ops) = self.records.commit_parts(changes);
+        snapshot.remove_with(&actor, ops)
     }
 
     /// Reveals or purges a hidden project, depending on the marker. The caller must hold the split
@@ -188,6 +190,7 @@ impl Services {
         if source_records.guard(&marker_name(number))?.record.count == 0 {
             return self.discard_split(project);
         }
+
         let to = self.drives.open(number)?;
         let copy_of = |node: NodeId| find_copy(&from, source.folder, &to, node);
         let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
@@ -197,6 +200,7 @@ impl Services {
         {
             let MemberRecord { user, role, .. } = &member.record;
             retry(|| self.carry_member(caller, number, user, *role))?;
+
             let mut ops = Vec::new();
             for node in from.favorites().list(user)? {
                 if let Some(copy) = copy_of(node)?.filter(|copy| copy.id != NodeId::ROOT) {
@@ -207,9 +211,11 @@ impl Services {
                 to.commit(&actor, Vec::new(), ops, Durability::Process)?;
             }
         }
+
         retry(|| self.shares.move_to_project(source.project, number, copy_of))?;
         retry(|| self.reveal_split(caller, source.project, number))?;
         self.drives.reload_settings(number)?;
+
         let mut changes = RecordChanges::default();
         changes.remove_unchecked(GuardRecord::TABLE, marker_name(number).into_bytes());
         // A leftover marker is harmless, because project numbers are never reused.
@@ -232,6 +238,7 @@ impl Services {
         if self.records.member(number, user)?.is_some() {
             return Ok(());
         }
+
         let Versioned {
             version,
             record: mut project,
@@ -244,6 +251,7 @@ impl Services {
         // The limit on a user's projects was checked at the start, and must not fail the split now.
         let label = label.unwrap_or_else(|_| project.id.clone());
         project.update_counts(None, Some(role));
+
         let mut changes = RecordChanges::default();
         changes.put(
             &self.members.new_member(&project, user, role, label),
@@ -262,35 +270,27 @@ impl Services {
         number: ProjectNumber,
     ) -> Result<()> {
         let source = self.records.project(source)?;
-        let ProjectRecord {
-            payer,
-            quota_bytes,
-            history_days,
-            member_peers,
-            ..
-        } = source.record.clone();
         let Versioned {
             version,
             record: hidden,
         } = self.records.project(number)?;
         let mut project = ProjectRecord {
-            payer,
-            quota_bytes,
-            history_days,
-            member_peers,
+            payer: source.record.payer.clone(),
+            quota_bytes: source.record.quota_bytes,
+            history_days: source.record.history_days,
+            member_peers: source.record.member_peers,
             split_from: None,
             ..hidden
         };
+
         let mut changes = RecordChanges::default();
         // The payer must be an owner, but may have changed since the members were carried over.
         if let Some(payer) = &source.record.payer {
-            self.members.upsert(
-                &mut changes,
-                &mut project,
-                &self.records.user(payer)?,
-                Role::Owner,
-            )?;
+            let account = self.records.user(payer)?;
+            self.members
+                .upsert(&mut changes, &mut project, &account, Role::Owner)?;
         }
+
         changes.require_unchanged(&source);
         changes.put(&project, Precondition::Version(version));
         for (event, number) in [
@@ -316,7 +316,10 @@ impl Services {
         // The first call deletes the files, and the second one the record. Sweeps finish whatever
         // is left.
         self.purge(project)?;
-        existing(self.records.project(number))?.map_or(Ok(()), |project| self.purge(project))
+        if let Some(project) = existing(self.records.project(number))? {
+            self.purge(project)?;
+        }
+        Ok(())
     }
 }
 

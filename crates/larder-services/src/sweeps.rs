@@ -97,25 +97,30 @@ impl Services {
     pub(crate) fn purge(&self, project: Versioned<ProjectRecord>) -> Result<()> {
         let number = project.record.number;
         if !project.record.is_purged {
+            let purged = ProjectRecord {
+                is_purged: true,
+                ..project.record
+            };
             let mut changes = RecordChanges::default();
-            changes.put(
-                &ProjectRecord {
-                    is_purged: true,
-                    ..project.record
-                },
-                Precondition::Version(project.version),
-            );
+            changes.put(&purged, Precondition::Version(project.version));
             self.records.commit(changes)?;
         }
+
         self.drives.close_purged(number);
         self.remove_members(number)?;
         self.invites.remove_for_project(number)?;
         self.shares.remove_for_project(number)?;
         self.transfers.remove_for_project(number)?;
+
         let mut steps = 0;
-        while steps < MAX_PURGE_STEPS && self.store.purge_project(number, KEYS_PER_STEP)? > 0 {
+        while steps < MAX_PURGE_STEPS {
+            let deleted_keys = self.store.purge_project(number, KEYS_PER_STEP)?;
+            if deleted_keys == 0 {
+                break;
+            }
             steps += 1;
         }
+
         // A request that started before the purge may still write something, so only remove the
         // record once a sweep finds nothing to delete.
         if steps == 0 {
@@ -170,7 +175,8 @@ impl Services {
 /// next sweep.
 fn first_error(outcomes: impl IntoIterator<Item = Result<()>>) -> Result<()> {
     let mut errors = outcomes.into_iter().filter_map(Result::err);
-    errors
-        .find(|error| error.kind() != ErrorKind::Conflict)
-        .map_or(Ok(()), Err)
+    match errors.find(|error| error.kind() != ErrorKind::Conflict) {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }

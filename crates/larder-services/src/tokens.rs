@@ -120,6 +120,7 @@ impl Tokens {
         if expires.is_some_and(|expires_at| expires_at <= self.home.retention().accepted_now()) {
             return Err(Error::invalid("expires: expected a time in the future"));
         }
+
         let user = &caller.user;
         let account = self.records.user(user)?;
         caller.check_account(&account.record)?;
@@ -128,22 +129,27 @@ impl Tokens {
         {
             return Err(unknown_project());
         }
+
         // Remove expired tokens first, so that they do not count toward the limit. Errors can be
         // ignored here, because the periodic sweep reports them.
         let _ = self.remove_expired();
         let replaced = self.find_replaced(user, kind, replaces.as_deref())?;
         let guard = self.records.guard(&guard_name(user))?;
-        let count = guard.record.count + u64::from(replaced.is_none());
+        let count = match replaced {
+            Some(_) => guard.record.count,
+            None => guard.record.count + 1,
+        };
         if count > MAX_TOKENS_PER_USER {
             let message = format!(
                 "user {user} has {MAX_TOKENS_PER_USER} devices and app passwords: remove one first"
             );
             return Err(Error::denied(message));
         }
-        let id = replaced.as_ref().map_or_else(
-            || Token::new_id(self.random),
-            |replaced| replaced.record.id.clone(),
-        );
+
+        let id = match &replaced {
+            Some(replaced) => replaced.record.id.clone(),
+            None => Token::new_id(self.random),
+        };
         let (secret, key) = Token::generate_secret(self.random);
         let user = user.clone();
         let token = Token {
@@ -158,6 +164,7 @@ impl Tokens {
             expires,
             unknown_fields: UnknownFields::new(),
         };
+
         let mut changes = RecordChanges::default();
         // Rewrite the account, so that a concurrent password change, which may revoke all tokens,
         // causes a conflict.
@@ -168,6 +175,7 @@ impl Tokens {
             changes.remove_unchecked(LastUse::TABLE, replaced.record.key.clone());
         }
         changes.put(&token, Precondition::Absent);
+
         let event = if replaced.is_some() {
             "token-renewed"
         } else {
@@ -286,32 +294,32 @@ impl Tokens {
     /// `NotFound` for an unknown or ambiguous name, with a hint that lists the user's devices;
     /// errors from [`Tokens::find`].
     pub fn matching(&self, caller: &Caller, name: &str) -> Result<Token> {
-        match caller.token() {
-            Some(own) if name == CURRENT => return Ok(self.find(caller, &own.id)?.record),
-            None if name == CURRENT => {
+        if name == CURRENT {
+            let Some(own) = caller.token() else {
                 return Err(Error::not_found(
                     "this request did not come from a device: specify one by name",
                 ));
-            }
-            _ => {}
+            };
+            return Ok(self.find(caller, &own.id)?.record);
         }
+
         match self.find(caller, name) {
             // Single-project credentials must not reveal device names.
             Err(error) if error.kind() == ErrorKind::NotFound && caller.only_project.is_none() => {}
             found => return Ok(found?.record),
         }
+
         let tokens: Vec<Versioned<Token>> = self
             .records
             .all(Some(Token::BY_USER), &user_range(&caller.user))?;
-        let is_device = |token: &Token| {
-            token.kind == TokenKind::Device && !self.records.has_expired(token.expires)
-        };
-        let devices = tokens
+        let (mut matching, others): (Vec<Token>, Vec<Token>) = tokens
             .into_iter()
             .map(|stored| stored.record)
-            .filter(is_device);
-        let (mut matching, others): (Vec<Token>, Vec<Token>) =
-            devices.partition(|token| token.name == name);
+            .filter(|token| {
+                token.kind == TokenKind::Device && !self.records.has_expired(token.expires)
+            })
+            .partition(|token| token.name == name);
+
         let own = caller
             .token()
             .and_then(|own| matching.iter().position(|token| token.id == own.id));
@@ -409,9 +417,10 @@ impl Tokens {
     /// errors.
     pub(crate) fn remove_expired(&self) -> Result<()> {
         let expired = self.records.expired(MAX_RECORDS_PER_PAGE)?;
-        expired
-            .iter()
-            .try_for_each(|token| self.commit_removal(RecordChanges::default(), token))
+        for token in &expired {
+            self.commit_removal(RecordChanges::default(), token)?;
+        }
+        Ok(())
     }
 
     /// Removes the tokens of `user` that are restricted to `project`.
@@ -422,10 +431,12 @@ impl Tokens {
         retry(|| {
             let tokens: Vec<Versioned<Token>> =
                 self.records.all(Some(Token::BY_USER), &user_range(user))?;
-            let mut restricted = tokens
-                .iter()
-                .filter(|token| token.record.only_project == Some(project));
-            restricted.try_for_each(|token| self.commit_removal(RecordChanges::default(), token))
+            for token in &tokens {
+                if token.record.only_project == Some(project) {
+                    self.commit_removal(RecordChanges::default(), token)?;
+                }
+            }
+            Ok(())
         })
     }
 
@@ -443,16 +454,17 @@ impl Tokens {
             let guard = self.records.guard(&guard_name(user))?;
             let tokens = self.all(user)?;
             if tokens.len() <= TOKEN_BATCH_SIZE {
-                tokens
-                    .iter()
-                    .for_each(|token| remove_token(changes, &token.record));
+                for token in &tokens {
+                    remove_token(changes, &token.record);
+                }
                 changes.set_count(&guard, 0);
                 return Ok(());
             }
+
             let mut batch = RecordChanges::default();
-            tokens[..TOKEN_BATCH_SIZE]
-                .iter()
-                .for_each(|token| remove_token(&mut batch, &token.record));
+            for token in &tokens[..TOKEN_BATCH_SIZE] {
+                remove_token(&mut batch, &token.record);
+            }
             batch.set_count(&guard, (tokens.len() - TOKEN_BATCH_SIZE) as u64);
             self.records.commit(batch)?;
         }

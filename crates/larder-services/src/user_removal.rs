@@ -35,6 +35,7 @@ impl Services {
     pub fn remove_user(&self, caller: &Caller, name: &str) -> Result<()> {
         caller.require_admin()?;
         self.callers.require_recent_login(caller)?;
+
         retry(|| {
             let Versioned {
                 version,
@@ -46,11 +47,13 @@ impl Services {
             if account.state == AccountState::BeingRemoved {
                 return Ok(());
             }
+
             let mut changes = RecordChanges::default();
             if account.is_active_admin() {
                 self.accounts.decrement_admins(&mut changes, name)?;
             }
             self.revoke_ownerships(&mut changes, &account)?;
+
             let being_removed = Account {
                 state: AccountState::BeingRemoved,
                 ..account
@@ -59,6 +62,7 @@ impl Services {
             changes.audit(home_event(caller, "user-removed", name));
             self.records.commit(changes)
         })?;
+
         self.purge_account(name)
     }
 
@@ -72,6 +76,7 @@ impl Services {
         let user = &account.name;
         let mut owned = self.records.memberships(user)?;
         owned.retain(|member| member.record.role == Role::Owner);
+
         let mut solely_owned = Vec::new();
         for member in &owned {
             let project = self.records.project(member.record.project)?.record;
@@ -83,6 +88,7 @@ impl Services {
             solely_owned.truncate(MAX_PROJECTS_IN_ERROR);
             return Err(last_owner_error(user, &solely_owned.join(", ")));
         }
+
         // Keep the private project in the last commit, so that it is only deleted if the user is
         // removed.
         owned.sort_by_key(|member| Some(member.record.project) != account.private_project);
@@ -93,9 +99,10 @@ impl Services {
             self.demote(&mut separate_changes, &member)?;
             self.records.commit(separate_changes)?;
         }
-        owned
-            .iter()
-            .try_for_each(|member| self.revoke_ownership(changes, member))
+        for member in &owned {
+            self.revoke_ownership(changes, member)?;
+        }
+        Ok(())
     }
 
     /// Removes a departing user from a project's owner count. The member record keeps its role
@@ -139,6 +146,7 @@ impl Services {
     /// Removes the remaining data of a user who is being removed, and then the account.
     fn purge_account(&self, name: &str) -> Result<()> {
         while self.remove_one_membership(name)? {}
+
         retry(|| {
             let Some(account) = self.records.account_being_removed(name)? else {
                 return Ok(());
@@ -147,12 +155,14 @@ impl Services {
             self.schedules.remove_for_user(name)?;
             self.transfers.remove_for_user(name)?;
             self.invites.remove_created_by(&account)?;
+
             let mut changes = RecordChanges::default();
             changes.require_unchanged(&account);
             changes.remove_unchecked(GuardRecord::TABLE, last_code_guard(name).into_bytes());
             self.logins.remove_sessions(&mut changes, name)?;
             self.records.commit(changes)
         })?;
+
         retry(|| {
             let Some(mut account) = self.records.account_being_removed(name)? else {
                 return Ok(());
@@ -183,6 +193,7 @@ impl Services {
                 version,
                 record: mut project,
             } = self.records.project(membership.record.project)?;
+
             if !project.is_purged {
                 self.members
                     .release_locks_and_favorites(project.number, name)?;
@@ -190,6 +201,7 @@ impl Services {
             // Remove the share links before the membership, because nothing would find them
             // afterwards.
             self.shares.remove_created_by(project.number, name)?;
+
             if membership.record.role == Role::Owner {
                 // The owner count was already decremented when access was revoked.
                 membership.record.role = Role::Viewer;
@@ -198,7 +210,8 @@ impl Services {
             changes.require_unchanged(&account);
             change_role(&mut changes, &mut project, &membership, None)?;
             changes.put(&project, Precondition::Version(version));
-            self.records.commit(changes).map(|()| true)
+            self.records.commit(changes)?;
+            Ok(true)
         })
     }
 

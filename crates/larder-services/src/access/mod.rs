@@ -68,6 +68,7 @@ pub fn authorize(
     if !is_in_scope || !is_visible {
         return Err(unknown_project());
     }
+
     let scope = match action {
         ProjectAction::Describe | ProjectAction::Read => Scopes::Read,
         ProjectAction::Star | ProjectAction::Write => Scopes::Write,
@@ -77,32 +78,31 @@ pub fn authorize(
         return Err(Error::denied("this token does not have the required scope")
             .with_hint("use a token with a broader scope"));
     }
-    let (is_allowed, denial) = match action {
-        ProjectAction::Describe | ProjectAction::Read | ProjectAction::Star => (true, ""),
-        ProjectAction::Write | ProjectAction::Share => {
-            (role != Some(Role::Viewer), "this user has read-only access")
+
+    match action {
+        ProjectAction::Write | ProjectAction::Share if role == Some(Role::Viewer) => {
+            Err(Error::denied("this user has read-only access").with_code(ErrorCode::RoleRequired))
         }
-        ProjectAction::Manage => (
-            is_admin || role == Some(Role::Owner),
-            "only owners may do that",
-        ),
-        ProjectAction::Administer => (is_admin, "only admins may do that"),
-    };
-    if !is_allowed {
-        let code = if action == ProjectAction::Administer {
-            ErrorCode::Denied
-        } else {
-            ErrorCode::RoleRequired
-        };
-        return Err(Error::denied(denial).with_code(code));
+        ProjectAction::Manage if !is_admin && role != Some(Role::Owner) => {
+            Err(Error::denied("only owners may do that").with_code(ErrorCode::RoleRequired))
+        }
+        ProjectAction::Manage if caller.is_from_login_link() => {
+            let message = "a browser that was added with a code cannot manage projects";
+            Err(Error::denied(message)
+                .with_code(ErrorCode::RecentLoginRequired)
+                .with_hint("log in with your password"))
+        }
+        ProjectAction::Administer if !is_admin => {
+            Err(Error::denied("only admins may do that").with_code(ErrorCode::Denied))
+        }
+        ProjectAction::Describe
+        | ProjectAction::Read
+        | ProjectAction::Star
+        | ProjectAction::Write
+        | ProjectAction::Share
+        | ProjectAction::Manage
+        | ProjectAction::Administer => Ok(()),
     }
-    if action == ProjectAction::Manage && caller.is_from_login_link() {
-        let error = Error::denied("a browser that was added with a code cannot manage projects");
-        return Err(error
-            .with_code(ErrorCode::RecentLoginRequired)
-            .with_hint("log in with your password"));
-    }
-    Ok(())
 }
 
 /// A project that a caller referred to by ID or name.
@@ -271,6 +271,7 @@ impl Access {
             }
             resolved => (resolved?, None),
         };
+
         let needed = if time.is_some() {
             ProjectAction::Read
         } else {
@@ -281,6 +282,7 @@ impl Access {
             // Devices recognize read-only access by this kind, and then mount read-only.
             return Err(Error::denied("the past is read-only").with_code(ErrorCode::ReadOnly));
         }
+
         if resolved.is_in_place && action == ProjectAction::Write {
             return Err(in_place_error());
         }
@@ -354,10 +356,10 @@ impl Access {
         let Some(caller) = self.callers.device_caller(id)? else {
             return Ok(None);
         };
-        Ok(self
-            .permits(&caller, project, ProjectAction::Read)?
-            .then(|| caller.token().cloned())
-            .flatten())
+        if !self.permits(&caller, project, ProjectAction::Read)? {
+            return Ok(None);
+        }
+        Ok(caller.token().cloned())
     }
 
     /// Returns true if the caller may do `action` in an active project.
@@ -396,15 +398,18 @@ fn project_handle(caller: &Caller, resolved: ResolvedProject, drive: Arc<Drive>)
         is_in_place,
         ..
     } = resolved;
-    let role = role
-        .filter(|_| caller.scopes > Scopes::Read && !is_in_place)
-        .unwrap_or(Role::Viewer);
+    let role = match role {
+        Some(role) if caller.scopes > Scopes::Read && !is_in_place => role,
+        _ => Role::Viewer,
+    };
+
     let sees_other_projects = caller.only_project.is_none() && (caller.is_admin() || is_payer);
     let usage_audience = if sees_other_projects {
         Audience::Payer
     } else {
         Audience::Member
     };
+
     ProjectHandle {
         number,
         id,

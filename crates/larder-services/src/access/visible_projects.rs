@@ -10,7 +10,7 @@ use super::Access;
 use crate::access::{HOME, ResolvedProject};
 use crate::callers::Caller;
 use crate::passwords::matches_alphabet;
-use crate::records::{MemberRecord, ProjectRecord, RecordPage, Versioned, unknown_project};
+use crate::records::{ProjectRecord, RecordPage, Versioned, unknown_project};
 use larder_core::{
     Error, ErrorCode, ErrorParams, Name, NodeId, ProjectNumber, Result, Role, existing, stop,
 };
@@ -94,38 +94,43 @@ impl Access {
     ) -> Result<RecordPage<(VisibleProject, T)>> {
         let mut projects = self.visible_projects(caller)?.to_vec();
         projects.sort_by_key(|project| project.number);
-        let (first_project, mut inner_cursor) =
-            match after.map(|cursor| cursor.0.split_first_chunk()) {
-                None => (ProjectNumber(0), None),
-                Some(Some((number, rest))) => {
-                    let inner_cursor = (!rest.is_empty()).then(|| RecordCursor(rest.to_vec()));
-                    (ProjectNumber(u32::from_be_bytes(*number)), inner_cursor)
-                }
-                Some(None) => {
-                    return Err(Error::invalid(
-                        "cursor: expected a cursor from the same list",
-                    ));
-                }
+
+        // A cursor is a project number, followed by the cursor within that project, if any.
+        let mut first_project = ProjectNumber(0);
+        let mut first_cursor = None;
+        if let Some(after) = after {
+            let Some((number, rest)) = after.0.split_first_chunk() else {
+                return Err(Error::invalid(
+                    "cursor: expected a cursor from the same list",
+                ));
             };
+            first_project = ProjectNumber(u32::from_be_bytes(*number));
+            if !rest.is_empty() {
+                first_cursor = Some(RecordCursor(rest.to_vec()));
+            }
+        }
+        projects.retain(|project| project.number >= first_project);
+
         let mut items = Vec::new();
-        for project in projects
-            .into_iter()
-            .filter(|project| project.number >= first_project)
-        {
-            let mut inner_cursor = inner_cursor
-                .take()
-                .filter(|_| project.number == first_project);
+        for project in projects {
+            let mut inner_cursor = if project.number == first_project {
+                first_cursor.take()
+            } else {
+                None
+            };
             loop {
                 stop::check()?;
                 if items.len() >= limit {
-                    let cursor_bytes =
-                        inner_cursor.map_or_else(Vec::new, |inner_cursor| inner_cursor.0);
-                    let next = [&project.number.0.to_be_bytes()[..], &cursor_bytes].concat();
+                    let mut next = project.number.0.to_be_bytes().to_vec();
+                    if let Some(inner_cursor) = inner_cursor {
+                        next.extend(inner_cursor.0);
+                    }
                     return Ok(RecordPage {
                         items,
                         next: Some(RecordCursor(next)),
                     });
                 }
+
                 let page = read(&project, inner_cursor.as_ref(), limit - items.len())?;
                 items.extend(page.items.into_iter().map(|item| (project.clone(), item)));
                 inner_cursor = page.next;
@@ -209,32 +214,26 @@ impl Access {
                 is_in_place,
             });
         }
+
         // Only admins can find projects of which they are not members.
         let found = if caller.is_admin() {
             self.project_by_id(project)?
         } else {
             None
         };
-        let ProjectRecord {
-            number,
-            id,
-            name,
-            purge_at,
-            shown_folder,
-            ..
-        } = found
+        let record = found
             .filter(|stored| !stored.record.is_hidden())
             .ok_or_else(unknown_project)?
             .record;
-        let is_deleted = purge_at.is_some();
+
         Ok(ResolvedProject {
-            number,
-            id,
-            name: Name::new(name)?,
+            number: record.number,
+            id: record.id,
+            name: Name::new(record.name)?,
             role: None,
             is_payer: false,
-            is_deleted,
-            is_in_place: shown_folder.is_some(),
+            is_deleted: record.purge_at.is_some(),
+            is_in_place: record.shown_folder.is_some(),
         })
     }
 
@@ -255,15 +254,16 @@ impl Access {
         for Versioned { record: member, .. } in self.records.memberships(user)? {
             let found: Option<Versioned<ProjectRecord>> =
                 self.records.find(&ProjectRecord::key_for(member.project))?;
-            own.extend(
-                found
-                    .filter(|stored| !stored.record.is_hidden())
-                    .map(|stored| (member, stored.record)),
-            );
+            if let Some(stored) = found
+                && !stored.record.is_hidden()
+            {
+                own.push((member, stored.record));
+            }
         }
         if own.is_empty() {
             return Ok(None);
         }
+
         // If several projects have the same name, the newest active one keeps it.
         own.sort_by_key(|(member, project)| {
             (
@@ -271,18 +271,23 @@ impl Access {
                 Reverse((member.joined_at, project.number.0)),
             )
         });
+
         let mut taken = HashSet::new();
-        let (mut named, duplicates): (Vec<_>, Vec<_>) = own
-            .into_iter()
-            .partition(|(member, _)| taken.insert(fold_name(&member.label)));
-        for (member, project) in duplicates {
-            let label = unique_name(&member.label, &taken);
-            taken.insert(fold_name(&label));
-            named.push((MemberRecord { label, ..member }, project));
+        let mut duplicates = Vec::new();
+        for (member, _) in &mut own {
+            let is_first = taken.insert(fold_name(&member.label));
+            if !is_first {
+                duplicates.push(member);
+            }
         }
+        for member in duplicates {
+            member.label = unique_name(&member.label, &taken);
+            taken.insert(fold_name(&member.label));
+        }
+
         let mut active = Vec::new();
         let mut deleted = Vec::new();
-        for (member, project) in named {
+        for (member, project) in own {
             let list = if project.purge_at.is_some() {
                 &mut deleted
             } else {
@@ -297,6 +302,7 @@ impl Access {
                 is_in_place: project.shown_folder.is_some(),
             });
         }
+
         active.sort_by(|a, b| a.name.cmp(&b.name));
         deleted.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(Some(OwnProjects {
@@ -337,29 +343,30 @@ impl Access {
         if *number == ProjectNumber::HOME {
             return Ok(HOME.to_owned());
         }
+
         // Bypass the cache. The commit that uses this result requires the account to be unchanged,
         // so a concurrent change to the user's projects cannot go unnoticed.
         let own = self.read_own_projects(user)?.unwrap_or_default();
-        let others = || {
-            own.active
-                .iter()
-                .filter(|visible| visible.number != *number)
-        };
+        let others = own
+            .active
+            .iter()
+            .filter(|visible| visible.number != *number);
         let paid_deleted = own.deleted.iter().filter(|deleted| deleted.is_payer);
-        if others().count() + paid_deleted.count() >= MAX_PROJECTS_PER_USER {
+        if others.clone().count() + paid_deleted.count() >= MAX_PROJECTS_PER_USER {
             let message =
                 format!("{user} is a member of {MAX_PROJECTS_PER_USER} projects: remove one first");
             return Err(Error::denied(message));
         }
-        let mut taken: HashSet<String> = others()
+
+        let mut taken: HashSet<String> = others
             .map(|visible| fold_name(&visible.name.to_string()))
             .collect();
         // An ID must always resolve to its project, even for a user who is not a member yet.
         // Reserve every name that looks like an ID, whether or not a project has that ID, so that
         // the resulting name does not reveal which projects exist.
-        let own = fold_name(name);
-        if own == HOME || looks_like_project_id(name) {
-            taken.insert(own);
+        let folded = fold_name(name);
+        if folded == HOME || looks_like_project_id(name) {
+            taken.insert(folded);
         }
         Ok(unique_name(name, &taken))
     }
@@ -374,6 +381,7 @@ impl Access {
         project: &ProjectRecord,
     ) -> Result<String> {
         let label = self.available_label(user, project)?;
+
         let private = self
             .records
             .account(user)?

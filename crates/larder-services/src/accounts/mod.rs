@@ -54,6 +54,7 @@ fn audit_events(change: &UserChange, caller: &Caller, name: &str) -> Vec<AuditEv
         (change.remove_totp, "second-factor-removed"),
         (change.remove_passkeys, "passkeys-ended"),
     ]);
+
     let mut events: Vec<AuditEvent> = events
         .into_iter()
         .map(|event| caller.audit_event(event, name))
@@ -105,6 +106,7 @@ impl Accounts {
         if self.has_admin()? {
             return Ok(None);
         }
+
         let is_generated = preset.is_none();
         let password = preset.unwrap_or_else(|| generate_password(self.random));
         let hash = hash(&password, self.random)?;
@@ -112,6 +114,7 @@ impl Accounts {
             has_initial_password: is_generated,
             ..new_account(ADMIN, ServerRole::Admin, hash)
         };
+
         let is_added = retry(|| {
             let mut changes = RecordChanges::default();
             let inserted = self.insert_account(&mut changes, &account, Some(Role::Owner));
@@ -120,7 +123,8 @@ impl Accounts {
             }
             inserted?;
             changes.audit(home_event(&Caller::operator(ADMIN), "user-added", ADMIN));
-            self.records.commit(changes).map(|()| true)
+            self.records.commit(changes)?;
+            Ok(true)
         })?;
         Ok((is_generated && is_added).then_some(password))
     }
@@ -148,6 +152,7 @@ impl Accounts {
     pub fn add(&self, caller: &Caller, new_user: NewUser) -> Result<Prepared<Account>> {
         caller.require_admin()?;
         self.callers.require_recent_login(caller)?;
+
         let NewUser {
             name,
             display_name,
@@ -159,6 +164,7 @@ impl Accounts {
         } = new_user;
         self.check_email(&name, email.as_deref())?;
         self.check_new_name(&name)?;
+
         let display_name = parse_display_name(&display_name.unwrap_or_default())?;
         let hash = hash(&password.unwrap_or_default(), self.random)?;
         let mut account = Account {
@@ -167,6 +173,7 @@ impl Accounts {
             quota_bytes,
             ..new_account(&name, server_role.unwrap_or_default(), hash)
         };
+
         let mut changes = RecordChanges::default();
         self.projects.add_private(&mut changes, &mut account)?;
         self.insert_account(&mut changes, &account, role)?;
@@ -266,9 +273,10 @@ impl Accounts {
         if account.is_active_admin() {
             self.increment_admins(changes)?;
         }
-        home_role.map_or(Ok(()), |role| {
-            self.members.join_home(changes, &account.name, role)
-        })
+        if let Some(role) = home_role {
+            self.members.join_home(changes, &account.name, role)?;
+        }
+        Ok(())
     }
 
     /// Checks that the caller may apply `change` to the user `name`.
@@ -303,10 +311,12 @@ impl Accounts {
     ) -> Result<Versioned<Account>> {
         let before = &current.record;
         self.check_change(caller, &before.name, &change)?;
+
         let mut changes = RecordChanges::default();
-        audit_events(&change, caller, &before.name)
-            .into_iter()
-            .for_each(|event| changes.audit(event));
+        for event in audit_events(&change, caller, &before.name) {
+            changes.audit(event);
+        }
+
         let mut after = before.clone();
         after.server_role = change.server_role.unwrap_or(after.server_role);
         after.quota_bytes = change.quota.unwrap_or(after.quota_bytes);
@@ -324,6 +334,7 @@ impl Accounts {
                 AccountState::Active
             };
         }
+
         if let Some(password) = change.password {
             after.password_hash = hash(&password, self.random)?;
             after.has_initial_password = false;
@@ -337,6 +348,7 @@ impl Accounts {
         if change.revoke_tokens || change.remove_passkeys {
             self.revoke_passkeys(caller, &mut changes, &mut after)?;
         }
+
         changes.put(&after, Precondition::Version(current.version));
         if before.is_active_admin() && !after.is_active_admin() {
             self.decrement_admins(&mut changes, &before.name)?;
@@ -346,6 +358,7 @@ impl Accounts {
         if change.revoke_tokens {
             self.tokens.remove_all(&mut changes, &before.name)?;
         }
+
         self.records.commit(changes)?;
         self.records.user(&before.name)
     }

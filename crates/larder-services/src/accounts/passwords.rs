@@ -50,13 +50,15 @@ impl Accounts {
             .account_ignoring_case(name)?
             .map(|stored| stored.record);
         let active = found.filter(|account| account.state == AccountState::Active);
-        let hash = active
-            .as_ref()
-            .map_or(DUMMY_HASH, |account| account.password_hash.as_str());
-        let is_correct = verify_password(password, hash)?;
-        Ok(active
-            .filter(|_| is_correct)
-            .map(|account| Caller::with_password(&account)))
+
+        let hash = match &active {
+            Some(account) => account.password_hash.as_str(),
+            None => DUMMY_HASH,
+        };
+        if !verify_password(password, hash)? {
+            return Ok(None);
+        }
+        Ok(active.map(|account| Caller::with_password(&account)))
     }
 
     /// Records in the audit log that `client` has failed to log in as `name`, and the `reason`,
@@ -132,6 +134,7 @@ impl Accounts {
         let name = &caller.user;
         caller.check_account(&self.records.user(name)?.record)?;
         let hash = hash(&request.password, self.random)?;
+
         retry(|| {
             let Versioned {
                 version,
@@ -139,6 +142,7 @@ impl Accounts {
             } = self.records.user(name)?;
             // Do not undo a change made while we were hashing, such as a removal.
             caller.check_account(&account)?;
+
             let mut changes = RecordChanges::default();
             if request.revoke_devices {
                 self.tokens.remove_all(&mut changes, name)?;
@@ -153,21 +157,19 @@ impl Accounts {
                 account.unlink_identities(|_| true);
                 account.remove_passkeys(&mut changes);
             }
-            if let Some(Versioned {
-                version,
-                record: session,
-            }) = own_session
-            {
+
+            if let Some(stored) = own_session {
                 // From now on, the session depends only on the new password, even if it began with
                 // an identity or a passkey.
                 let session = BrowserSession {
                     password_fingerprint: BrowserSession::password_fingerprint(&account),
                     identity_id: None,
                     passkey_id: None,
-                    ..session
+                    ..stored.record
                 };
-                changes.put(&session, Precondition::Version(version));
+                changes.put(&session, Precondition::Version(stored.version));
             }
+
             changes.put(&account, Precondition::Version(version));
             changes.audit(caller.audit_event("password-changed", name));
             self.records.commit(changes)
@@ -191,6 +193,7 @@ impl Accounts {
                 created_at: time::rfc3339(created_at),
             });
         };
+
         for Versioned { record: token, .. } in self.tokens.all(user)? {
             let kind = match token.kind {
                 TokenKind::Device => CredentialKind::Device,
@@ -198,11 +201,10 @@ impl Accounts {
             };
             add(kind, token.id, token.name, token.created_at);
         }
+
         for id in account.passkeys {
-            if let Some(Versioned {
-                record: passkey, ..
-            }) = self.records.find::<Passkey>(id.as_bytes())?
-            {
+            if let Some(stored) = self.records.find::<Passkey>(id.as_bytes())? {
+                let passkey = stored.record;
                 add(
                     CredentialKind::Passkey,
                     id,
@@ -211,6 +213,7 @@ impl Accounts {
                 );
             }
         }
+
         for identity in account.identities {
             add(
                 CredentialKind::Identity,

@@ -378,10 +378,12 @@ impl Callers {
     pub(crate) fn device_caller(&self, id: &str) -> Result<Option<Caller>> {
         let found: Option<Versioned<Token>> =
             self.records.find_in(Some(Token::BY_ID), id.as_bytes())?;
-        let device = found.filter(|stored| stored.record.kind == crate::TokenKind::Device);
-        device.map_or(Ok(None), |stored| {
-            self.caller_by_token_key(&stored.record.key)
-        })
+        match found {
+            Some(stored) if stored.record.kind == crate::TokenKind::Device => {
+                self.caller_by_token_key(&stored.record.key)
+            }
+            _ => Ok(None),
+        }
     }
 
     fn caller_by_token_key(&self, key: &[u8]) -> Result<Option<Caller>> {

@@ -80,6 +80,7 @@ impl Callers {
         if !self.token_uses.claim(key, self.clock.monotonic()) {
             return;
         }
+
         let last_use = LastUse {
             key: key.to_vec(),
             at: self.clock.now(),
@@ -90,19 +91,26 @@ impl Callers {
                 .map(|client| client.name.clone())
                 .unwrap_or_default(),
         };
+
         let stored: Option<Versioned<LastUse>> = self.records.find(key).unwrap_or_default();
         let can_wait = stored.is_some_and(|stored| {
             stored.record.at.0.abs_diff(last_use.at.0) < MAX_STORED_AGE_NS.unsigned_abs()
         });
-        let session_expiry = caller.token().is_none().then(|| self.idle_expiry());
+
+        let session_expiry = match caller.token() {
+            Some(_) => None,
+            None => Some(self.idle_expiry()),
+        };
         let unstored = UnstoredUse {
             last_use,
             session_expiry,
         };
+
         let mut uses = self.records.unstored_uses.lock();
         uses.insert(key.to_vec(), unstored.clone());
         let is_full = uses.len() > MAX_UNSTORED_USES;
         drop(uses);
+
         if is_full || !can_wait {
             self.store_use(&unstored);
         }

@@ -40,6 +40,7 @@ impl Drives {
             self.check_hosting_limits(project)?;
         }
         self.hosts.enable_hosted_fetching(project, &drive)?;
+
         retry(|| {
             let last_referenced_at = self.clock.now();
             let mut expect = Vec::new();
@@ -61,6 +62,7 @@ impl Drives {
                         })
                     }
                 };
+
                 hosted.keep = hosted.keep.max(keep);
                 hosted.hash = hosted.hash.or(*hash);
                 add_host(
@@ -71,18 +73,14 @@ impl Drives {
                     },
                 );
             }
+
             let ops = contents
                 .iter()
                 .map(|(root, hosted)| hosted.to_op(root))
                 .collect();
-            drive
-                .commit(
-                    &Actor::new(Frontend::Api, 0, 0, SERVER),
-                    expect,
-                    ops,
-                    Durability::Process,
-                )
-                .map(drop)
+            let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
+            drive.commit(&actor, expect, ops, Durability::Process)?;
+            Ok(())
         })
     }
 
@@ -94,25 +92,28 @@ impl Drives {
         let payer = self.records.project(project)?.record.payer;
         let mut server_count = 0;
         let mut payer_count = 0;
-        self.records.for_each(
-            |Versioned { record: other, .. }: Versioned<ProjectRecord>| {
-                let is_active = other.number != ProjectNumber::HOME && other.purge_at.is_none();
-                // Open the project, because it may not have been opened since startup. A project
-                // that cannot be opened uses no threads, so it does not count.
-                if is_active
-                    && self
-                        .open(other.number)
-                        .is_ok_and(|drive| drive.hosted().is_enabled())
-                {
-                    server_count += 1;
-                    payer_count += usize::from(other.payer == payer);
+        self.records.for_each(|stored: Versioned<ProjectRecord>| {
+            let other = stored.record;
+            let is_active = other.number != ProjectNumber::HOME && other.purge_at.is_none();
+            // Open the project, because it may not have been opened since startup. A project
+            // that cannot be opened uses no threads, so it does not count.
+            if is_active
+                && self
+                    .open(other.number)
+                    .is_ok_and(|drive| drive.hosted().is_enabled())
+            {
+                server_count += 1;
+                if other.payer == payer {
+                    payer_count += 1;
                 }
-                Ok(())
-            },
-        )?;
+            }
+            Ok(())
+        })?;
+
         if payer_count >= MAX_HOSTED_PROJECTS_PER_PAYER {
             let message = format!(
-                "devices already publish files in {MAX_HOSTED_PROJECTS_PER_PAYER} projects of its owner"
+                "devices already publish files in {MAX_HOSTED_PROJECTS_PER_PAYER} projects of its \
+                 owner"
             );
             return Err(Error::denied(message));
         }

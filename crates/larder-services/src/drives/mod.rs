@@ -84,15 +84,15 @@ impl Drives {
         if let Some(drive) = drives.get(&number) {
             return Ok(drive.clone());
         }
+
         // Read the record while holding the lock. A purge first marks the record and then takes
         // this lock, so this cannot miss a purge that has already closed the drive. Otherwise,
         // opening the drive could create a root folder in a purged project.
-        let Versioned {
-            record: project, ..
-        } = self.records.project(number)?;
+        let project = self.records.project(number)?.record;
         if project.is_purged {
             return Err(unknown_project());
         }
+
         let deps = DriveDeps {
             chunks: self.store.chunks(number),
             catalog: self.store.catalog(number, self.clock.now())?,
@@ -108,6 +108,7 @@ impl Drives {
             shared_quota: Some(Arc::new(shared_quota)),
         };
         let drive = self.home.open_sibling(deps, settings)?;
+
         self.apply_settings(&drive, &project);
         self.attach_loss_observer(number, &drive);
         if project.purge_at.is_none() {
@@ -117,6 +118,7 @@ impl Drives {
             // is restored.
             self.store.enable_read_checks(number);
         }
+
         drives.insert(number, drive.clone());
         Ok(drive)
     }
@@ -142,7 +144,9 @@ impl Drives {
     /// Repairs a damaged chunk from one of the project's devices, if any of them has it.
     pub fn heal(&self, number: ProjectNumber, id: &ChunkId) {
         // A project that cannot be opened has no devices.
-        drop(self.open(number).map(|drive| drive.hosted().heal(id)));
+        if let Ok(drive) = self.open(number) {
+            drive.hosted().heal(id);
+        }
     }
 
     /// Closes the drive of a project whose purge has begun. It is not opened again.
@@ -174,7 +178,10 @@ impl Drives {
     /// Errors from [`crate::HostDevices::attach_drive`].
     pub(crate) fn resume_fetching(&self, number: ProjectNumber) -> Result<()> {
         let open_drive = self.open_drives.lock().get(&number).cloned();
-        open_drive.map_or(Ok(()), |drive| self.hosts.attach_drive(number, &drive))
+        if let Some(drive) = open_drive {
+            self.hosts.attach_drive(number, &drive)?;
+        }
+        Ok(())
     }
 
     /// Applies changed settings to the drive of a project, if it is open.
@@ -199,10 +206,9 @@ impl Drives {
     /// frontends.
     pub fn stop_fetching(&self) {
         self.home.stop_fetching();
-        self.open_drives
-            .lock()
-            .values()
-            .for_each(|drive| drive.stop_fetching());
+        for drive in self.open_drives.lock().values() {
+            drive.stop_fetching();
+        }
     }
 
     fn apply_settings(&self, drive: &Drive, project: &ProjectRecord) {
@@ -344,17 +350,12 @@ impl Drives {
                 }
             }
         }
-        if ops.is_empty() {
-            return Ok(());
+
+        if !ops.is_empty() {
+            let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
+            drive.commit(&actor, Vec::new(), ops, Durability::Process)?;
         }
-        drive
-            .commit(
-                &Actor::new(Frontend::Api, 0, 0, SERVER),
-                Vec::new(),
-                ops,
-                Durability::Process,
-            )
-            .map(drop)
+        Ok(())
     }
 
     /// Returns the history retention period currently in effect for a project.

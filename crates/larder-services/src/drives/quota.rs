@@ -33,21 +33,24 @@ impl SharedQuota for PayerQuota {
     }
 
     fn require_storage(&self) -> Result<()> {
-        self.drives
-            .upgrade()
-            .map_or(Ok(()), |drives| drives.require_storage(self.project))
+        match self.drives.upgrade() {
+            Some(drives) => drives.require_storage(self.project),
+            None => Ok(()),
+        }
     }
 
     fn limit_lower_bound(&self) -> Result<u64> {
-        self.drives.upgrade().map_or(Ok(NO_QUOTA), |drives| {
-            drives.estimate_remaining(self.project)
-        })
+        match self.drives.upgrade() {
+            Some(drives) => drives.estimate_remaining(self.project),
+            None => Ok(NO_QUOTA),
+        }
     }
 
     fn limit(&self) -> Result<u64> {
-        self.drives
-            .upgrade()
-            .map_or(Ok(NO_QUOTA), |drives| drives.exact_remaining(self.project))
+        match self.drives.upgrade() {
+            Some(drives) => drives.exact_remaining(self.project),
+            None => Ok(NO_QUOTA),
+        }
     }
 }
 
@@ -187,23 +190,18 @@ impl Drives {
     fn read_share(&self, number: ProjectNumber) -> Result<Option<Arc<QuotaShare>>> {
         let found: Option<Versioned<ProjectRecord>> =
             self.records.find(&ProjectRecord::key_for(number))?;
-        let Some(Versioned {
-            record: ProjectRecord { payer, .. },
-            ..
-        }) = found
-        else {
+        let Some(project) = found else {
             return Ok(None);
         };
+
         let mut share = QuotaShare {
             quota_bytes: NO_QUOTA,
             other_projects: Vec::new(),
             cached_remaining: Mutex::default(),
         };
-        if let Some(payer) = payer
-            && let Some(quota_bytes) = self
-                .records
-                .account(&payer)?
-                .and_then(|stored| stored.record.quota_bytes)
+        if let Some(payer) = project.record.payer
+            && let Some(account) = self.records.account(&payer)?
+            && let Some(quota_bytes) = account.record.quota_bytes
         {
             share.quota_bytes = quota_bytes;
             share.other_projects = self.projects_paid_by(&payer)?;

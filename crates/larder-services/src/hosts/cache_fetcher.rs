@@ -74,18 +74,22 @@ impl CacheFetcher {
     ) -> Result<bool> {
         let caches = self.caches();
         let mut wanted = WantedChunks::without_server(ids.len());
-        caches.iter().for_each(|(source, cache)| {
-            wanted.offer(*source, &|index| cache.may_have(&ids[index]))
-        });
+        for (source, cache) in &caches {
+            wanted.offer(*source, &|index| cache.may_have(&ids[index]));
+        }
+
         loop {
             let part = self.sources.lock().next_part(self.now(), &mut wanted);
             let Some(part) = part else {
                 return Ok((0..ids.len()).all(|index| !wanted.is_missing(index)));
             };
+
             let (_, cache) = &caches[part.offer_index];
             let requested: Vec<ChunkId> = part.chunks.iter().map(|index| ids[*index]).collect();
             let deadline = self.now().after(part.timeout.unwrap_or_default());
-            let [mut callback_failed, mut is_corrupt] = [false; 2];
+            let mut callback_failed = false;
+            let mut is_corrupt = false;
+
             // A cache serves chunks regardless of the file, so any node ID will do.
             let result = cache.link.fetch(
                 NodeId::ROOT,
@@ -97,15 +101,21 @@ impl CacheFetcher {
                         is_corrupt = true;
                         return Err(Error::corrupt("the device sent the wrong chunk"));
                     }
+
                     self.sources.lock().record_arrival(
                         self.now(),
                         &mut wanted,
                         &part,
                         part.chunks[index],
                     );
-                    on_chunk(part.chunks[index], Some(body)).inspect_err(|_| callback_failed = true)
+                    let delivered = on_chunk(part.chunks[index], Some(body));
+                    if delivered.is_err() {
+                        callback_failed = true;
+                    }
+                    delivered
                 },
             );
+
             let should_stop = callback_failed || is_cancelled();
             let outcome = match &result {
                 Ok(()) => PartOutcome::Complete,
@@ -122,6 +132,7 @@ impl CacheFetcher {
             self.sources
                 .lock()
                 .record_outcome(self.now(), &mut wanted, &part, outcome);
+
             if should_stop {
                 result?;
             }

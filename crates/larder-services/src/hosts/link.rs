@@ -142,19 +142,16 @@ impl Link {
         if reply.index as usize != pending.received {
             return Err(unsolicited_error());
         }
+
         self.received.fetch_add(1, Ordering::Relaxed);
         pending.received += 1;
-        let ChunkReply {
-            body,
-            is_compressed,
-            ..
-        } = reply;
         // This only fails if the call has just finished.
-        drop(pending.sender.send(ReceivedReply {
-            body,
-            is_compressed,
+        let _ = pending.sender.send(ReceivedReply {
+            body: reply.body,
+            is_compressed: reply.is_compressed,
             _slot: permit,
-        }));
+        });
+
         if pending.received == pending.total {
             state.pending.remove(&reply.number);
         }
@@ -178,14 +175,19 @@ impl Link {
     ) -> Result<()> {
         let call = self.start_call(node, ids)?;
         let outcome = self.wait_for_all(&call, ids.len(), is_cancelled, on_chunk);
-        if outcome.is_err() && self.state.lock().pending.remove(&call.number).is_some() {
+        if outcome.is_ok() {
+            return outcome;
+        }
+
+        let was_pending = self.state.lock().pending.remove(&call.number).is_some();
+        if was_pending {
             // A call without chunk IDs tells the device to cancel the call with that number.
             // Sending only fails if the connection is closed.
-            drop(self.calls.send(ChunkCall {
+            let _ = self.calls.send(ChunkCall {
                 number: call.number,
                 node,
                 ids: Vec::new(),
-            }));
+            });
         }
         outcome
     }
@@ -200,6 +202,7 @@ impl Link {
             // One pending call is enough to detect when the device recovers.
             return Err(unresponsive_error());
         }
+
         state.last_call_number += 1;
         let number = state.last_call_number;
         state.pending.insert(
@@ -211,6 +214,7 @@ impl Link {
             },
         );
         drop(state);
+
         self.calls
             .send(ChunkCall {
                 number,
@@ -245,6 +249,7 @@ impl Link {
             if is_cancelled() {
                 return Err(Error::unavailable("the request was canceled"));
             }
+
             match call.receiver.recv_timeout(POLL_INTERVAL) {
                 Ok(ReceivedReply {
                     mut body,
@@ -257,18 +262,19 @@ impl Link {
                         body = plain.into();
                     }
                     self.is_stalled.store(false, Ordering::Relaxed);
-                    on_chunk(index, Some(body).filter(|body| !body.is_empty()))?;
+                    let body = if body.is_empty() { None } else { Some(body) };
+                    on_chunk(index, body)?;
                     index += 1;
                 }
                 Err(RecvTimeoutError::Disconnected) => return Err(disconnected_error()),
-                Err(RecvTimeoutError::Timeout)
-                    if deadline
-                        .tick(self.received.load(Ordering::Relaxed), self.is_first(call)) =>
-                {
-                    self.is_stalled.store(true, Ordering::Relaxed);
-                    return Err(unresponsive_error());
+                Err(RecvTimeoutError::Timeout) => {
+                    let received = self.received.load(Ordering::Relaxed);
+                    let has_expired = deadline.tick(received, self.is_first(call));
+                    if has_expired {
+                        self.is_stalled.store(true, Ordering::Relaxed);
+                        return Err(unresponsive_error());
+                    }
                 }
-                Err(RecvTimeoutError::Timeout) => {}
             }
         }
         Ok(())

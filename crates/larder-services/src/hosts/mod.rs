@@ -321,6 +321,7 @@ impl HostDevices {
             .records
             .find_in(Some(Token::BY_ID), device.as_bytes())?;
         let token = found.map(|stored| stored.record);
+
         let links = self.links(project, device);
         let pauses: Vec<Option<SendingPause>> = links.iter().map(|link| link.pause()).collect();
         let is_online = pauses.iter().any(Option::is_none);
@@ -329,31 +330,26 @@ impl HostDevices {
             .into_iter()
             .flatten()
             .min_by_key(|pause| pause.until.map_or(i64::MAX, |at| at.0));
-        let disconnected = self.disconnected_at.lock().get(device).copied();
-        let last_use = token
-            .as_ref()
-            .map(|token| self.records.last_use(token))
-            .transpose()?
-            .flatten();
-        let connected = (!links.is_empty()).then(|| self.clock.now());
-        let last_seen = [
-            disconnected,
-            last_use.map(|last_use| last_use.at),
-            connected,
-        ]
-        .into_iter()
-        .flatten()
-        .max();
+
+        let mut last_seen = self.disconnected_at.lock().get(device).copied();
+        if let Some(token) = &token
+            && let Some(last_use) = self.records.last_use(token)?
+        {
+            last_seen = last_seen.max(Some(last_use.at));
+        }
+        if !links.is_empty() {
+            last_seen = last_seen.max(Some(self.clock.now()));
+        }
+
         let (name, user) = token
             .map(|token| (token.name, token.user))
             .unwrap_or_default();
-        let pause = pause.filter(|_| !is_online);
         Ok(HostInfo {
             id: device.to_owned(),
             name,
             user,
             is_online,
-            pause,
+            pause: if is_online { None } else { pause },
             last_seen,
         })
     }

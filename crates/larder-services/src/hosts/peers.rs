@@ -84,9 +84,10 @@ impl CacheLink {
     }
 
     fn shares_network_with(&self, address: Option<IpAddr>) -> bool {
-        self.address
-            .zip(address)
-            .is_some_and(|(own, other)| is_same_network(own, other))
+        match (self.address, address) {
+            (Some(own), Some(other)) => is_same_network(own, other),
+            _ => false,
+        }
     }
 
     fn listener(&self) -> Option<WireListener> {
@@ -134,13 +135,12 @@ impl Caches {
     pub(super) fn try_add(&self, new_link: &Arc<CacheLink>, max_links: usize) -> bool {
         let mut projects = self.by_project.lock();
         let links = projects.entry(new_link.project).or_default();
-        let has_room = links
-            .iter()
-            .filter(|link| link.device == new_link.device)
-            .count()
-            < max_links;
-        links.extend(has_room.then(|| new_link.clone()));
-        has_room
+        let own_links = links.iter().filter(|link| link.device == new_link.device);
+        if own_links.count() >= max_links {
+            return false;
+        }
+        links.push(new_link.clone());
+        true
     }
 
     pub(super) fn remove(&self, removed: &Arc<CacheLink>) {
@@ -173,9 +173,9 @@ impl Caches {
     }
 
     fn notify_nearby(&self, own: &CacheLink) {
-        self.nearby(own.project, own.address)
-            .iter()
-            .for_each(|link| link.changed.notify_one());
+        for link in self.nearby(own.project, own.address) {
+            link.changed.notify_one();
+        }
     }
 
     /// Returns the devices on the same network as `address` that have sent their peer information.
@@ -215,37 +215,33 @@ impl Caches {
         own: &Arc<CacheLink>,
         find_reader: FindReader<'_>,
     ) -> Result<Option<Vec<WirePeer>>> {
-        let own_token = find_reader(&own.device)?;
-        let own_token =
-            own_token.ok_or_else(|| Error::denied("this device has lost its access"))?;
-        let Some(known) = own
-            .announcement
-            .lock()
-            .as_ref()
-            .map(|own| own.known.clone())
-        else {
-            return Ok(None);
+        let Some(own_token) = find_reader(&own.device)? else {
+            return Err(Error::denied("this device has lost its access"));
         };
+        let known = match &*own.announcement.lock() {
+            Some(announcement) => announcement.known.clone(),
+            None => return Ok(None),
+        };
+
         let allows_members = self.allows_member_peers(own.project);
         let may_be_peer = |user: &str| allows_members || user == own.user;
         let mut nearby = self.nearby(own.project, own.address);
         nearby.retain(|link| may_be_peer(&link.user));
         let group = nearby
             .chunks(MAX_GROUP_SIZE)
-            .find(|group| group.iter().any(|link| Arc::ptr_eq(link, own)));
-        let others = group
-            .into_iter()
-            .flatten()
-            .filter(|link| !Arc::ptr_eq(link, own));
+            .find(|group| group.iter().any(|link| Arc::ptr_eq(link, own)))
+            .unwrap_or_default();
+        let others = group.iter().filter(|link| !Arc::ptr_eq(link, own));
+
         // Newest first, because an older connection of the same process may be dead.
         let connected = others.rev().map(|link| (link.as_peer(), MAX_PEERS));
+        let remembered = known
+            .into_iter()
+            .map(|peer| (peer, MAX_REMEMBERED_PER_DEVICE));
+
         let own_entry = own.as_peer();
         let mut peers: Vec<WirePeer> = Vec::new();
-        for (peer, max_entries) in connected.chain(
-            known
-                .into_iter()
-                .map(|peer| (peer, MAX_REMEMBERED_PER_DEVICE)),
-        ) {
+        for (peer, max_entries) in connected.chain(remembered) {
             let is_duplicate = peers.iter().any(|other| is_superseded_by(&peer, other));
             let is_own_entry = peer.listener.is_some() && is_superseded_by(&peer, &own_entry);
             let entries = peers
@@ -255,6 +251,7 @@ impl Caches {
             if is_duplicate || is_own_entry || entries >= max_entries || peers.len() == MAX_PEERS {
                 continue;
             }
+
             let Some(token) = find_reader(&peer.device)?.filter(|token| may_be_peer(&token.user))
             else {
                 continue;
@@ -270,8 +267,9 @@ impl Caches {
                 device: token.id,
             });
         }
-        if let Some(own) = &mut *own.announcement.lock() {
-            own.known.clone_from(&peers);
+
+        if let Some(announcement) = &mut *own.announcement.lock() {
+            announcement.known.clone_from(&peers);
         }
         Ok(Some(peers))
     }

@@ -94,9 +94,13 @@ impl HostChunkSource {
     /// transfer come later, and stalled devices come last. No device is dropped, because one
     /// reader's false report must not make the file unavailable to others.
     fn rank(&self, connections: &mut [HostLink<'_>], file: NodeId) {
-        let Some(devices) = self.devices.upgrade().filter(|_| connections.len() > 1) else {
+        if connections.len() <= 1 {
+            return;
+        }
+        let Some(devices) = self.devices.upgrade() else {
             return;
         };
+
         let sources = devices.source_devices(self.project, file);
         connections.sort_by_cached_key(|HostLink { link, host }| {
             let is_rejected = sources.rejected.contains(&host.device);
@@ -147,11 +151,13 @@ impl HostChunkSource {
         let Some(hosted) = self.hosted(file)? else {
             return (0..ids.len()).try_for_each(|index| on_chunk(index, None));
         };
+
         let mut connections = self.connections(&hosted);
         if connections.is_empty() {
             return Err(self.offline_error(&hosted));
         }
         self.rank(&mut connections, file);
+
         let is_cancelled = || cancel.is_cancelled() || self.is_shut_down.load(Ordering::Relaxed);
         let initial_count = connections.len();
         let mut next = 0;
@@ -173,20 +179,22 @@ impl HostChunkSource {
                 next += 1;
                 on_chunk(next - 1, body)
             });
+
             if !is_missing {
-                match result {
-                    // The device disconnected, paused or stopped responding.
-                    Err(error)
-                        if error.kind() == ErrorKind::Unavailable
-                            && connections.len() > 1
-                            && !is_cancelled() =>
-                    {
-                        connections.remove(0);
+                if let Err(error) = result {
+                    // `Unavailable` means that the device disconnected, paused or stopped
+                    // responding.
+                    let can_fail_over = error.kind() == ErrorKind::Unavailable
+                        && connections.len() > 1
+                        && !is_cancelled();
+                    if !can_fail_over {
+                        return Err(error);
                     }
-                    result => result?,
+                    connections.remove(0);
                 }
                 continue;
             }
+
             let found =
                 fetch_from_fallback(&mut connections, &ids[next], &is_cancelled).or(bad_reply);
             if found.is_none() && connections.len() < initial_count {
@@ -297,7 +305,9 @@ fn fetch_from_fallback(
                 return Some(body);
             }
             Ok(None) => index += 1,
-            Err(_) => drop(connections.remove(index)),
+            Err(_) => {
+                connections.remove(index);
+            }
         }
     }
     None

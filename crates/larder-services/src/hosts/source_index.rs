@@ -104,10 +104,9 @@ impl HostDevices {
             }
         } else {
             *sources = ProjectSources::default();
-            self.records
-                .open_transfers(project)?
-                .iter()
-                .for_each(|open| sources.update(&open.key, Some(open)));
+            for open in &self.records.open_transfers(project)? {
+                sources.update(&open.key, Some(open));
+            }
         }
         sources.change_count = Some(change_count);
         Ok(())

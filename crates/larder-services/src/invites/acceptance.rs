@@ -98,6 +98,7 @@ impl Invites {
                 "specify the server with --server, or use `larder project member add`",
             ));
         }
+
         let invite = self.invite_by_secret(secret)?;
         // Read the account first. If the user joins a project concurrently, the account's version
         // changes, and this commit fails with a conflict.
@@ -106,6 +107,7 @@ impl Invites {
             version,
             record: mut project,
         } = self.active_project(&invite.record)?;
+
         let mut changes = RecordChanges::default();
         let role = invite.record.role;
         let existing = self
@@ -125,6 +127,7 @@ impl Invites {
             changes.audit(joined_event(caller, &member));
             member
         };
+
         let value = AcceptedInvite {
             member,
             project_id: project.id,
@@ -151,6 +154,7 @@ impl Invites {
         } = self.active_project(&invite.record)?;
         let mut changes = RecordChanges::default();
         let quota_bytes = self.consume_use(&mut changes, &invite)?;
+
         self.accounts.check_signup_name(&request.name)?;
         let display_name = parse_display_name(request.display_name.as_deref().unwrap_or_default())?;
         let hash = request.hash(self.random)?;
@@ -161,6 +165,7 @@ impl Invites {
         };
         self.projects.add_private(&mut changes, &mut account)?;
         self.accounts.insert_account(&mut changes, &account, None)?;
+
         let member = self.members.join(
             &mut changes,
             &mut project,
@@ -168,12 +173,14 @@ impl Invites {
             invite.record.role,
         )?;
         changes.put(&project, Precondition::Version(version));
+
         let caller = Caller {
             client: request.client.clone(),
             ..Caller::with_password(&account)
         };
         changes.audit(home_event(&caller, "user-added", &account.name));
         changes.audit(joined_event(&caller, &member));
+
         let value = AcceptedInvite {
             member,
             project_id: project.id,
@@ -252,6 +259,7 @@ impl Invites {
         if let Some(creator) = &creator {
             changes.require_unchanged(creator);
         }
+
         changes.put(
             &InviteRecord {
                 uses_left: invite.uses_left - 1,
@@ -259,6 +267,7 @@ impl Invites {
             },
             Precondition::Version(*version),
         );
+
         let is_admin = creator.is_none_or(|creator| creator.record.is_active_admin());
         Ok(if invite.is_from_admin && is_admin {
             None

@@ -88,6 +88,7 @@ impl Invites {
         // Otherwise someone with stolen credentials could invite themselves and keep the new
         // account.
         self.callers.require_recent_login(caller)?;
+
         let expires =
             self.validate_expiry(time::parse_optional("expires", request.expires.as_deref())?)?;
         let uses = request.uses.unwrap_or(1);
@@ -96,11 +97,13 @@ impl Invites {
                 "uses: expected a number from 1 to {MAX_USES}"
             )));
         }
+
         let mut changes = RecordChanges::default();
         if caller.credentials != Credentials::Operator {
             // A user who is being removed must not leave an invitation behind.
             changes.require_unchanged(&self.records.user(&caller.user)?);
         }
+
         // Read the project before counting its invitations, so that an invitation created
         // concurrently causes a conflict.
         let Versioned {
@@ -112,6 +115,7 @@ impl Invites {
         }
         self.make_room(&mut changes, &project)?;
         changes.put(&project, Precondition::Version(version));
+
         let id = Token::new_id(self.random);
         let event = AuditEvent {
             project: Some(project.number),
@@ -130,6 +134,7 @@ impl Invites {
             uses_left: uses,
             unknown_fields: UnknownFields::new(),
         };
+
         changes.put(&invite, Precondition::Absent);
         changes.audit(event);
         Ok(Prepared {
@@ -251,13 +256,16 @@ impl Invites {
             if found.is_empty() {
                 return Ok(());
             }
+
             let mut changes = RecordChanges::default();
             if let Some(creator) = creator {
                 // Fail if the account has changed: once it is gone, a new user may have taken its
                 // name, and that user's invitations must not be removed.
                 changes.require_unchanged(creator);
             }
-            found.iter().for_each(|invite| changes.remove(invite));
+            for invite in &found {
+                changes.remove(invite);
+            }
             self.records.commit(changes)?;
         }
     }

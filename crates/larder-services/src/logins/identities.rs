@@ -80,10 +80,8 @@ impl Logins {
             self.link_by_email(identity)?;
             found = self.linked_account(identity)?;
         }
-        let Some(Versioned {
-            record: account, ..
-        }) = found
-        else {
+
+        let Some(account) = found.map(|stored| stored.record) else {
             return Ok(None);
         };
         let Some(linked) = identity.find_link(&account) else {
@@ -92,6 +90,7 @@ impl Logins {
         if account.state != AccountState::Active {
             return Err(Error::denied("this user cannot log in"));
         }
+
         let origin = SessionOrigin {
             identity_id: Some(linked.id.clone()),
             ..SessionOrigin::default()
@@ -184,26 +183,27 @@ impl Logins {
         let Some(email) = &identity.email else {
             return Ok(());
         };
+
         retry(|| {
-            let found = self
+            let found: Option<Versioned<Account>> = self
                 .records
                 .find_in(Some(Account::BY_EMAIL), &Account::email_key(email))?;
-            let is_linkable = |stored: &Versioned<Account>| {
-                let is_first_at_provider = stored
-                    .record
-                    .identities
-                    .iter()
-                    .all(|linked| linked.issuer != identity.issuer);
-                is_first_at_provider
-                    && !stored.record.has_unlinked_identity
-                    && stored.record.state == AccountState::Active
+            let Some(current) = found else {
+                return Ok(());
             };
-            match found.filter(is_linkable) {
-                Some(current) => {
-                    self.add_identity(&identity.caller(&current.record), current, identity)
-                }
-                None => Ok(()),
+
+            let account = &current.record;
+            let is_first_at_provider = account
+                .identities
+                .iter()
+                .all(|linked| linked.issuer != identity.issuer);
+            let is_linkable = is_first_at_provider
+                && !account.has_unlinked_identity
+                && account.state == AccountState::Active;
+            if !is_linkable {
+                return Ok(());
             }
+            self.add_identity(&identity.caller(account), current, identity)
         })
     }
 

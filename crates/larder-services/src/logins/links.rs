@@ -49,6 +49,7 @@ impl Logins {
     pub fn create_login_link(&self, caller: &Caller) -> Result<(LoginLink, String)> {
         self.callers.require_recent_login(caller)?;
         caller.check_account(&self.records.user(&caller.user)?.record)?;
+
         let now = self.records.latest_now();
         let expires = Timestamp(now.0.saturating_add(RECENT_LOGIN_WINDOW.as_nanos() as i64));
         let link = LoginLink {
@@ -60,6 +61,7 @@ impl Logins {
         let mut changes = RecordChanges::default();
         changes.audit(caller.audit_event("log-in-link-made", &link.id));
         self.records.commit(changes)?;
+
         let (secret, key) = Token::generate_secret(self.random);
         let mut links = self.links.0.lock();
         links.retain(|_, issued| now < issued.link.expires);
@@ -109,40 +111,33 @@ impl Logins {
                 .get_mut(user)
                 .filter(|issued| now < issued.link.expires)
                 .ok_or_else(link_expired_error)?;
-            issued
-                .key
-                .take_if(|stored_key| *stored_key == key)
-                .ok_or_else(link_expired_error)?;
+            if issued.key != Some(key) {
+                return Err(link_expired_error());
+            }
+            issued.key = None;
             (issued.link.id.clone(), issued.creator.clone())
         };
         if !self.callers.revalidate(&creator)? {
             return Err(link_expired_error());
         }
+
         // Tie the session to the passkey or identity that the link's creator logged in with, so
         // that removing either one also revokes this session.
+        let session = creator.session();
         let origin = SessionOrigin {
-            identity_id: creator
-                .session()
-                .and_then(|session| session.identity_id.clone()),
-            passkey_id: creator
-                .session()
-                .and_then(|session| session.passkey_id.clone()),
+            identity_id: session.and_then(|session| session.identity_id.clone()),
+            passkey_id: session.and_then(|session| session.passkey_id.clone()),
             link_id: Some(id.clone()),
             is_brief: false,
         };
-        let created = self.create_session(
-            &Caller {
-                client: client.clone(),
-                ..creator
-            },
-            &origin,
-        )?;
-        if let Some(issued) = self
-            .links
-            .0
-            .lock()
-            .get_mut(user)
-            .filter(|issued| issued.link.id == id)
+        let caller = Caller {
+            client: client.clone(),
+            ..creator
+        };
+        let created = self.create_session(&caller, &origin)?;
+
+        if let Some(issued) = self.links.0.lock().get_mut(user)
+            && issued.link.id == id
         {
             issued.link.is_used = true;
             issued.link.client = client;

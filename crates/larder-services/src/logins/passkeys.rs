@@ -51,6 +51,7 @@ impl Logins {
     ) -> Result<Prepared<Passkey>> {
         self.callers.require_recent_login(caller)?;
         check_name(&new_passkey.name)?;
+
         let Versioned {
             version,
             record: mut account,
@@ -62,10 +63,12 @@ impl Logins {
                 caller.user
             )));
         }
+
         let passkey = self.verify_new_passkey(&caller.user, new_passkey)?;
         if self.records.find::<Passkey>(&passkey.key())?.is_some() {
             return Err(Error::exists("this passkey is already registered"));
         }
+
         account.passkeys.push(passkey.id.clone());
         let mut changes = RecordChanges::default();
         changes.put(&passkey, Precondition::Absent);
@@ -106,7 +109,8 @@ impl Logins {
             let mut changes = RecordChanges::default();
             changes.put(&passkey, Precondition::Version(version));
             changes.audit(caller.audit_event("passkey-renamed", &caller.user));
-            self.records.commit(changes).map(|()| passkey)
+            self.records.commit(changes)?;
+            Ok(passkey)
         })
     }
 
@@ -145,10 +149,11 @@ impl Logins {
     /// errors.
     pub fn set_passkey_required(&self, caller: &Caller, is_required: bool) -> Result<()> {
         caller.require_password_in_request()?;
+
         retry(|| {
             let Versioned {
                 version,
-                record: account,
+                record: mut account,
             } = self.records.user(&caller.user)?;
             caller.check_account(&account)?;
             if account.needs_passkey == is_required {
@@ -157,14 +162,10 @@ impl Logins {
             if is_required && account.passkeys.is_empty() {
                 return Err(Error::denied("there is no passkey: add one first"));
             }
+
+            account.needs_passkey = is_required;
             let mut changes = RecordChanges::default();
-            changes.put(
-                &Account {
-                    needs_passkey: is_required,
-                    ..account
-                },
-                Precondition::Version(version),
-            );
+            changes.put(&account, Precondition::Version(version));
             let event = if is_required {
                 "passkey-required"
             } else {
@@ -188,6 +189,7 @@ impl Logins {
         let rejected = || {
             Error::denied("this passkey is not valid on this server").with_hint("use the password")
         };
+
         let (account, id) = retry(|| {
             let mut changes = RecordChanges::default();
             let passkey = self
@@ -201,21 +203,21 @@ impl Logins {
             if account.state != AccountState::Active || !account.passkeys.contains(&passkey.id) {
                 return Err(rejected());
             }
-            self.records.commit(changes).map(|()| (account, passkey.id))
+            self.records.commit(changes)?;
+            Ok((account, passkey.id))
         })?;
+
         let credentials = Credentials::Password(AccountFingerprint::from_account(&account));
         let caller = Caller {
             credentials,
             client,
             ..Caller::with_password(&account)
         };
-        self.create_session(
-            &caller,
-            &SessionOrigin {
-                passkey_id: Some(id),
-                ..SessionOrigin::default()
-            },
-        )
+        let origin = SessionOrigin {
+            passkey_id: Some(id),
+            ..SessionOrigin::default()
+        };
+        self.create_session(&caller, &origin)
     }
 
     fn own_passkey(&self, account: &Account, id: &str) -> Result<Versioned<Passkey>> {

@@ -60,14 +60,16 @@ impl Logins {
             let mut changes = RecordChanges::default();
             // A later user with the same name must not inherit these preferences.
             changes.require_unchanged(&self.records.user(&caller.user)?);
+
             let found: Option<Versioned<Preferences>> =
                 self.records.find(caller.user.as_bytes())?;
-            let precondition = found.as_ref().map_or(Precondition::Absent, |stored| {
-                Precondition::Version(stored.version)
-            });
-            let mut values = found.map(|stored| stored.record.values).unwrap_or_default();
+            let (precondition, mut values) = match found {
+                Some(stored) => (Precondition::Version(stored.version), stored.record.values),
+                None => (Precondition::Absent, Map::new()),
+            };
             values.extend(patch.clone());
             values.retain(|_, value| !value.is_null());
+
             let record = Preferences {
                 user: caller.user.clone().into_bytes(),
                 values,
@@ -77,8 +79,10 @@ impl Logins {
                     format!("settings may not exceed {MAX_PREFERENCES_BYTES} bytes in total");
                 return Err(Error::new(ErrorKind::TooLarge, message));
             }
+
             changes.put(&record, precondition);
-            self.records.commit(changes).map(|()| record.values)
+            self.records.commit(changes)?;
+            Ok(record.values)
         })
     }
 }

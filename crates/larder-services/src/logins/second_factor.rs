@@ -53,27 +53,29 @@ impl Logins {
         retry(|| {
             let current = self.records.user(&caller.user)?;
             let account = &current.record;
-            if caller.credentials
-                != Credentials::Password(AccountFingerprint::password_only(account))
-            {
+            let password_only = Credentials::Password(AccountFingerprint::password_only(account));
+            if caller.credentials != password_only {
                 return Ok(None);
             }
             if !account.has_second_factor() {
                 return Ok(Some(caller.clone()));
             }
+
             let mut changes = RecordChanges::default();
-            let is_valid = match self.consume_signature(&mut changes, code)? {
-                Some(passkey) => account.passkeys.contains(&passkey.id),
+            let is_valid = if let Some(passkey) = self.consume_signature(&mut changes, code)? {
+                account.passkeys.contains(&passkey.id)
+            } else if !account.has_totp() {
                 // A secret that was never confirmed is not a factor.
-                None if !account.has_totp() => false,
-                None => {
-                    self.consume_totp_code(&mut changes, account, &normalized)?
-                        || consume_recovery_code(&mut changes, &current, &normalized)
-                }
+                false
+            } else if self.consume_totp_code(&mut changes, account, &normalized)? {
+                true
+            } else {
+                consume_recovery_code(&mut changes, &current, &normalized)
             };
             if !is_valid {
                 return Ok(None);
             }
+
             self.records.commit(changes)?;
             Ok(Some(Caller {
                 credentials: Credentials::Password(AccountFingerprint::from_account(account)),
@@ -90,6 +92,7 @@ impl Logins {
     /// errors.
     pub fn begin_second_factor(&self, caller: &Caller) -> Result<TotpSecret> {
         caller.require_password_in_request()?;
+
         let mut bytes = [0; SECRET_BYTES];
         (self.random)(&mut bytes);
         let secret = Secret::from(bytes).to_base32();
@@ -98,6 +101,7 @@ impl Logins {
             recovery_hashes: Vec::new(),
             is_confirmed: false,
         };
+
         retry(|| {
             let Versioned {
                 version,
@@ -109,6 +113,7 @@ impl Logins {
                     "a second factor is already set up: remove it first",
                 ));
             }
+
             let mut changes = RecordChanges::default();
             let account = Account {
                 second_factor: Some(factor.clone()),
@@ -117,6 +122,7 @@ impl Logins {
             changes.put(&account, Precondition::Version(version));
             self.records.commit(changes)
         })?;
+
         let name = percent::encoded(&caller.user);
         let uri = format!("otpauth://totp/Larder:{name}?secret={secret}&issuer=Larder");
         Ok(TotpSecret { secret, uri })
@@ -141,9 +147,9 @@ impl Logins {
         let factor = account
             .second_factor
             .as_ref()
-            .filter(|factor| !factor.is_confirmed);
-        let factor = factor
+            .filter(|factor| !factor.is_confirmed)
             .ok_or_else(|| Error::invalid("there is no secret to confirm: generate one first"))?;
+
         let mut changes = RecordChanges::default();
         if !self.consume_totp_code(&mut changes, &account, &normalize_code(code))? {
             let hint =
@@ -152,6 +158,7 @@ impl Logins {
                 .with_code(ErrorCode::SecondFactorWrong)
                 .with_hint(hint));
         }
+
         let codes: Vec<String> = (0..RECOVERY_CODES)
             .map(|_| random_groups(self.random, RECOVERY_GROUPS, 4))
             .collect();
@@ -168,6 +175,7 @@ impl Logins {
             second_factor: Some(factor),
             ..account
         };
+
         changes.put(&account, Precondition::Version(version));
         changes.audit(caller.audit_event("second-factor-added", &caller.user));
         Ok(Prepared {

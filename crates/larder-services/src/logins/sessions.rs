@@ -84,14 +84,15 @@ impl Logins {
         caller: &Caller,
         origin: &SessionOrigin,
     ) -> Result<(BrowserSession, String)> {
-        let has_fixed_expiry = origin.is_brief;
         // The first admin has no private project until now.
         if let Err(error) = self.projects.private_project(&caller.user) {
             tracing::debug!(%error, "cannot create a private project");
         }
+
         retry(|| {
             let account = self.records.user(&caller.user)?.record;
             caller.check_account(&account)?;
+
             let (secret, key) = Token::generate_secret(self.random);
             let session = BrowserSession {
                 key,
@@ -102,21 +103,22 @@ impl Logins {
                 passkey_id: origin.passkey_id.clone(),
                 is_from_link: origin.link_id.is_some(),
                 created_at: self.clock.now(),
-                expires_at: if has_fixed_expiry {
+                expires_at: if origin.is_brief {
                     self.brief_session_expiry()
                 } else {
                     self.callers.idle_expiry()
                 },
-                has_fixed_expiry,
+                has_fixed_expiry: origin.is_brief,
                 unknown_fields: UnknownFields::new(),
             };
+
             let mut changes = RecordChanges::default();
             let earlier = self.user_sessions(&caller.user)?;
             let excess = (earlier.len() + 1).saturating_sub(MAX_SESSIONS);
-            earlier
-                .iter()
-                .take(excess)
-                .for_each(|oldest| remove_session(&mut changes, oldest));
+            for oldest in earlier.iter().take(excess) {
+                remove_session(&mut changes, oldest);
+            }
+
             changes.put(&session, Precondition::Absent);
             if let Some(link) = &origin.link_id {
                 changes.audit(caller.audit_event("log-in-link-used", link));
@@ -203,9 +205,9 @@ impl Logins {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn remove_sessions(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
-        self.user_sessions(user)?
-            .iter()
-            .for_each(|session| remove_session(changes, session));
+        for session in &self.user_sessions(user)? {
+            remove_session(changes, session);
+        }
         Ok(())
     }
 

@@ -61,6 +61,7 @@ impl Logins {
         if self.challenge_time(&client.challenge)?.is_none() {
             return Err(reject("the challenge has expired"));
         }
+
         let registration = client
             .verify_registration(&new_passkey.credential, &new_passkey.attestation)
             .map_err(reject)?;
@@ -92,16 +93,17 @@ impl Logins {
         changes: &mut RecordChanges,
         signature: &str,
     ) -> Result<Option<Passkey>> {
-        let Ok(parts) = <[&str; 4]>::try_from(signature.splitn(4, '.').collect::<Vec<_>>()) else {
+        let parts: Vec<&str> = signature.splitn(4, '.').collect();
+        let [credential, client_data, authenticator_data, signature] = parts[..] else {
             return Ok(None);
         };
-        let [credential, client_data, authenticator_data, signature] = parts;
         let Ok(client) = ClientData::parse(client_data) else {
             return Ok(None);
         };
         let Some(issued) = self.challenge_time(&client.challenge)? else {
             return Ok(None);
         };
+
         let found: Option<Versioned<Passkey>> =
             self.records.find(passkey_id(credential).as_bytes())?;
         let Some(Versioned {
@@ -111,6 +113,7 @@ impl Logins {
         else {
             return Ok(None);
         };
+
         // To prevent replay, reject a challenge that is not newer than the last one signed. If the
         // recorded time is in the future, it was stored while the clock was wrong, and is ignored.
         let latest = Timestamp(self.clock.now().0.saturating_add(CHALLENGE_LIFETIME_NS));
@@ -120,6 +123,7 @@ impl Logins {
         {
             return Ok(None);
         }
+
         let Ok(counter) = client.verify_assertion(&passkey, authenticator_data, signature) else {
             return Ok(None);
         };

@@ -85,6 +85,7 @@ impl ClientData {
         attestation: &str,
     ) -> Result<Registration, Rejection> {
         self.check_ceremony("webauthn.create")?;
+
         // Larder requests no attestation and trusts no particular manufacturer, so the attestation
         // statement could prove nothing. Every format is treated like "none" (§ 8.7).
         let (attestation, _) = CborMap::decode_prefix(&decode(attestation)?).ok_or(MALFORMED)?;
@@ -108,6 +109,7 @@ impl ClientData {
             0 => extensions,
             _ => CborMap::decode_prefix(extensions).ok_or(MALFORMED)?.1,
         };
+
         if !trailing.is_empty() {
             return Err(MALFORMED);
         }
@@ -117,6 +119,7 @@ impl ClientData {
         if id.len() > MAX_CREDENTIAL_BYTES || public_key.len() > MAX_KEY_BYTES {
             return Err("it is too long");
         }
+
         let public_key = URL_SAFE_NO_PAD.encode(public_key);
         Ok(Registration {
             public_key,
@@ -171,6 +174,7 @@ impl ClientData {
         let (rp_id_hash, rest) = data.split_first_chunk::<32>().ok_or(MALFORMED)?;
         let (&flags, rest) = rest.split_first().ok_or(MALFORMED)?;
         let (counter, rest) = rest.split_first_chunk().ok_or(MALFORMED)?;
+
         let rp_id = rp_id(&self.origin).ok_or("it is not for a site")?;
         if rp_id_hash[..] != Sha256::digest(rp_id)[..] {
             return Err("it is for another domain");
@@ -184,6 +188,7 @@ impl ClientData {
         if flags & BACKED_UP != 0 && flags & BACKUP_ELIGIBLE == 0 {
             return Err("its backup flags contradict each other");
         }
+
         Ok(AuthenticatorData {
             flags,
             counter: u32::from_be_bytes(*counter),
@@ -194,9 +199,10 @@ impl ClientData {
 
 /// Returns the relying party ID that browsers use by default for `origin`: its domain (§ 5.1.3).
 fn rp_id(origin: &str) -> Option<&str> {
-    let (_, authority) = origin
-        .split_once("://")
-        .filter(|_| origin.len() <= MAX_ORIGIN_BYTES)?;
+    if origin.len() > MAX_ORIGIN_BYTES {
+        return None;
+    }
+    let (_, authority) = origin.split_once("://")?;
     authority.split(':').next()
 }
 

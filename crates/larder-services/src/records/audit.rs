@@ -162,6 +162,7 @@ impl AuditEntry {
             outcome,
             is_rate_limited: _,
         } = event;
+
         let client = client.as_deref();
         Self {
             at,

@@ -19,7 +19,7 @@ pub enum Precondition {
 /// Changes of records, to be committed together.
 #[derive(Default)]
 pub struct RecordChanges {
-    require_unchanged: Vec<Expect>,
+    preconditions: Vec<Expect>,
     ops: Vec<Op>,
     events: Vec<AuditEvent>,
 }
@@ -28,23 +28,22 @@ impl RecordChanges {
     /// Stores `record`. The commit fails with a `Conflict` unless `precondition` holds.
     pub fn put<T: Stored>(&mut self, record: &T, precondition: Precondition) {
         let key = record.key();
-        let version = match precondition {
-            Precondition::Any => None,
-            Precondition::Absent | Precondition::Version(RecordVersion(0)) => Some(None),
-            Precondition::Version(version) => Some(Some(version)),
-        };
-        self.require_unchanged
-            .extend(version.map(|version| Expect::RecordVersion {
+        if precondition != Precondition::Any {
+            let version = match precondition {
+                Precondition::Version(version) if version != RecordVersion(0) => Some(version),
+                _ => None,
+            };
+            self.preconditions.push(Expect::RecordVersion {
                 table: T::TABLE,
                 key: key.clone(),
                 version,
-            }));
+            });
+        }
+
         let mut indexes = record.indexes();
-        indexes.extend(
-            record
-                .expires()
-                .map(|expires_at| (BY_EXPIRY, sortable_time(expires_at).to_vec())),
-        );
+        if let Some(expires_at) = record.expires() {
+            indexes.push((BY_EXPIRY, sortable_time(expires_at).to_vec()));
+        }
         self.ops.push(Op::Put(Box::new(NewRecord {
             table: T::TABLE,
             key,
@@ -89,7 +88,7 @@ impl RecordChanges {
     /// read.
     pub(crate) fn require_unchanged<T: Stored>(&mut self, current: &Versioned<T>) {
         let version = Some(current.version);
-        self.require_unchanged.push(Expect::RecordVersion {
+        self.preconditions.push(Expect::RecordVersion {
             table: T::TABLE,
             key: current.record.key(),
             version,
@@ -121,7 +120,7 @@ impl RecordChanges {
             self.put(&make_entry(event), Precondition::Any);
         }
         self.notify_one_project();
-        (self.require_unchanged, self.ops)
+        (self.preconditions, self.ops)
     }
 
     /// Restricts change notifications to one project, because a commit writes to a single change

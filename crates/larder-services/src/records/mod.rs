@@ -184,26 +184,16 @@ impl Records {
         deps: &ServicesDeps,
         audit_retention_ns: i64,
     ) -> Self {
-        let ServicesDeps {
-            home,
-            clock,
-            random,
-            ..
-        } = deps.clone();
-        let access_notifications = watch::Sender::default();
-        let audit_budget = Arc::default();
-        let changed_transfers_log = Arc::default();
-        let access_version = Arc::default();
         Self {
             catalog,
-            home,
-            clock,
-            random,
+            home: deps.home.clone(),
+            clock: deps.clock.clone(),
+            random: deps.random,
             audit_retention_ns,
-            audit_budget,
-            access_version,
-            access_notifications,
-            changed_transfers_log,
+            audit_budget: Arc::default(),
+            access_version: Arc::default(),
+            access_notifications: watch::Sender::default(),
+            changed_transfers_log: Arc::default(),
             unstored_uses: Arc::default(),
         }
     }
@@ -372,6 +362,7 @@ impl Records {
         let (preconditions, ops) = changes.into_parts(|event| self.audit_entry(event, at));
         let affects_access = ops.iter().any(changes::affects_access);
         let transfers = changed_transfers::transfer_changes(&ops);
+
         let outcome = self.catalog.commit(Commit {
             at,
             op_id: None,
@@ -379,6 +370,7 @@ impl Records {
             ops,
             durability,
         });
+
         self.changed_transfers_log.record(transfers);
         if affects_access {
             // Invalidate the caches even after an error, because a commit that failed to become
@@ -386,15 +378,14 @@ impl Records {
             self.access_version.fetch_add(1, Ordering::Release);
             self.access_notifications.send_replace(());
         }
-        if outcome
-            .as_ref()
-            .is_ok_and(|committed| !committed.changes.is_empty())
-        {
+
+        let committed = outcome?;
+        if !committed.changes.is_empty() {
             // Followers of a project's change feed wait for notifications from that project's drive
             // or from `home`.
             self.home.subscribers().notify_records();
         }
-        outcome.map(drop)
+        Ok(())
     }
 
     /// Returns the preconditions and operations of `changes` without committing them, so that the
@@ -452,6 +443,7 @@ impl Records {
             .catalog
             .versioned_records_page(&scan, None, MAX_RECORD_EXPECTS)?;
         let is_last = found.len() < MAX_RECORD_EXPECTS;
+
         let mut preconditions = Vec::new();
         let mut ops = Vec::new();
         for (_, VersionedRecord { key, version, .. }) in found {
@@ -462,15 +454,14 @@ impl Records {
             });
             ops.push(Op::Remove { table, key });
         }
+
         if !ops.is_empty() {
-            let at = self.home.now();
-            let durability = Durability::Process;
             self.catalog.commit(Commit {
-                at,
+                at: self.home.now(),
                 op_id: None,
                 preconditions,
                 ops,
-                durability,
+                durability: Durability::Process,
             })?;
         }
         Ok(is_last)

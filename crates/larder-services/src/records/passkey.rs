@@ -45,9 +45,9 @@ impl Account {
     /// remove the account.
     pub(crate) fn remove_passkeys(&mut self, changes: &mut RecordChanges) {
         self.needs_passkey = false;
-        self.passkeys
-            .drain(..)
-            .for_each(|id| changes.remove_unchecked(Passkey::TABLE, id.into_bytes()));
+        for id in self.passkeys.drain(..) {
+            changes.remove_unchecked(Passkey::TABLE, id.into_bytes());
+        }
     }
 }
 

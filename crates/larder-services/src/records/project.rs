@@ -149,10 +149,18 @@ impl ProjectRecord {
     /// Updates the member and owner counts after a user's role changes. A role of `None` means that
     /// the user is not a member.
     pub(crate) fn update_counts(&mut self, before: Option<Role>, after: Option<Role>) {
-        let is_owner = |role: Option<Role>| u64::from(role == Some(Role::Owner));
-        self.owners = (self.owners + is_owner(after)).saturating_sub(is_owner(before));
-        let is_member = |role: Option<Role>| u64::from(role.is_some());
-        self.members = (self.members + is_member(after)).saturating_sub(is_member(before));
+        if let Some(role) = after {
+            self.members += 1;
+            if role == Role::Owner {
+                self.owners += 1;
+            }
+        }
+        if let Some(role) = before {
+            self.members = self.members.saturating_sub(1);
+            if role == Role::Owner {
+                self.owners = self.owners.saturating_sub(1);
+            }
+        }
     }
 }
 

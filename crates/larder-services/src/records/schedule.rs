@@ -174,11 +174,13 @@ impl Schedule {
     /// end of the current lease, after which the runner is considered lost. Returns `None` for a
     /// disabled schedule, and for one without further runs.
     pub(crate) fn due_at(&self) -> Option<Timestamp> {
-        let current_run = self
-            .current_run
-            .as_ref()
-            .map(|current_run| current_run.due_at);
-        current_run.or(self.next_run).filter(|_| self.is_enabled)
+        if !self.is_enabled {
+            return None;
+        }
+        match &self.current_run {
+            Some(run) => Some(run.due_at),
+            None => self.next_run,
+        }
     }
 
     /// Returns the schedule's time zone. Falls back to UTC if this machine no longer knows the
@@ -190,9 +192,13 @@ impl Schedule {
     /// Returns the times of the next `count` runs. The list is empty if the schedule is disabled,
     /// or if the device watches its folder instead.
     pub fn next_runs(&self, count: usize) -> Vec<Timestamp> {
-        let Some(timing) = self.timing.as_ref().filter(|_| self.is_enabled) else {
+        if !self.is_enabled {
+            return Vec::new();
+        }
+        let Some(timing) = &self.timing else {
             return Vec::new();
         };
+
         let zone = self.zone();
         let all = std::iter::successors(self.next_run, |last_run| {
             timing.next_after(*last_run, &zone)

@@ -180,11 +180,13 @@ impl Upload {
     /// time is known, because the file may have changed in between.
     pub(crate) fn resume_key(&self) -> Option<Vec<u8>> {
         if self.is_numbered {
+            if !self.is_open() {
+                return None;
+            }
             let name = self.metadata.as_deref().unwrap_or_default();
-            return self
-                .is_open()
-                .then(|| Self::numbered_resume_key(&self.user, name));
+            return Some(Self::numbered_resume_key(&self.user, name));
         }
+
         let Self {
             user,
             project,
@@ -199,9 +201,11 @@ impl Upload {
         } = self;
         let is_concatenated = !partial_ids.is_empty() && self.state != UploadState::Cancelled;
         let is_identifiable = *part_bytes > 0 && (hash.is_some() || mtime.is_some());
-        if !(is_concatenated || is_identifiable && self.is_open()) {
+        let is_resumable = is_concatenated || (is_identifiable && self.is_open());
+        if !is_resumable {
             return None;
         }
+
         // Ignore the size, because the partial uploads that determine it are gone once the file is
         // published.
         let size_bytes = if is_concatenated { 0 } else { *size_bytes };
@@ -216,6 +220,7 @@ impl Upload {
             mtime,
             partial_ids,
         );
+
         // A partial upload must not match an upload of a whole file.
         let text = if self.is_partial {
             serde_json::to_vec(&("part", fields))

@@ -98,14 +98,14 @@ impl Schedules {
         } = spec.clone();
         let zone = TimeZone::get(&time_zone)
             .ok()
-            .filter(|zone| !zone.is_unknown());
-        let zone = zone
+            .filter(|zone| !zone.is_unknown())
             .and_then(|zone| zone.iana_name().map(str::to_owned))
             .ok_or_else(|| {
                 Error::invalid(format!(
                     "unknown time zone {time_zone:?}: expected a name such as Europe/Berlin"
                 ))
             })?;
+
         let mut changes = RecordChanges::default();
         let user = match &task {
             ScheduledTask::Sync(folders) => {
@@ -125,12 +125,14 @@ impl Schedules {
                 SERVER.to_owned()
             }
         };
+
         let guard = self.records.guard(&guard_name(&user))?;
         if guard.record.count >= MAX_SCHEDULES {
             return Err(Error::denied(format!(
                 "there are already {MAX_SCHEDULES} schedules: remove one first"
             )));
         }
+
         let now = self.clock.now();
         let schedule = Schedule {
             id: Token::new_id(self.random),
@@ -147,6 +149,7 @@ impl Schedules {
             unknown_fields: UnknownFields::new(),
         };
         let schedule = enable(schedule, now);
+
         changes.put(&schedule, Precondition::Absent);
         changes.set_count(&guard, guard.record.count + 1);
         changes.audit(caller.audit_event("schedule-made", &schedule.id));
@@ -219,14 +222,17 @@ impl Schedules {
     /// `NotFound` for an unknown schedule, or one that belongs to another user; catalog errors.
     pub fn set_enabled(&self, caller: &Caller, id: &str, is_enabled: bool) -> Result<Schedule> {
         self.require_manager(caller)?;
+
         retry(|| {
             let Versioned {
                 version,
                 record: schedule,
             } = self.schedule(caller, id)?;
             if schedule.is_enabled == is_enabled {
-                return self.records.wait_durable().map(|()| schedule);
+                self.records.wait_durable()?;
+                return Ok(schedule);
             }
+
             let event = if is_enabled {
                 "schedule-enabled"
             } else {
@@ -236,16 +242,16 @@ impl Schedules {
             let schedule = if is_enabled {
                 enable(schedule, self.clock.now())
             } else {
-                let last_run =
-                    runs::audit_cancellation(caller, &schedule, &mut changes).or(schedule.last_run);
+                let canceled_run = runs::audit_cancellation(caller, &schedule, &mut changes);
                 Schedule {
                     is_enabled,
                     next_run: None,
                     current_run: None,
-                    last_run,
+                    last_run: canceled_run.or(schedule.last_run),
                     ..schedule
                 }
             };
+
             changes.put(&schedule, Precondition::Version(version));
             changes.audit(caller.audit_event(event, id));
             self.records.commit(changes)?;
@@ -269,6 +275,7 @@ impl Schedules {
                 "schedule {id} is disabled: enable it first"
             )));
         }
+
         let mut changes = RecordChanges::default();
         let is_running = schedule
             .current_run
@@ -284,6 +291,7 @@ impl Schedules {
             });
             changes.put(&schedule, Precondition::Version(version));
         }
+
         Ok(Prepared {
             value: schedule,
             changes,
@@ -315,8 +323,10 @@ impl Schedules {
             let all: Vec<Versioned<Schedule>> = self
                 .records
                 .all(Some(Schedule::BY_USER), &user_range(user))?;
-            let mut batches = all.chunks(REMOVAL_BATCH_SIZE);
-            batches.try_for_each(|batch| self.remove_schedules(RecordChanges::default(), batch))
+            for batch in all.chunks(REMOVAL_BATCH_SIZE) {
+                self.remove_schedules(RecordChanges::default(), batch)?;
+            }
+            Ok(())
         })
     }
 
@@ -330,9 +340,9 @@ impl Schedules {
             return Ok(());
         };
         let guard = self.records.guard(&guard_name(&first.record.user))?;
-        schedules
-            .iter()
-            .for_each(|schedule| changes.remove(schedule));
+        for schedule in schedules {
+            changes.remove(schedule);
+        }
         changes.set_count(
             &guard,
             guard.record.count.saturating_sub(schedules.len() as u64),

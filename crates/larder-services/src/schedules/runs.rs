@@ -94,13 +94,17 @@ impl Schedules {
         let Some(stored) = found.into_iter().next() else {
             return Ok(Some(RunClaim::default()));
         };
+
         let now = self.clock.now();
-        if let Some(next) = stored.record.due_at().filter(|due| *due > now) {
+        if let Some(next) = stored.record.due_at()
+            && next > now
+        {
             return Ok(Some(RunClaim {
                 run: None,
                 next_due_at: Some(next),
             }));
         }
+
         let Schedule {
             timing,
             current_run,
@@ -120,21 +124,23 @@ impl Schedules {
                 return Ok(None);
             }
         }
-        let is_runner_lost = current_run
-            .as_ref()
-            .is_some_and(|run| run.lease_id.is_some());
-        let failures =
-            current_run.as_ref().map_or(0, |run| run.failures) + u32::from(is_runner_lost);
+
+        let failures = match current_run {
+            // The lease has expired, so the runner was lost.
+            Some(run) if run.lease_id.is_some() => run.failures + 1,
+            Some(run) => run.failures,
+            None => 0,
+        };
         if failures >= MAX_ATTEMPTS && timing.is_some() {
             let error = Some("the runner stopped without reporting a result".to_owned());
             let outcome = RunOutcome {
                 error,
                 ..RunOutcome::default()
             };
-            return self
-                .finish_attempt(caller, stored, outcome, false)
-                .map(|()| None);
+            self.finish_attempt(caller, stored, outcome, false)?;
+            return Ok(None);
         }
+
         let lease = Token::new_id(self.random);
         let due_at = add_ns(now, LEASE_NS);
         let started = ScheduledRun {
@@ -151,6 +157,7 @@ impl Schedules {
             ..stored.record
         };
         let schedule = with_next_run(schedule, now);
+
         self.store_schedule(
             &schedule,
             stored.version,
@@ -205,26 +212,24 @@ impl Schedules {
         let Some(run) = &mut schedule.current_run else {
             return Err(cancelled_error());
         };
+
         let now = self.clock.now();
         if schedule.timing.is_some() && now > add_ns(run.started_at, MAX_RUN_NS) {
-            let error = Some("it took longer than a day".to_owned());
-            self.finish_attempt(
-                caller,
-                stored,
-                RunOutcome {
-                    error,
-                    ..progress.clone()
-                },
-                false,
-            )?;
+            let outcome = RunOutcome {
+                error: Some("it took longer than a day".to_owned()),
+                ..progress.clone()
+            };
+            self.finish_attempt(caller, stored, outcome, false)?;
             return Err(cancelled_error());
         }
+
         let remaining_ns = run.due_at.0.saturating_sub(now.0);
         let is_fresh = (LEASE_NS - MIN_RENEWAL_INTERVAL_NS..=LEASE_NS).contains(&remaining_ns);
         let has_progress = *progress != RunOutcome::default();
         if is_fresh && !has_progress {
             return Ok(());
         }
+
         run.due_at = add_ns(now, LEASE_NS);
         let mut changes = RecordChanges::default();
         if has_progress {
@@ -234,6 +239,7 @@ impl Schedules {
             });
             changes.audit(run_event(caller, &schedule.id, progress));
         }
+
         // This does not need to be durable. After a server crash, the lease just expires earlier.
         self.store_schedule(&schedule, version, changes, Durability::Process)
     }
@@ -254,6 +260,7 @@ impl Schedules {
         let Some(run) = schedule.current_run.take() else {
             return Err(cancelled_error());
         };
+
         let now = self.clock.now();
         let max_delay_ns = i64::try_from(MAX_RETRY_DELAY.as_nanos()).unwrap_or(i64::MAX);
         // If the folder has been watched for a long time, treat this failure as unrelated to the
@@ -261,6 +268,7 @@ impl Schedules {
         let resets_failures =
             schedule.timing.is_none() && now > add_ns(run.started_at, max_delay_ns);
         let failures = if resets_failures { 1 } else { run.failures + 1 };
+
         let mut changes = RecordChanges::default();
         if outcome.error.is_some() && may_retry && failures < MAX_ATTEMPTS {
             let wait = delay(failures, MAX_RETRY_DELAY, self.home.jitter());
@@ -284,6 +292,7 @@ impl Schedules {
             }
             changes.audit(run_event(caller, &schedule.id, &outcome));
         }
+
         schedule.last_run = Some(LastRun {
             started_at: run.started_at,
             outcome,
@@ -342,10 +351,12 @@ pub(super) fn audit_cancellation(
     schedule: &Schedule,
     changes: &mut RecordChanges,
 ) -> Option<LastRun> {
-    let run = schedule
-        .current_run
-        .as_ref()
-        .filter(|_| schedule.timing.is_some())?;
+    let is_watched = schedule.timing.is_none();
+    if is_watched {
+        return None;
+    }
+    let run = schedule.current_run.as_ref()?;
+
     let last_run = if run.lease_id.is_some() {
         let error = Some("it was canceled".to_owned());
         LastRun {
@@ -355,11 +366,14 @@ pub(super) fn audit_cancellation(
                 ..RunOutcome::default()
             },
         }
+    } else if run.failures > 0 {
+        // The run is waiting for a retry, so report the last failed attempt.
+        schedule.last_run.clone()?
     } else {
-        // The run is waiting for an attempt. Report the last failed attempt, or nothing if a user
-        // has just triggered the run and no attempt has been made.
-        schedule.last_run.clone().filter(|_| run.failures > 0)?
+        // A user has just triggered the run, and no attempt has been made.
+        return None;
     };
+
     changes.audit(run_event(Some(caller), &schedule.id, &last_run.outcome));
     Some(last_run)
 }

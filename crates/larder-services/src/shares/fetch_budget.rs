@@ -57,6 +57,7 @@ pub(super) fn meter(
                 ..FetchBudget::default()
             };
         }
+
         if !budget.has_room(bytes) && now >= budget.next_measurement {
             budget.shared_bytes = if target.is_folder() {
                 FolderSize::measure(&drive, target.id, MAX_MEASURED_ENTRIES)?.bytes
@@ -71,6 +72,7 @@ pub(super) fn meter(
                 );
             }
         }
+
         if !budget.has_room(bytes) {
             let message = "this link has reached its traffic limit: ask its sender for a new link";
             return Err(

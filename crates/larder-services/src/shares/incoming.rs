@@ -120,6 +120,7 @@ impl ShareLinks {
         let records = self
             .records
             .with_catalog(self.drives.open(link.project)?.shared_catalog());
+
         // One file at a time: concurrent commits would conflict on the counter.
         let _lock = self.upload_locks.lock(&link.id)?;
         let counter = records.guard(&file_counter(link))?;
@@ -131,11 +132,13 @@ impl ShareLinks {
                     .with_params(ErrorParams::max(max)),
             );
         }
+
         let bytes = records.guard(&byte_counter(link))?;
         let total_bytes = bytes.record.count.saturating_add(content.root().size_bytes);
         if total_bytes > byte_limit(link) {
             return Err(over_upload_limit());
         }
+
         let mut changes = RecordChanges::default();
         changes.set_count(&counter, counter.record.count + 1);
         changes.set_count(&bytes, total_bytes);

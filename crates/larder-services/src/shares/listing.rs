@@ -52,6 +52,7 @@ impl ShareLinks {
                             next: None,
                         });
                     }
+
                     authorize(
                         caller,
                         project.number,
@@ -62,6 +63,7 @@ impl ShareLinks {
                         RecordRange::Exact(MemberRecord::key_for(project.number, &caller.user));
                     self.list_range(caller, &own, after, limit)
                 })?;
+
         Ok(RecordPage {
             items: page.items.into_iter().map(|(_, share)| share).collect(),
             next: page.next,
@@ -150,12 +152,13 @@ impl ShareLinks {
         } else {
             None
         };
-        let visits: Option<Versioned<LinkVisits>> = self.records.find(&link.key)?;
         let secret = decrypted.and_then(|secret| String::from_utf8(secret).ok());
+        let visits: Option<Versioned<LinkVisits>> = self.records.find(&link.key)?;
         let upload_bytes = link
             .kind
             .allows_upload()
             .then(|| incoming::byte_limit(&link));
+
         Ok(Share {
             id: link.id,
             project: self.records.project(link.project)?.record.id,

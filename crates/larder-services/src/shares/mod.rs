@@ -107,6 +107,7 @@ impl ShareLinks {
             .map_err(|error| Error::invalid(format!("path: {error}")))?;
         let kind = kind.unwrap_or_default();
         let expires = time::parse_optional("expires", expires.as_deref())?;
+
         let handle = self
             .access
             .open_project(caller, project, ProjectAction::Share)?;
@@ -119,6 +120,7 @@ impl ShareLinks {
             parcels::check_parcel_file(&node, *downloads, self.clock.now())?;
         }
         self.check_limits(kind, expires, *downloads, *files, *upload_bytes)?;
+
         // Require the account and the membership to be unchanged, so that the commit fails and
         // creates no link if the member is removed concurrently.
         let account = self.records.user(&caller.user)?;
@@ -126,6 +128,7 @@ impl ShareLinks {
             .records
             .member(handle.number, &caller.user)?
             .ok_or_else(unknown_project)?;
+
         // Remove expired links first, so that they do not count toward the limit. Errors can be
         // ignored here, because the periodic sweep reports them.
         let _ = self.remove_expired();
@@ -137,10 +140,11 @@ impl ShareLinks {
             );
             return Err(Error::denied(message));
         }
-        let password_hash = password
-            .as_deref()
-            .map(|password| passwords::hash(password, self.random))
-            .transpose()?;
+
+        let password_hash = match password {
+            Some(password) => Some(passwords::hash(password, self.random)?),
+            None => None,
+        };
         let catalog = handle.drive.catalog();
         let (document, ops) = if is_parcel {
             (node.id, Vec::new())
@@ -151,9 +155,10 @@ impl ShareLinks {
             // All projects share one log, so this is durable once the link is.
             catalog.commit(Commit::new(self.clock.now(), ops, Durability::Process))?;
         }
+
         let (secret, key) = Token::generate_secret(self.random);
         let id = Token::new_id(self.random);
-        let link = ShareLink {
+        let mut link = ShareLink {
             key,
             encrypted_secret: self
                 .secrets_key
@@ -165,18 +170,25 @@ impl ShareLinks {
             kind,
             creator: caller.user.clone(),
             created_at: self.clock.now(),
-            expires: expires.or_else(|| {
-                is_parcel.then(|| self.records.expiry_after(parcels::PARCEL_LIFETIME_NS))
-            }),
+            expires,
             password_hash,
-            downloads_left: downloads.or(is_parcel.then_some(1)),
-            parcel_version: is_parcel.then_some(node.version),
-            max_uploads: kind
-                .allows_upload()
-                .then(|| files.unwrap_or(incoming::DEFAULT_FILE_LIMIT)),
+            downloads_left: *downloads,
+            parcel_version: None,
+            max_uploads: None,
             max_upload_bytes: *upload_bytes,
             unknown_fields: UnknownFields::new(),
         };
+        if kind.allows_upload() {
+            link.max_uploads = Some(files.unwrap_or(incoming::DEFAULT_FILE_LIMIT));
+        }
+        if is_parcel {
+            link.parcel_version = Some(node.version);
+            link.downloads_left = downloads.or(Some(1));
+            if expires.is_none() {
+                link.expires = Some(self.records.expiry_after(parcels::PARCEL_LIFETIME_NS));
+            }
+        }
+
         let mut changes = RecordChanges::default();
         changes.require_unchanged(&account);
         changes.require_unchanged(&member);
@@ -296,6 +308,7 @@ impl ShareLinks {
             .all(Some(ShareLink::BY_CREATOR), &project_range(from))?;
         let old_catalog = self.drives.open(from)?.shared_catalog();
         let new_catalog = self.drives.open(to)?.shared_catalog();
+
         for Versioned {
             version,
             record: link,
@@ -305,6 +318,7 @@ impl ShareLinks {
                 continue;
             };
             self.copy_counters(&link, to)?;
+
             let mut moved = ShareLink {
                 project: to,
                 node: copy.id,
@@ -322,6 +336,7 @@ impl ShareLinks {
                 }
                 moved.node = document;
             }
+
             let mut changes = RecordChanges::default();
             changes.put(&moved, Precondition::Version(version));
             for (project, change) in [(from, -1), (to, 1)] {
@@ -338,9 +353,10 @@ impl ShareLinks {
         retry(|| {
             let links: Vec<Versioned<ShareLink>> =
                 self.records.all(Some(ShareLink::BY_CREATOR), range)?;
-            let mut batches = links.chunks(REMOVAL_BATCH_SIZE);
-            batches
-                .try_for_each(|links| self.remove_links(RecordChanges::default(), project, links))
+            for batch in links.chunks(REMOVAL_BATCH_SIZE) {
+                self.remove_links(RecordChanges::default(), project, batch)?;
+            }
+            Ok(())
         })
     }
 
@@ -361,9 +377,9 @@ impl ShareLinks {
             guard.record.count.saturating_sub(links.len() as u64),
         );
         self.records.commit(changes)?;
-        links
-            .iter()
-            .for_each(|link| self.remove_counters(&link.record));
+        for link in links {
+            self.remove_counters(&link.record);
+        }
         Ok(())
     }
 }

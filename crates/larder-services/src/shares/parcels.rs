@@ -91,15 +91,21 @@ impl ShareLinks {
         {
             return Ok(());
         }
+
         let drive = self.drives.open(link.project)?;
         let Some(node) = existing(drive.catalog().node(link.node))? else {
             return Ok(());
         };
+
         let actor = Actor::new(Frontend::Api, node.uid, node.gid, &link.creator);
         if node.nlink > 0 {
-            let Some(name) = node.name.filter(|_| node.version == version) else {
+            if node.version != version {
+                return Ok(());
+            }
+            let Some(name) = node.name else {
                 return Ok(());
             };
+
             let expect = vec![
                 Expect::Version(node.id, version),
                 Expect::Name(node.parent, name.clone(), Some(node.id)),
@@ -115,13 +121,13 @@ impl ShareLinks {
             // A user changed the file and later deleted it, so leave it in the history.
             return Ok(());
         }
-        if role != Some(Role::Owner) {
-            return Ok(());
+
+        if role == Some(Role::Owner)
+            && let Some(deletion) = existing(drive.history().find_deletion(link.node))?
+        {
+            existing(drive.history().purge_deleted(&actor, &deletion))?;
         }
-        let Some(deletion) = existing(drive.history().find_deletion(link.node))? else {
-            return Ok(());
-        };
-        existing(drive.history().purge_deleted(&actor, &deletion)).map(drop)
+        Ok(())
     }
 }
 

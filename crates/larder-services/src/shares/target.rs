@@ -54,15 +54,19 @@ impl ShareLinks {
         if !is_in_tree(drive.catalog(), id)? {
             return Err(unknown_link());
         }
+
         let node = drive.node(id)?;
         let drive = desktop_trash::hide_in(&drive);
         // Nodes in a trash have no path in this view.
-        existing(drive.path_of(id))?.ok_or_else(unknown_link)?;
+        if existing(drive.path_of(id))?.is_none() {
+            return Err(unknown_link());
+        }
         // If not all names of a hard-linked file are known, `is_in_tree` can return true even
         // though the file has been purged.
         if is_purged(drive.catalog(), &node)? {
             return Err(unknown_link());
         }
+
         let project = self.records.project(link.project)?.record;
         let id_offset = id_offset(project.number, &project.id);
         let name = if node.id == NodeId::ROOT {
@@ -72,13 +76,10 @@ impl ShareLinks {
         } else {
             // The node stores only the name of its newest hard link, and that link has been
             // removed. Use one of the remaining names.
-            drive
-                .catalog()
-                .names(node.id)?
-                .into_iter()
-                .next()
-                .map(|(_, name)| name)
+            let names = drive.catalog().names(node.id)?;
+            names.into_iter().next().map(|(_, name)| name)
         };
+
         let upload_bytes_left = self.upload_bytes_left(link, &drive)?;
         let budget = self
             .fetch_budgets
@@ -86,14 +87,9 @@ impl ShareLinks {
             .entry(link.id.clone())
             .or_default()
             .clone();
-        let drive = drive.metered(fetch_budget::meter(
-            budget,
-            link.id.clone(),
-            drive.clone(),
-            node.clone(),
-        ));
+        let meter = fetch_budget::meter(budget, link.id.clone(), drive.clone(), node.clone());
         Ok(ShareTarget {
-            drive,
+            drive: drive.metered(meter),
             id_offset,
             node,
             name: name.ok_or_else(unknown_link)?,
@@ -162,9 +158,10 @@ impl ShareLinks {
     /// # Errors
     /// `Corrupt` for a damaged record.
     pub fn check_password(&self, link: &ShareLink, password: &str) -> Result<bool> {
-        link.password_hash
-            .as_deref()
-            .map_or(Ok(true), |hash| verify_password(password, hash))
+        match &link.password_hash {
+            Some(hash) => verify_password(password, hash),
+            None => Ok(true),
+        }
     }
 
     /// Counts a visit from `client`, at most once a minute so that reloads are not counted. Errors
@@ -174,26 +171,29 @@ impl ShareLinks {
         if !self.recent_visits.claim(&visitor, self.clock.monotonic()) {
             return;
         }
+
         let counted = retry(|| {
             let Some(link) = self.records.find::<ShareLink>(&link.key)? else {
                 return Ok(());
             };
             let stored: Option<Versioned<LinkVisits>> = self.records.find(&link.record.key)?;
-            let (version, count) = stored.map_or((RecordVersion(0), 0), |stored| {
-                (stored.version, stored.record.count)
-            });
-            let key = link.record.key.clone();
+            let (version, count) = match stored {
+                Some(stored) => (stored.version, stored.record.count),
+                None => (RecordVersion(0), 0),
+            };
             let visits = LinkVisits {
-                key,
+                key: link.record.key.clone(),
                 count: count + 1,
                 last_visit_at: self.clock.now(),
             };
+
             let mut changes = RecordChanges::default();
             // Do not leave an orphaned record if the link is removed concurrently.
             changes.require_unchanged(&link);
             changes.put(&visits, Precondition::Version(version));
             self.records.commit_with(changes, Durability::Process)
         });
+
         if let Err(error) = counted {
             tracing::debug!(%error, link = %link.id, "cannot record share link visit");
         }
@@ -207,6 +207,7 @@ impl ShareLinks {
         if link.downloads_left.is_none() {
             return Ok(true);
         }
+
         retry(|| {
             let Some(Versioned { version, record }) = self.records.find::<ShareLink>(&link.key)?
             else {
@@ -219,15 +220,15 @@ impl ShareLinks {
             let Some(remaining) = downloads_left.checked_sub(1) else {
                 return Ok(false);
             };
+
+            let counted = ShareLink {
+                downloads_left: Some(remaining),
+                ..record
+            };
             let mut changes = RecordChanges::default();
-            changes.put(
-                &ShareLink {
-                    downloads_left: Some(remaining),
-                    ..record
-                },
-                Precondition::Version(version),
-            );
-            self.records.commit(changes).map(|()| true)
+            changes.put(&counted, Precondition::Version(version));
+            self.records.commit(changes)?;
+            Ok(true)
         })
     }
 }

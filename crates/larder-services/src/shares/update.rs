@@ -29,17 +29,18 @@ impl ShareLinks {
             files,
             upload_bytes,
         } = change;
-        let expires = expires
-            .as_ref()
-            .map(|expires_at| time::parse_optional("expires", expires_at.as_deref()))
-            .transpose()?;
-        let hash_password = |password: &Option<String>| {
-            password
-                .as_deref()
-                .map(|password| passwords::hash(password, self.random))
-                .transpose()
+
+        // `None` keeps a setting, and `Some(None)` removes it.
+        let expires = match expires {
+            Some(text) => Some(time::parse_optional("expires", text.as_deref())?),
+            None => None,
         };
-        let hash = password.as_ref().map(hash_password).transpose()?;
+        let hash = match password {
+            Some(Some(password)) => Some(Some(passwords::hash(password, self.random)?)),
+            Some(None) => Some(None),
+            None => None,
+        };
+
         retry(|| {
             let current = self.find_editable(caller, project, id)?;
             let kind = kind.unwrap_or(current.record.kind);
@@ -58,6 +59,7 @@ impl ShareLinks {
                 *files,
                 *upload_bytes,
             )?;
+
             let before = current.record;
             if before.parcel_version.is_some() {
                 // A one-time link that was downloaded or revoked is stored as expired until the
@@ -74,6 +76,7 @@ impl ShareLinks {
                     ));
                 }
             }
+
             let files = files
                 .or(before.max_uploads)
                 .unwrap_or(incoming::DEFAULT_FILE_LIMIT);
@@ -81,13 +84,16 @@ impl ShareLinks {
                 kind,
                 expires: expires.unwrap_or(before.expires),
                 password_hash: hash.clone().unwrap_or(before.password_hash),
-                downloads_left: downloads
-                    .unwrap_or(before.downloads_left)
-                    .filter(|_| kind.allows_read()),
+                downloads_left: if kind.allows_read() {
+                    downloads.unwrap_or(before.downloads_left)
+                } else {
+                    None
+                },
                 max_uploads: kind.allows_upload().then_some(files),
                 max_upload_bytes: upload_bytes.or(before.max_upload_bytes),
                 ..before
             };
+
             let mut changes = RecordChanges::default();
             changes.put(&link, Precondition::Version(current.version));
             changes.audit(share_event(&link, caller, "share-changed"));

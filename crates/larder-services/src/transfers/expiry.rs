@@ -59,9 +59,9 @@ impl Transfers {
             if found.is_empty() {
                 return Ok(());
             }
-            found
-                .iter()
-                .try_for_each(|transfer| self.remove_transfer(transfer))?;
+            for transfer in &found {
+                self.remove_transfer(transfer)?;
+            }
         }
     }
 

@@ -134,12 +134,14 @@ impl Transfers {
         } else {
             Transfer::BY_PROJECT
         };
+
         // After a crash, transfers whose device is gone count as pending, but are still indexed as
         // in progress. That state sorts just before pending, so scan from the start of the
         // project's index and stop after the pending transfers.
         let is_pending = state == Some(TransferState::Pending);
-        let indexed = state.filter(|_| !is_pending);
+        let indexed = if is_pending { None } else { state };
         let range = RecordRange::StartsWith(Transfer::project_prefix(project.number, indexed));
+
         // Include expired transfers, because an open transfer that expires counts as failed and
         // must stay in the list.
         let (found, mut next) = self
@@ -152,20 +154,17 @@ impl Transfers {
         {
             next = None;
         }
-        let found = found.into_iter().map(|stored| stored.record);
-        let is_visible = |transfer: &Transfer| {
-            !self.is_past_retention(transfer) && transfer.roles_of(caller, project.role).may_see()
-        };
-        let visible = found
-            .filter(is_visible)
-            .map(|transfer| self.transfer_status(transfer));
-        // An expired transfer stays indexed under its last state until the next sweep.
-        let items = visible
-            .filter(|status| state.is_none_or(|state| status.transfer.file.state() == state));
-        Ok(RecordPage {
-            items: items.collect(),
-            next,
-        })
+
+        let items = found
+            .into_iter()
+            .map(|stored| stored.record)
+            .filter(|transfer| !self.is_past_retention(transfer))
+            .filter(|transfer| transfer.roles_of(caller, project.role).may_see())
+            .map(|transfer| self.transfer_status(transfer))
+            // An expired transfer stays indexed under its last state until the next sweep.
+            .filter(|status| state.is_none_or(|state| status.transfer.file.state() == state))
+            .collect();
+        Ok(RecordPage { items, next })
     }
 
     /// Returns the files in `project` that the calling device should fetch, most urgent first.
@@ -178,11 +177,10 @@ impl Transfers {
         };
         let range = RecordRange::StartsWith(Transfer::user_prefix(&caller.user));
         let all: Vec<Versioned<Transfer>> = self.records.all(Some(Transfer::BY_USER), &range)?;
+
         let mut wanted = Vec::new();
-        for Versioned {
-            record: transfer, ..
-        } in all
-        {
+        for stored in all {
+            let transfer = stored.record;
             let state = transfer.file.state();
             if let Some(priority) = transfer.priority
                 && transfer.project == project
@@ -199,6 +197,7 @@ impl Transfers {
                 });
             }
         }
+
         wanted.sort_by_key(|file| (file.paused, Reverse(file.priority)));
         wanted.truncate(MAX_WANTED_FILES);
         Ok(wanted)
@@ -237,11 +236,8 @@ impl Transfers {
     ) -> Result<TransferStatus> {
         retry(|| {
             let mut current = self.visible_transfer(caller, project, id)?;
-            if !current
-                .record
-                .roles_of(caller, project.role)
-                .may_submit(input)
-            {
+            let roles = current.record.roles_of(caller, project.role);
+            if !roles.may_submit(input) {
                 let message = match input {
                     TransferInput::Arrived(_) | TransferInput::Rejected(_) => {
                         "only the source, the receiver and owners may report progress"
@@ -250,9 +246,11 @@ impl Transfers {
                 };
                 return Err(Error::denied(message));
             }
+
             // Check whether the server can act as the source, but only if the report has new
             // progress, because the check looks up every chunk of the file.
-            if matches!(*input, TransferInput::Arrived(bytes) if bytes > current.record.file.done_bytes())
+            if let TransferInput::Arrived(bytes) = *input
+                && bytes > current.record.file.done_bytes()
                 && let Some(source_change) =
                     self.server_fallback_input(&project.drive, &current.record)?
             {
@@ -314,13 +312,15 @@ impl Transfers {
             // input.
             let _ = transfer.file.handle(TransferInput::Expired);
         }
+
         let is_moving = transfer.file.state() == TransferState::InProgress;
-        let speed = measured
-            .filter(|_| is_moving)
-            .map(|measured| measured.speed_bytes_per_s);
+        let speed_bytes_per_s = match measured {
+            Some(measured) if is_moving => measured.speed_bytes_per_s,
+            _ => 0,
+        };
         TransferStatus {
             transfer,
-            speed_bytes_per_s: speed.unwrap_or_default(),
+            speed_bytes_per_s,
         }
     }
 
@@ -345,12 +345,14 @@ impl Transfers {
             transfer.file.restore_progress(measured.done_bytes);
         }
         self.refresh_hosts(&mut transfer);
+
         let is_report = matches!(input, TransferInput::Arrived(_));
         let is_about_source = matches!(input, TransferInput::Online(_) | TransferInput::Offline(_));
         let events = match transfer.file.handle(input) {
             Ok(events) => events,
             Err(error) => return Ok(Err(error)),
         };
+
         let is_progress = is_report
             && transfer.file.state() == stored.file.state()
             && events.iter().all(|event| *event == TransferEvent::Progress);
@@ -368,12 +370,15 @@ impl Transfers {
         if !should_store {
             return Ok(Ok(self.transfer_status(transfer)));
         }
+
         let mut changes = RecordChanges::default();
         let step =
             |bytes: u64| bytes.saturating_mul(PROGRESS_STEPS) / stored.file.total_bytes().max(1);
         let is_new_step = step(stored.file.done_bytes()) != step(transfer.file.done_bytes());
-        for event in events.iter().filter(|_| !is_progress || is_new_step) {
-            self.log_event(&mut changes, &mut transfer, *event);
+        if !is_progress || is_new_step {
+            for event in &events {
+                self.log_event(&mut changes, &mut transfer, *event);
+            }
         }
         // Do not extend the expiry when a source connects or disconnects, because a flapping device
         // would keep the transfer open forever.
@@ -381,6 +386,7 @@ impl Transfers {
             transfer.expires_at = self.expiry_for(&transfer);
         }
         changes.put(&transfer, Precondition::Version(version));
+
         // It is fine to lose progress in a power failure, and sources are looked up again anyway.
         let may_be_lost = is_progress || is_about_source;
         let durability = if may_be_lost {
@@ -389,22 +395,30 @@ impl Transfers {
             Durability::Power
         };
         self.records.commit_with(changes, durability)?;
+
         if !is_progress {
             self.running.update_meter(&transfer, now);
-            // Subscribers are also told about changes that the log omits: a resumed transfer, or a
-            // source that connected or disconnected.
-            let fallback_event = events.is_empty().then_some(TransferEvent::Progress);
-            // The start event already includes the progress.
-            let has_started = events.contains(&TransferEvent::Started);
-            let should_report =
-                |event: &TransferEvent| !has_started || *event != TransferEvent::Progress;
-            let reported = events
-                .into_iter()
-                .filter(should_report)
-                .chain(fallback_event);
-            reported.for_each(|event| self.notify(&transfer, Some(event)));
+            self.notify_change(&transfer, &events);
         }
         Ok(Ok(self.transfer_status(transfer)))
+    }
+
+    /// Tells subscribers about a change other than mere progress.
+    fn notify_change(&self, transfer: &Transfer, events: &[TransferEvent]) {
+        // Subscribers are also told about changes that the log omits: a resumed transfer, or a
+        // source that connected or disconnected.
+        if events.is_empty() {
+            self.notify(transfer, Some(TransferEvent::Progress));
+        }
+
+        let has_started = events.contains(&TransferEvent::Started);
+        for &event in events {
+            // The start event already includes the progress.
+            if has_started && event == TransferEvent::Progress {
+                continue;
+            }
+            self.notify(transfer, Some(event));
+        }
     }
 
     /// Adds an event to the log of a transfer. If the event starts or finishes the transfer, also

@@ -51,6 +51,7 @@ impl Transfers {
         if !may_report || !has_hash_to_check || transfer.file.state().is_finished() {
             return Ok(None);
         }
+
         let requested = transfer.hash.as_deref();
         let claimed = hash.or(requested);
         let content = requested_content(&project.drive, &transfer)?;
@@ -58,21 +59,27 @@ impl Transfers {
             Some(content) => server_hash(&project.drive, content, claimed)?,
             None => None,
         };
-        let expected = server_side_hash.as_deref().or(requested);
-        let is_expected = |hash: &str| match (&content, expected) {
-            (_, None) => Ok(true),
-            (Some(content), Some(expected)) if hash != expected => {
-                Ok(to_blake3(&project.drive, content, hash)? == expected)
-            }
-            (_, Some(expected)) => Ok(hash == expected),
+        let Some(expected) = server_side_hash.as_deref().or(requested) else {
+            return Ok(None);
         };
-        Ok(if !hash.map_or(Ok(true), is_expected)? {
-            Some("the received content has a different hash".to_owned())
-        } else if !requested.map_or(Ok(true), is_expected)? {
-            Some("the file's hash differs from the requested hash".to_owned())
-        } else {
-            None
-        })
+
+        for (hash, mismatch) in [
+            (hash, "the received content has a different hash"),
+            (requested, "the file's hash differs from the requested hash"),
+        ] {
+            let Some(hash) = hash else { continue };
+            if hash == expected {
+                continue;
+            }
+            // The hash may be a SHA-256 hash of the same content.
+            if let Some(content) = &content
+                && to_blake3(&project.drive, content, hash)? == expected
+            {
+                continue;
+            }
+            return Ok(Some(mismatch.to_owned()));
+        }
+        Ok(None)
     }
 }
 

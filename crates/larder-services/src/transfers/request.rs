@@ -64,6 +64,7 @@ impl Transfers {
             };
             return Err(Error::new(kind, format!("{path} is not a file")));
         };
+
         let stored_hash = project
             .drive
             .hashes()
@@ -78,6 +79,7 @@ impl Transfers {
         if stored_hash.is_some() && hash.is_some() && stored_hash != hash {
             return Err(Error::conflict(format!("{path} has a different hash")));
         }
+
         let hosts = host_device_ids(&project.drive, node)?;
         let sources = if hosts.is_empty() {
             vec![TransferSource::Server]
@@ -105,6 +107,7 @@ impl Transfers {
             file: FileTransfer::new(root.size_bytes, sources),
             unknown_fields: UnknownFields::new(),
         };
+
         self.refresh_hosts(&mut transfer);
         if let Some(input) = self.server_fallback_input(&project.drive, &transfer)? {
             transfer.file.handle(input)?;
@@ -141,22 +144,15 @@ impl Transfers {
             }
             // Resume a paused transfer, because a user who requests the file again wants it now.
             file.handle(TransferInput::Resume)?;
+
             let hash = transfer.hash.or_else(|| earlier.hash.clone());
-            let Transfer {
-                expires_at,
-                host_devices: hosts,
-                priority,
-                deadline,
-                requested_hash,
-                ..
-            } = transfer;
             transfer = Transfer {
-                expires_at,
-                host_devices: hosts,
-                priority,
-                deadline,
+                expires_at: transfer.expires_at,
+                host_devices: transfer.host_devices,
+                priority: transfer.priority,
+                deadline: transfer.deadline,
                 hash,
-                requested_hash,
+                requested_hash: transfer.requested_hash,
                 file,
                 ..earlier
             };
@@ -174,6 +170,7 @@ impl Transfers {
             }
             changes.put(&transfer, Precondition::Absent);
         }
+
         let value = self.transfer_status(transfer);
         Ok(Prepared {
             value,
@@ -189,15 +186,10 @@ impl Transfers {
 
     /// Returns the open transfer of the same content to the same device.
     fn find_resumable(&self, requested: &Transfer) -> Result<Option<Versioned<Transfer>>> {
-        let is_same = |old: &Transfer| {
-            old.device == requested.device
-                && old.user == requested.user
-                && (old.node, &old.etag) == (requested.node, &requested.etag)
-                && !has_passed(&self.home, old.expires_at)
-        };
         if requested.device.is_none() {
             return Ok(None);
         }
+
         for state in [
             TransferState::InProgress,
             TransferState::Pending,
@@ -205,14 +197,21 @@ impl Transfers {
         ] {
             let range =
                 RecordRange::StartsWith(Transfer::project_prefix(requested.project, Some(state)));
-            let (found, _) =
-                self.records
-                    .page(Some(Transfer::BY_STATE), range, None, MAX_SCANNED)?;
-            if let Some(same) = found
-                .into_iter()
-                .find(|old: &Versioned<Transfer>| is_same(&old.record))
-            {
-                return Ok(Some(same));
+            let (found, _) = self.records.page::<Transfer>(
+                Some(Transfer::BY_STATE),
+                range,
+                None,
+                MAX_SCANNED,
+            )?;
+            for stored in found {
+                let old = &stored.record;
+                let is_same = old.device == requested.device
+                    && old.user == requested.user
+                    && old.node == requested.node
+                    && old.etag == requested.etag;
+                if is_same && !has_passed(&self.home, old.expires_at) {
+                    return Ok(Some(stored));
+                }
             }
         }
         Ok(None)

@@ -19,7 +19,8 @@ use std::collections::hash_map::{Entry, HashMap};
 /// `Corrupt` for a damaged record; catalog errors.
 pub(super) fn host_device_ids(drive: &Drive, file: &Node) -> Result<Vec<String>> {
     let mut devices = Vec::new();
-    if let Some((hosted, root)) = drive.hosted().record(file)?.zip(file.manifest_root())
+    if let Some(hosted) = drive.hosted().record(file)?
+        && let Some(root) = file.manifest_root()
         && drive.hosted().is_incomplete(root)?
     {
         for host in hosted.hosts {
@@ -102,25 +103,25 @@ impl Transfers {
         if !drive.hosted().is_enabled() {
             return Ok(());
         }
+
         // Cache the result, because many transfers may want the same content and each check looks
         // up all of its chunks.
         let mut availability = HashMap::new();
-        for transfer in self
-            .records
-            .open_transfers(project)?
-            .iter()
-            .filter(|open| self.has_no_reachable_host(open))
-        {
+        for transfer in &self.records.open_transfers(project)? {
+            if !self.has_no_reachable_host(transfer) {
+                continue;
+            }
+
             let is_available = match availability.entry(transfer.etag.clone()) {
                 Entry::Occupied(availability) => *availability.get(),
                 Entry::Vacant(slot) => *slot.insert(server_can_send(drive, transfer)?),
             };
             let input = if is_available {
-                TransferInput::Online
+                TransferInput::Online(TransferSource::Server)
             } else {
-                TransferInput::Offline
+                TransferInput::Offline(TransferSource::Server)
             };
-            self.observe(&transfer.key, &input(TransferSource::Server))?;
+            self.observe(&transfer.key, &input)?;
         }
         Ok(())
     }

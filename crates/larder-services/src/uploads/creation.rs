@@ -125,6 +125,7 @@ impl Uploads {
             is_partial: false,
         };
         let upload = self.new_record(caller, link.project, spec)?;
+
         let open_counter = self.make_room_for_upload(caller, &[])?;
         self.shares.admit_upload(link, upload.size_bytes)?;
         let reserved_counter = self.records.guard(&reservation_guard_name(&upload))?;
@@ -135,6 +136,7 @@ impl Uploads {
         let drive = self.drives.open(link.project)?;
         self.make_room_in_quota(&drive, &upload, open_bytes)?;
         self.shares.count_record(link)?;
+
         let mut changes = RecordChanges::default();
         changes.set_count(&reserved_counter, open_bytes);
         changes.set_count(&open_counter, open_counter.record.count + 1);
@@ -187,6 +189,7 @@ impl Uploads {
             .open_project(caller, &spec.project, ProjectAction::Write)?;
         let mut upload = self.new_record(caller, project.number, spec)?;
         upload.partial_ids = partial_ids.to_vec();
+
         let mut changes = RecordChanges::default();
         if let Some(Versioned {
             version,
@@ -206,10 +209,12 @@ impl Uploads {
                 records: self.records.clone(),
             });
         }
+
         for id in partial_ids {
             let partial_bytes = self.partial_upload_size(caller, id, project.number)?;
             upload.size_bytes = upload.size_bytes.saturating_add(partial_bytes);
         }
+
         // Require the account and the membership to be unchanged, so that the commit fails if the
         // user is removed concurrently.
         let account = self.records.user(&caller.user)?;
@@ -219,6 +224,7 @@ impl Uploads {
             .ok_or_else(unknown_project)?;
         changes.require_unchanged(&account);
         changes.require_unchanged(&member);
+
         let open_counter = self.make_room_for_upload(caller, partial_ids)?;
         let reserved_counter = self.records.guard(&reservation_guard_name(&upload))?;
         // A partial upload does not replace a file.
@@ -232,6 +238,7 @@ impl Uploads {
             let open_bytes = reserved_counter.record.count.saturating_add(growth_bytes);
             self.make_room_in_quota(&project.drive, &upload, open_bytes)?;
         }
+
         changes.set_count(&open_counter, open_counter.record.count + 1);
         changes.set_count(
             &reserved_counter,
@@ -273,6 +280,7 @@ impl Uploads {
         }
         check_length("device", device.as_ref(), MAX_DEVICE_NAME_BYTES)?;
         check_length("metadata", metadata.as_ref(), MAX_METADATA_BYTES)?;
+
         Ok(self.touch(Upload {
             key: Upload::new_key(self.random),
             user: caller.user.clone(),
@@ -342,7 +350,12 @@ impl Uploads {
         };
         // A file's partial uploads may already use up the limit of active uploads, so allow extra
         // room for the upload that concatenates them.
-        let max_active = limit * if partial_ids.is_empty() { 1 } else { 2 };
+        let max_active = if partial_ids.is_empty() {
+            limit
+        } else {
+            2 * limit
+        };
+
         loop {
             // Read the counter before the uploads, so that a concurrently created upload causes a
             // conflict.
@@ -350,22 +363,27 @@ impl Uploads {
             if open_counter.record.count < max_active {
                 return Ok(open_counter);
             }
+
             let range = RecordRange::StartsWith(Upload::user_prefix(user));
             let uploads: Vec<Versioned<Upload>> =
                 self.records.all(Some(Upload::BY_LAST_USE), &range)?;
             let uploads = uploads.iter().map(|stored| &stored.record);
             let (active, inactive): (Vec<&Upload>, Vec<&Upload>) =
                 uploads.partition(|upload| self.is_active(upload));
-            if let Some(example) = active.first().filter(|_| active.len() as u64 >= max_active) {
+            if active.len() as u64 >= max_active
+                && let Some(example) = active.first()
+            {
                 return Err(too_many_uploads(user, active.len(), example));
             }
-            let is_full = open_counter.record.count >= limit * OPEN_TO_ACTIVE_RATIO;
+
+            if open_counter.record.count < limit * OPEN_TO_ACTIVE_RATIO {
+                return Ok(open_counter);
+            }
             let is_needed = |id: &String| {
                 partial_ids.contains(id)
                     || active.iter().any(|upload| upload.partial_ids.contains(id))
             };
-            let oldest = inactive.iter().find(|upload| !is_needed(&upload.id()));
-            let Some(oldest) = oldest.filter(|_| is_full) else {
+            let Some(oldest) = inactive.iter().find(|upload| !is_needed(&upload.id())) else {
                 return Ok(open_counter);
             };
             self.remove_upload(&oldest.key, |upload| !self.is_active(upload))?;

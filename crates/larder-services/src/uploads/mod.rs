@@ -142,11 +142,10 @@ struct UploadSession {
 impl UploadSession {
     /// Returns the published file if it is in the receipt but not yet in the upload record.
     fn unrecorded_publication(&self) -> Option<&UploadedFile> {
-        self.receipt
-            .record
-            .published
-            .as_ref()
-            .filter(|_| self.upload.is_open())
+        if !self.upload.is_open() {
+            return None;
+        }
+        self.receipt.record.published.as_ref()
     }
 
     /// Returns true for a complete, unpublished partial upload in this project.
@@ -232,11 +231,12 @@ impl Uploads {
         let found: RecordPage<Upload> =
             self.records
                 .list(Some(Upload::BY_USER), range, after, limit)?;
+
         let mut items = Vec::new();
-        let is_listed = |upload: &&Upload| {
-            upload.is_open() && !self.records.has_expired(Some(upload.expires_at))
-        };
-        for upload in found.items.iter().filter(is_listed) {
+        for upload in &found.items {
+            if !upload.is_open() || self.records.has_expired(Some(upload.expires_at)) {
+                continue;
+            }
             match self.status(caller, &upload.id()) {
                 Ok(status) if status.upload.is_open() => items.push(status),
                 Ok(_) => {}
@@ -245,6 +245,7 @@ impl Uploads {
                 Err(error) => return Err(error),
             }
         }
+
         Ok(RecordPage {
             items,
             next: found.next,
@@ -260,6 +261,7 @@ impl Uploads {
         if !upload.is_open() || !upload.partial_ids.is_empty() || upload.is_numbered {
             return Ok(missing_ranges);
         }
+
         let records = self
             .records
             .with_catalog(self.drives.open(upload.project)?.shared_catalog());
@@ -275,6 +277,7 @@ impl Uploads {
         if end < upload.size_bytes && missing_ranges.len() < limit {
             missing_ranges.push(end..upload.size_bytes);
         }
+
         // Publishing an upload removes its parts, which would then look missing.
         let current: Option<Versioned<Upload>> = self.records.find(&upload.key)?;
         if !current.is_some_and(|stored| stored.record.is_open()) {
@@ -305,6 +308,7 @@ impl Uploads {
             if !upload.is_open() {
                 return Ok(status);
             }
+
             let if_version = if_version.unwrap_or(upload.if_version);
             let upload = self.touch(Upload {
                 if_version,
@@ -385,6 +389,7 @@ impl Uploads {
         if session.receipt.version != RecordVersion(0) || !session.upload.is_open() {
             return Ok(session);
         }
+
         let UploadSession {
             upload,
             receipt,
@@ -394,10 +399,12 @@ impl Uploads {
         let mut changes = RecordChanges::default();
         changes.put(&receipt.record, Precondition::Absent);
         match records.commit_with(changes, Durability::Process) {
-            Err(error) if error.kind() != ErrorKind::Conflict => return Err(error),
+            Ok(()) => {}
             // Another request may have created it.
-            _ => {}
+            Err(error) if error.kind() == ErrorKind::Conflict => {}
+            Err(error) => return Err(error),
         }
+
         // A concurrent removal may have looked for the receipt before it was stored. In that case,
         // remove the receipt here so that it is not left behind.
         let current: Option<Versioned<Upload>> = self.records.find(&upload.key)?;

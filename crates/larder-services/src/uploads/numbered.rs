@@ -63,13 +63,12 @@ impl Uploads {
         if let Some(project) = project {
             return start(project);
         }
+
         let mut rejection = Error::denied("this user cannot write to any project");
-        for visible in self
-            .access
-            .visible_projects(caller)?
-            .iter()
-            .filter(|visible| visible.role != Role::Viewer && !visible.is_in_place)
-        {
+        for visible in self.access.visible_projects(caller)?.iter() {
+            if visible.role == Role::Viewer || visible.is_in_place {
+                continue;
+            }
             match start(&visible.id) {
                 Err(error) if error.kind() == ErrorKind::QuotaExceeded => rejection = error,
                 started => return started,
@@ -189,10 +188,10 @@ impl Uploads {
         } = &session;
         let mut content = drive.upload();
         for_each_part(records, &upload.key, |part| {
-            content
-                .append_from(&session.drive, &part.manifest_root)
-                .map(|()| true)
+            content.append_from(&session.drive, &part.manifest_root)?;
+            Ok(true)
         })?;
+
         // Garbage collection may have deleted chunks before `content` took a lease on them. That
         // cannot have happened if the part records still reference the chunks, so check that the
         // receipt is unchanged.
@@ -202,6 +201,7 @@ impl Uploads {
                 "the parts of upload {id} were changed concurrently"
             )));
         }
+
         let total_bytes = content.written_bytes();
         if size_bytes.is_some_and(|size_bytes| size_bytes != total_bytes) {
             let message = format!(
@@ -236,6 +236,7 @@ impl Uploads {
         let path = path.join("/");
         let (folder, name) = resolve_location(&handle.drive, &path)?;
         let node = handle.drive.lookup(folder, &name)?;
+
         let file = UploadedFile {
             node: node.id,
             version: node.version,
@@ -254,6 +255,7 @@ impl Uploads {
             state: UploadState::Published(file),
             ..upload.clone()
         };
+
         let mut changes = RecordChanges::default();
         changes.put(&finished, Precondition::Absent);
         self.records.commit_with(changes, Durability::Process)

@@ -103,13 +103,14 @@ impl Uploads {
         // Reading a large file may outlast the client's timeout, so make a retry wait for this
         // request.
         let _lock = self.publish_locks.lock(id)?;
+
         let mut attempts = 0;
         let mut existing_file = None;
         loop {
             let session = self.session_for_update(caller, id)?;
             if attempts == 0
-                && destination
-                    .is_some_and(|destination| !session.is_complete_partial_in(destination.project))
+                && let Some(destination) = destination
+                && !session.is_complete_partial_in(destination.project)
             {
                 return Err(not_a_partial_upload(id));
             }
@@ -121,26 +122,25 @@ impl Uploads {
             if !status.upload.is_open() || awaits_concatenation || !status.is_complete() {
                 return Ok(status);
             }
+
             let receipts = self.load_receipts(caller, &session)?;
-            let destination = destination.map_or_else(
-                || default_destination(caller, &session),
-                |destination| Ok(Some(destination.clone())),
-            )?;
+            let destination = match destination {
+                Some(destination) => Some(destination.clone()),
+                None => default_destination(caller, &session)?,
+            };
             if attempts == 0
                 && let Some(UploadDestination { drive, target, .. }) = &destination
             {
                 existing_file = existing(drive.lookup(target.parent, &target.name))?;
             }
+
             attempts += 1;
-            match self.publish(
-                caller,
-                &session,
-                &receipts,
-                PublishTarget {
-                    destination,
-                    existing_file: existing_file.as_ref(),
-                },
-            ) {
+            let target = PublishTarget {
+                destination,
+                existing_file: existing_file.as_ref(),
+            };
+            match self.publish(caller, &session, &receipts, target) {
+                // The next iteration finds the file in the receipt, and records it.
                 Ok(()) => {}
                 Err(_) if attempts < MAX_ATTEMPTS && is_outdated(&session.records, &receipts)? => {}
                 Err(error) => return Err(error),
@@ -198,9 +198,11 @@ impl Uploads {
             records,
             ..
         } = session;
-        let drive = destination
-            .as_ref()
-            .map_or(&session.drive, |destination| &destination.drive);
+
+        let drive = match &destination {
+            Some(destination) => &destination.drive,
+            None => &session.drive,
+        };
         let content = concatenate_parts(drive, records, receipts)?;
         if content.root().size_bytes != upload.size_bytes {
             return Err(Error::corrupt(format!(
@@ -208,12 +210,14 @@ impl Uploads {
                 upload.id()
             )));
         }
-        let hash = upload
-            .hash
-            .as_ref()
-            .map(|expected| verify_hash(&content, expected))
-            .transpose()?;
-        let hash = hash.and_then(|hash| store_hash_op(content.root(), hash));
+        let hash_op = match &upload.hash {
+            Some(expected) => {
+                let hash = verify_hash(&content, expected)?;
+                store_hash_op(content.root(), hash)
+            }
+            None => None,
+        };
+
         let is_permitted = match caller.link() {
             Some(link) => self.shares.is_still_valid(link),
             None => self
@@ -223,51 +227,54 @@ impl Uploads {
         if !is_permitted {
             return Err(Error::denied("this user or device no longer has access"));
         }
+
         let UploadDestination {
             actor, mut target, ..
-        } = destination.map_or_else(|| create_destination_folder(caller, session), Ok)?;
+        } = match destination {
+            Some(destination) => destination,
+            None => create_destination_folder(caller, session)?,
+        };
         let mut preconditions = RecordChanges::default();
-        receipts
-            .iter()
-            .for_each(|receipt| preconditions.require_unchanged(receipt));
-        target.expect.extend(records.commit_parts(preconditions).0);
+        for receipt in receipts {
+            preconditions.require_unchanged(receipt);
+        }
+        let (expect, _) = records.commit_parts(preconditions);
+        target.expect.extend(expect);
         target.mtime = target.mtime.or(upload.mtime);
+
         let etag = content.root().etag();
-        let record = |node, is_new| {
-            let etag = etag.clone();
+        let extra_ops = |node, is_new| {
             let file = UploadedFile {
                 node,
                 version: PROVISIONAL_VERSION,
-                etag,
+                etag: etag.clone(),
                 is_new,
                 is_concatenated: false,
             };
+            let receipt = Receipt {
+                published: Some(file),
+                ..receipt.record.clone()
+            };
             let mut changes = RecordChanges::default();
-            changes.put(
-                &Receipt {
-                    published: Some(file),
-                    ..receipt.record.clone()
-                },
-                Precondition::Any,
-            );
-            records
-                .commit_parts(changes)
-                .1
-                .into_iter()
-                .chain(hash.clone())
-                .collect()
+            changes.put(&receipt, Precondition::Any);
+            let (_, mut ops) = records.commit_parts(changes);
+            if let Some(op) = &hash_op {
+                ops.push(op.clone());
+            }
+            ops
         };
+
         if let Some(link) = caller.link() {
-            return self
-                .shares
-                .publish_upload_with(link, content, &actor, target, |node| record(node, true))
-                .map(drop);
+            self.shares
+                .publish_upload_with(link, content, &actor, target, |node| extra_ops(node, true))?;
+        } else {
+            let location = (target.parent, target.name.clone());
+            target
+                .expect
+                .extend(preconditions_if_disconnected(location, existing_file));
+            content.publish_with(&actor, target, extra_ops)?;
         }
-        target.expect.extend(preconditions_if_disconnected(
-            (target.parent, target.name.clone()),
-            existing_file,
-        ));
-        content.publish_with(&actor, target, record).map(drop)
+        Ok(())
     }
 
     /// Marks an upload and its partial uploads as published, and removes their parts.
@@ -284,6 +291,7 @@ impl Uploads {
                 upload.id()
             )));
         };
+
         let file = UploadedFile {
             version: current_version(&drive, &file),
             ..file
@@ -291,6 +299,7 @@ impl Uploads {
         let recorded = self
             .mark_published(&upload.key, &file)?
             .ok_or_else(|| unknown_upload(&upload.id()))?;
+
         let mut cleanup = remove_parts(&records, &upload.key);
         let file = UploadedFile {
             is_concatenated: true,
@@ -303,13 +312,21 @@ impl Uploads {
         {
             // Mark the partial uploads as published instead of removing them. A client that missed
             // the response checks them first, and would otherwise resend them.
-            let marked = self.mark_published(&partial, &file);
-            cleanup = cleanup.and(marked.and_then(|_| remove_parts(&records, &partial)));
+            let removed = match self.mark_published(&partial, &file) {
+                Ok(_) => remove_parts(&records, &partial),
+                Err(error) => Err(error),
+            };
+            cleanup = cleanup.and(removed);
         }
         if let Err(error) = cleanup {
             // Any remaining parts are removed together with the upload records.
-            tracing::debug!(%error, upload = %upload.id(), "cannot remove the parts of a published file");
+            tracing::debug!(
+                %error,
+                upload = %upload.id(),
+                "cannot remove the parts of a published file"
+            );
         }
+
         Ok(UploadStatus {
             received_bytes: recorded.size_bytes,
             upload: recorded,
@@ -333,6 +350,7 @@ impl Uploads {
             if !upload.is_open() {
                 return Ok(Some(upload));
             }
+
             let mut changes = RecordChanges::default();
             self.release(&mut changes, &upload)?;
             let expires_at = upload.expires_at.min(retry_deadline);
@@ -342,7 +360,8 @@ impl Uploads {
                 ..upload
             };
             changes.put(&after, Precondition::Version(version));
-            self.records.commit(changes).map(|()| Some(after))
+            self.records.commit(changes)?;
+            Ok(Some(after))
         })
     }
 }
@@ -372,12 +391,12 @@ fn default_destination(
         None => existing(resolve_location(drive, &upload.path))?,
     };
     let Some((parent, name)) = location else {
-        return if upload.if_version.unwrap_or_default() == 0 {
-            Ok(None)
-        } else {
-            Err(no_longer_exists(&upload.path))
+        return match upload.if_version {
+            None | Some(0) => Ok(None),
+            Some(_) => Err(no_longer_exists(&upload.path)),
         };
     };
+
     let expect = expected_version(drive, parent, &name, upload.if_version)?
         .into_iter()
         .collect();

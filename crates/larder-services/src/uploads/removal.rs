@@ -101,6 +101,7 @@ impl Uploads {
             else {
                 return Ok(None);
             };
+
             let project = upload.project;
             if upload.is_open() {
                 let mut changes = RecordChanges::default();
@@ -120,12 +121,14 @@ impl Uploads {
         let Some(project) = upload_project else {
             return Ok(());
         };
+
         match self.drives.open(project) {
             Ok(drive) => remove_parts(&self.records.with_catalog(drive.shared_catalog()), key)?,
             // A purged project has nothing left to remove.
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             Err(error) => return Err(error),
         }
+
         let mut changes = RecordChanges::default();
         changes.remove_unchecked(Upload::TABLE, key.to_vec());
         self.records.commit_with(changes, Durability::Process)
@@ -167,9 +170,9 @@ pub(super) fn remove_parts(records: &Records, upload_key: &[u8]) -> Result<()> {
             return Ok(());
         }
         let mut changes = RecordChanges::default();
-        parts
-            .into_iter()
-            .for_each(|part| changes.remove_unchecked(UploadPart::TABLE, part.record.key));
+        for part in parts {
+            changes.remove_unchecked(UploadPart::TABLE, part.record.key);
+        }
         records.commit_with(changes, Durability::Process)?;
     }
 }

@@ -35,18 +35,18 @@ impl Uploads {
         if growth_bytes == 0 {
             return Ok(());
         }
+
         let reserved_counter = self.records.guard(&reservation_guard_name(&before))?;
         let open_bytes = reserved_counter.record.count.saturating_add(growth_bytes);
         self.make_room_in_quota(drive, &before, open_bytes)?;
+
+        let grown = Upload {
+            size_bytes: bytes,
+            ..before
+        };
         let mut changes = RecordChanges::default();
         changes.set_count(&reserved_counter, open_bytes);
-        changes.put(
-            &Upload {
-                size_bytes: bytes,
-                ..before
-            },
-            Precondition::Version(version),
-        );
+        changes.put(&grown, Precondition::Version(version));
         // If a power failure loses this, the next part reserves the bytes again.
         self.records.commit_with(changes, Durability::Process)
     }
@@ -67,22 +67,19 @@ impl Uploads {
         let Some(QuotaExcess { bytes, rejection }) = drive.quota().excess(open_bytes)? else {
             return Ok(());
         };
+
         // If the excess is larger than all reservations together, eviction cannot help, so skip
         // scanning every member's uploads. This is the usual case, because the quota is mostly
         // filled by files.
-        if bytes
-            > self
-                .records
-                .guard(&reservation_guard_name(incoming))?
-                .record
-                .count
-        {
+        let reserved_counter = self.records.guard(&reservation_guard_name(incoming))?;
+        if bytes > reserved_counter.record.count {
             return Err(rejection);
         }
+
         let evicted = select_for_eviction(self.idle_uploads(incoming)?, bytes).ok_or(rejection)?;
-        evicted.iter().try_for_each(|upload| {
-            self.remove_upload(&upload.key, |current| !self.is_active(current))
-        })?;
+        for upload in &evicted {
+            self.remove_upload(&upload.key, |current| !self.is_active(current))?;
+        }
         Err(Error::conflict(
             "other uploads were evicted to make room for this one",
         ))
@@ -101,6 +98,7 @@ impl Uploads {
                 prefixes.push(Upload::user_prefix(&member.record.user));
             }
         }
+
         let mut uploads: Vec<Upload> = Vec::new();
         for prefix in prefixes {
             let range = RecordRange::StartsWith(prefix);
@@ -114,6 +112,7 @@ impl Uploads {
                 }
             }
         }
+
         let (active, mut idle): (Vec<Upload>, Vec<Upload>) = uploads
             .into_iter()
             .partition(|upload| self.is_active(upload));

@@ -110,15 +110,15 @@ impl PartWriter {
             let message = format!("too many bytes: {} were expected", self.max_bytes);
             return Err(Error::new(ErrorKind::TooLarge, message));
         }
-        if let Some(link) = self.caller.link()
-            && !self
-                .guard
-                .uploads
-                .shares
-                .count_received(link, bytes.len() as u64)
-        {
-            return Err(over_upload_limit());
+
+        if let Some(link) = self.caller.link() {
+            let shares = &self.guard.uploads.shares;
+            let is_within_limit = shares.count_received(link, bytes.len() as u64);
+            if !is_within_limit {
+                return Err(over_upload_limit());
+            }
         }
+
         if let Some(mut content) = self.content.take() {
             content.write(bytes)?;
             self.content = Some(content);
@@ -148,14 +148,17 @@ impl PartWriter {
             written_bytes,
             content,
         } = self;
+
         guard.check_not_superseded()?;
         if is_exact && written_bytes != max_bytes {
             let message = format!("the part has {written_bytes} bytes: {max_bytes} were expected");
             return Err(Error::invalid(message));
         }
-        let Some(content) = content.filter(|_| written_bytes > 0) else {
-            return guard.uploads.status(&caller, &id);
+        let content = match content {
+            Some(content) if written_bytes > 0 => content,
+            _ => return guard.uploads.status(&caller, &id),
         };
+
         if let Some(link) = caller.link() {
             guard.uploads.shares.count_record(link)?;
         }
@@ -187,8 +190,13 @@ impl Uploads {
                 "this file is a concatenation of partial uploads, and has no parts of its own",
             ));
         }
+
         let is_needed = session.upload.is_open() && session.receipt.record.published.is_none();
-        let content = is_needed.then(|| session.drive.upload());
+        let content = if is_needed {
+            Some(session.drive.upload())
+        } else {
+            None
+        };
         let UploadStatus {
             upload,
             received_bytes,
@@ -199,10 +207,12 @@ impl Uploads {
                 unexpected_offset(offset).with_hint(format!("resume at byte {received_bytes}"))
             );
         }
+
         let max_bytes = max_part_size(&upload, offset)?;
         if is_needed && !self.was_used_within(&upload, TOUCH_INTERVAL_NS) {
             self.renew(caller, id, None)?;
         }
+
         let is_exact = upload.part_bytes > 0;
         let guard = WriteGuard::acquire(self.clone(), (upload.key, offset));
         let id = id.to_owned();
@@ -229,6 +239,7 @@ impl Uploads {
         if !session.upload.is_open() || session.receipt.record.published.is_some() {
             return self.status(caller, id).map(Some);
         }
+
         let UploadSession {
             upload,
             receipt,
@@ -246,26 +257,31 @@ impl Uploads {
             drive.chunks().sync()?;
             return Ok(Some(UploadStatus::new(upload, &receipt.record)));
         }
+
         let mut after = receipt.record;
         if upload.part_bytes == 0 && !upload.is_numbered && offset != after.received_bytes {
             return Ok(None);
         }
-        let replaced_bytes = earlier
-            .as_ref()
-            .map_or(0, |stored| stored.record.manifest_root.size_bytes);
-        after.received_bytes =
-            (after.received_bytes + part.manifest_root.size_bytes).saturating_sub(replaced_bytes);
-        after.part_count += u64::from(earlier.is_none());
+        after.received_bytes += part.manifest_root.size_bytes;
+        match earlier {
+            Some(replaced) => {
+                let replaced_bytes = replaced.record.manifest_root.size_bytes;
+                after.received_bytes = after.received_bytes.saturating_sub(replaced_bytes);
+            }
+            None => after.part_count += 1,
+        }
         if after.part_count > MAX_PARTS {
             let message = format!("more than {MAX_PARTS} parts: send larger ones");
             return Err(Error::new(ErrorKind::TooLarge, message));
         }
+
         if upload.is_numbered {
             // Check the quota again, because several concurrent parts may each have fit when they
             // started, but not fit together.
             drive.quota().check_room(after.received_bytes)?;
             self.grow_reservation(&drive, &upload.key, after.received_bytes)?;
         }
+
         let mut changes = RecordChanges::default();
         changes.put(&part, Precondition::Any);
         changes.put(&after, Precondition::Version(receipt.version));
