@@ -67,13 +67,14 @@ impl AccessRule {
                 "Any user. An app password without the `admin` scope can only change itself."
             }
             AccessRule::TokenRevocation => {
-                "Any user, with the password or a session created in the last 10 minutes. A token can \
-                 revoke itself."
+                "Any user, with the password or a session created in the last 10 minutes. A token \
+                 can revoke itself."
             }
             AccessRule::Writer => "Owners and editors of the destination project.",
             AccessRule::Invitee => "Anyone who has the invitation, even without logging in.",
             AccessRule::Guest => {
-                "Anyone who has the share link. Send its password, if it has one, under any user name."
+                "Anyone who has the share link. Send its password, if it has one, under any user \
+                 name."
             }
             AccessRule::AnyCredentials => "Any user.",
             AccessRule::Participant => {
@@ -84,8 +85,8 @@ impl AccessRule {
                 "Any user, with the password or a session. Tokens are rejected."
             }
             AccessRule::RecentLogin => {
-                "Any user, with the password or a session created in the last 10 minutes. Tokens are \
-                 rejected."
+                "Any user, with the password or a session created in the last 10 minutes. Tokens \
+                 are rejected."
             }
             AccessRule::PasswordInRequest => {
                 "Any user, with the password in the request. A session sends it in the body, as \
@@ -97,8 +98,8 @@ impl AccessRule {
                  rejected."
             }
             AccessRule::RecentLoginIn(_) => {
-                "Owners of the project, and admins, with the password or a session created in the last 10 \
-                 minutes. Tokens are rejected."
+                "Owners of the project, and admins, with the password or a session created in the \
+                 last 10 minutes. Tokens are rejected."
             }
             AccessRule::AdminOr(_) => "Admins, and project owners for their own projects.",
             AccessRule::SelfOr(_) => {

@@ -241,6 +241,7 @@ fn strip_zero_fractions(text: &[u8]) -> Cow<'_, [u8]> {
         }
         position += 1;
     }
+
     if copied_up_to == 0 {
         return Cow::Borrowed(text);
     }

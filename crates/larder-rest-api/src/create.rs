@@ -57,6 +57,7 @@ pub(crate) fn create_then<T>(
             // A concurrent retry of this request may have created the object.
             Err(error) => return find_attempt(call)?.ok_or(error),
         };
+
         let reply = reply(&prepared.value);
         if let Some(request) = &call.idempotent {
             call.services.idempotency().remember_response(
@@ -65,9 +66,11 @@ pub(crate) fn create_then<T>(
                 &reply.to_bytes(),
             )?;
         }
-        on_created(&prepared.commit()?);
+        let created = prepared.commit()?;
+        on_created(&created);
         Ok(Attempt::Replied(reply))
     };
+
     retry(attempt).map_err(denied_as_conflict)?.into_outcome()
 }
 
@@ -113,12 +116,14 @@ pub(crate) fn run_idempotent(
         }
         MultiStepRequest::Completed(_) => return Err(key_reused()),
     };
+
     let reply = change(Some(ids))?;
     let response = reply.to_bytes();
     // A larger response is not stored. A retry rebuilds it from the commits that it finds.
-    if response.len() <= MAX_STORED_RESPONSE_BYTES
-        && let Err(error) = call.services.idempotency().finish_steps(request, &response)
-    {
+    if response.len() > MAX_STORED_RESPONSE_BYTES {
+        return Ok(reply);
+    }
+    if let Err(error) = call.services.idempotency().finish_steps(request, &response) {
         // The changes have been made, so do not report a failure.
         tracing::debug!(%error, "cannot store the response");
     }

@@ -15,15 +15,14 @@ pub(crate) fn render(document: &Value) -> String {
     let schemas = document["components"]["schemas"]
         .as_object()
         .unwrap_or(&empty);
+
     for (path, operations) in document["paths"].as_object().unwrap_or(&empty) {
         for (method, operation) in operations.as_object().unwrap_or(&empty) {
-            add_operation(
-                &mut page,
-                &format!("{} {path}", method.to_uppercase()),
-                operation,
-            );
+            let title = format!("{} {path}", method.to_uppercase());
+            add_operation(&mut page, &title, operation);
         }
     }
+
     page += "<h2>Values</h2>\n";
     for (name, schema) in schemas {
         let description = escape_html(&schema["description"]).replace("\n- ", "<br>\n");
@@ -42,6 +41,7 @@ fn add_operation(page: &mut String, title: &str, operation: &Value) {
         page,
         format_args!("<h2><code>{title}</code></h2>\n<p>{summary}\n<em>{access}</em></p>\n<ul>\n"),
     );
+
     let empty = Vec::new();
     for parameter in operation["parameters"].as_array().unwrap_or(&empty) {
         let [name, location, description] =
@@ -51,6 +51,7 @@ fn add_operation(page: &mut String, title: &str, operation: &Value) {
             format_args!("<li><code>{name}</code> ({location}) {description}</li>\n"),
         );
     }
+
     if let Some(body) = schema_link(&operation["requestBody"]) {
         append(page, format_args!("<li>takes {body}</li>\n"));
     }

@@ -10,7 +10,7 @@ use http::Method;
 use larder_api_common::{Failure, MAX_BODY_BYTES};
 use larder_core::Error;
 use larder_http::BODY_WRITER_BYTES;
-use larder_services::{ProjectAction, Scopes};
+use larder_services::{Caller, ProjectAction, Scopes};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use utoipa::{PartialSchema, ToSchema};
@@ -23,9 +23,6 @@ const PAGE_MEMORY_BYTES: usize = 2 << 20;
 
 /// Memory needed to hash a password. Source: the default parameters of argon2.
 const HASH_MEMORY_BYTES: usize = 19 << 20;
-
-const READ_ONLY_MESSAGE: &str = "this token is read-only";
-const ADMIN_ONLY_MESSAGE: &str = "only admins may do that";
 
 /// JSON schemas, by name.
 pub(crate) type Schemas = BTreeMap<String, Value>;
@@ -378,78 +375,70 @@ impl Endpoint {
                 return Ok(());
             }
         }
+
         let caller = call.require_caller()?;
         if caller.link().is_some() {
             return Err(Error::denied("a share link does not give access to this endpoint").into());
         }
-        let is_admin = caller.is_admin() && caller.scopes == Scopes::Admin;
-        let rejection = match self.access {
+
+        let access = call.services.access();
+        match self.access {
             AccessRule::Public
             | AccessRule::Guest
             | AccessRule::RecentLogin
             | AccessRule::AnyCredentials
             | AccessRule::Participant
-            | AccessRule::RoomCreator => None,
-            AccessRule::User if self.method == "GET" => None,
-            AccessRule::User | AccessRule::Invitee => {
-                caller.require_self_management()?;
-                None
-            }
+            | AccessRule::RoomCreator => {}
+            AccessRule::User if self.method == "GET" => {}
+            AccessRule::User | AccessRule::Invitee => caller.require_self_management()?,
             AccessRule::Token | AccessRule::TokenRevocation => {
                 caller.require_all_projects()?;
-                (caller.scopes == Scopes::Read).then_some(READ_ONLY_MESSAGE)
+                require_write_scope(caller)?;
             }
-            AccessRule::Writer => (caller.scopes == Scopes::Read).then_some(READ_ONLY_MESSAGE),
-            AccessRule::PasswordLogin => {
-                caller.require_password_login()?;
-                None
-            }
-            AccessRule::PasswordInRequest => {
-                caller.require_password_in_request()?;
-                None
-            }
+            AccessRule::Writer => require_write_scope(caller)?,
+            AccessRule::PasswordLogin => caller.require_password_login()?,
+            AccessRule::PasswordInRequest => caller.require_password_in_request()?,
             AccessRule::Project(action) | AccessRule::RecentLoginIn(action) => {
-                call.services
-                    .access()
-                    .check(caller, call.param("project"), action)?;
-                None
+                access.check(caller, call.param("project"), action)?;
             }
             AccessRule::SelfOr(action) => {
-                let is_self = call.param_or_query("user")? == caller.user;
-                let action = if is_self {
-                    ProjectAction::Describe
-                } else {
-                    action
-                };
-                call.services
-                    .access()
-                    .check(caller, call.param("project"), action)?;
-                if is_self {
+                if call.param_or_query("user")? == caller.user {
+                    access.check(caller, call.param("project"), ProjectAction::Describe)?;
                     caller.require_password_login()?;
+                } else {
+                    access.check(caller, call.param("project"), action)?;
                 }
-                None
             }
-            AccessRule::AdminOr(action) => match call.query()?.non_empty("project")? {
-                Some(project) => {
-                    call.services.access().check(caller, &project, action)?;
-                    None
+            AccessRule::AdminOr(action) => {
+                if let Some(project) = call.query()?.non_empty("project")? {
+                    access.check(caller, &project, action)?;
+                } else {
+                    require_admin_scope(caller)?;
                 }
-                None => (!is_admin).then_some(ADMIN_ONLY_MESSAGE),
-            },
-            AccessRule::Admin => (!is_admin).then_some(ADMIN_ONLY_MESSAGE),
-            AccessRule::RecentAdmin => {
-                caller.require_admin()?;
-                None
             }
-        };
+            AccessRule::Admin => require_admin_scope(caller)?,
+            AccessRule::RecentAdmin => caller.require_admin()?,
+        }
+
         if self.access.needs_recent_login() {
             call.services.callers().require_recent_login(caller)?;
         }
-        match rejection {
-            Some(message) => Err(Error::denied(message).into()),
-            None => Ok(()),
-        }
+        Ok(())
     }
+}
+
+fn require_write_scope(caller: &Caller) -> Result<(), Error> {
+    if caller.scopes == Scopes::Read {
+        return Err(Error::denied("this token is read-only"));
+    }
+    Ok(())
+}
+
+fn require_admin_scope(caller: &Caller) -> Result<(), Error> {
+    if !caller.is_admin() || caller.scopes != Scopes::Admin {
+        return Err(Error::denied("only admins may do that"));
+    }
+    Ok(())
 }
 
 /// Returns the path parameters if `path` matches `template`.

@@ -114,6 +114,7 @@ impl JobRequest {
             .jobs
             .add(hex::encode(&id), &self.call.require_caller()?.user)?;
         let url = self.call.services.url_for(&format!("/api/jobs/{}", job.id));
+
         let (sender, mut result_receiver) = oneshot::channel();
         let work = self.run(job.clone(), sender, head.clone());
         let id = job.id.clone();
@@ -122,10 +123,12 @@ impl JobRequest {
             api.0.jobs.remove(&id);
         };
         tokio::spawn(task.in_current_span());
+
         let outcome = match tokio::time::timeout(SYNC_RESPONSE_TIMEOUT, &mut result_receiver).await
         {
             Ok(outcome) => outcome.ok(),
             Err(_) => {
+                // Once the channel is closed, the result is either in it or will go to the job.
                 result_receiver.close();
                 result_receiver.try_recv().ok()
             }
@@ -133,11 +136,14 @@ impl JobRequest {
         if let Some(outcome) = outcome {
             return outcome.map(Reply::into_response);
         }
-        let mut start = Reply::json(StatusCode::ACCEPTED, &job.state()).into_response();
-        let headers = start.headers_mut();
+
+        let mut response = Reply::json(StatusCode::ACCEPTED, &job.state()).into_response();
+        let headers = response.headers_mut();
         headers.insert(PREFERENCE_APPLIED, HeaderValue::from_static(RESPOND_ASYNC));
-        headers.extend(HeaderValue::try_from(url).map(|url| (LOCATION, url)));
-        Ok(start)
+        if let Ok(url) = HeaderValue::try_from(url) {
+            headers.insert(LOCATION, url);
+        }
+        Ok(response)
     }
 
     /// Runs the change. The result goes to the request if it is still waiting, and is otherwise
@@ -158,6 +164,7 @@ impl JobRequest {
         let call = Arc::new(call);
         let shared_call = call.clone();
         let mut work = pin!(queue.call_checked(move || stop.scope(|| run(&shared_call))));
+
         let outcome = loop {
             match tokio::time::timeout(ACCESS_CHECK_INTERVAL, &mut work).await {
                 Ok(outcome) => break outcome,
@@ -165,6 +172,7 @@ impl JobRequest {
                 Err(_) => job.stop.set(),
             }
         };
+
         if let Err(outcome) = result_sender.send(outcome) {
             job.response.get_or_init(|| status_and_body(outcome, &head));
             let _ = tokio::time::timeout(RESULT_RETENTION, job.dismissed.notified()).await;

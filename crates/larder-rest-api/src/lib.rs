@@ -233,6 +233,7 @@ impl Rest {
     ) -> Result<(&'static Endpoint, ApiCall), Failure> {
         let EndpointMatch { endpoint, params } =
             lookup::find(effective_method(head), head.uri.path())?;
+
         // A client whose credentials were rejected does not count as anonymous. Otherwise, a user
         // with a wrong password or an expired session could sign up for a second account when
         // accepting an invitation.
@@ -262,6 +263,7 @@ impl Rest {
                 ));
             }
         };
+
         let uri = head.uri.clone();
         let client = head
             .extensions
@@ -292,26 +294,27 @@ impl Rest {
         let (endpoint, call) = self.build_call(head, caller)?;
         let queue = match &call.caller {
             // A guest's request brings its own queue, so that users never wait behind guests.
-            Some(caller) => head
-                .extensions
-                .get::<UserQueue>()
-                .cloned()
-                .unwrap_or_else(|| self.0.api.queue(caller)),
-            None => self.0.api.pool().queue(
-                &access::participant(&call)
-                    .map(|participant| participant.queue_name())
-                    .unwrap_or_default(),
-            ),
+            Some(caller) => match head.extensions.get::<UserQueue>() {
+                Some(queue) => queue.clone(),
+                None => self.0.api.queue(caller),
+            },
+            None => {
+                let name = access::participant(&call).map(|participant| participant.queue_name());
+                self.0.api.pool().queue(&name.unwrap_or_default())
+            }
         };
+
         // Authorize first, so that an unauthorized client cannot make the server read a body.
         let authorize = move || validate_and_authorize(endpoint, &call).map(|()| call);
         let mut call = queue.call(authorize).await?;
+
         if matches!(endpoint.returns, ResponseKind::Socket) {
             if endpoint.access == AccessRule::Participant {
                 return rooms::socket::open(call, queue, head);
             }
             return files::follow(call, &queue, head).await;
         }
+
         let memory_bytes = match endpoint.handler {
             Handler::Buffered(_) => endpoint.memory_bytes,
             Handler::Streamed(_) => endpoint.memory_bytes.min(response::max_length(&body)),
@@ -321,6 +324,7 @@ impl Rest {
         } else {
             None
         };
+
         let run = match endpoint.handler {
             Handler::Buffered(run) => run,
             Handler::Streamed(run) => {
@@ -329,22 +333,19 @@ impl Rest {
                     call.idempotent =
                         call.idempotent_request(endpoint.method, &head.headers, &content)?;
                 }
-                let headers = head.headers.clone();
-                let call = Arc::new(call);
-                let append_locks = self.0.append_locks.clone();
-                let method = head.method.clone();
-                return run(StreamedCall {
-                    call,
-                    method,
-                    headers,
+                let streamed = StreamedCall {
+                    call: Arc::new(call),
+                    method: head.method.clone(),
+                    headers: head.headers.clone(),
                     body,
                     queue,
-                    append_locks,
+                    append_locks: self.0.append_locks.clone(),
                     _reservation: reservation,
-                })
-                .await;
+                };
+                return run(streamed).await;
             }
         };
+
         if endpoint.takes.is_some() && !body.is_end_stream() {
             call.body =
                 response::read_body(&head.headers, body, response::JSON, endpoint.max_body_bytes)
@@ -358,16 +359,17 @@ impl Rest {
             .map(|query| [query.as_bytes(), b"\n", &call.body[..]].concat());
         let content = with_query.as_deref().unwrap_or(&call.body);
         call.idempotent = call.idempotent_request(endpoint.method, &head.headers, content)?;
+
         if endpoint.can_run_as_job && jobs::prefers_async(&head.headers) {
-            return jobs::JobRequest {
+            let job = jobs::JobRequest {
                 call,
                 run,
                 queue,
                 reservation,
-            }
-            .start(head)
-            .await;
+            };
+            return job.start(head).await;
         }
+
         let codings = head
             .headers
             .get_all(ACCEPT_ENCODING)
@@ -389,13 +391,13 @@ impl Rest {
 
 /// Returns a request's method, taking `X-HTTP-Method-Override` into account.
 fn effective_method(head: &request::Parts) -> &str {
-    let overridden = head
-        .headers
-        .get(METHOD_OVERRIDE)
-        .and_then(|method| method.to_str().ok());
-    overridden
-        .filter(|_| head.method == Method::POST)
-        .unwrap_or(head.method.as_str())
+    if head.method == Method::POST
+        && let Some(header) = head.headers.get(METHOD_OVERRIDE)
+        && let Ok(method) = header.to_str()
+    {
+        return method;
+    }
+    head.method.as_str()
 }
 
 /// A REST API call made by a command, either over HTTP or in-process on the server's machine.
@@ -456,6 +458,7 @@ impl RestCall {
         let run = endpoint
             .on_drive
             .ok_or_else(|| Error::unsupported("this call needs a server"))?;
+
         let is_read_or_write = matches!(
             endpoint.access,
             AccessRule::Project(ProjectAction::Read | ProjectAction::Write)
@@ -465,6 +468,7 @@ impl RestCall {
                 "only the owner of the drive may do that",
             ));
         }
+
         run(&DriveCall {
             uri: &uri,
             body: &body,

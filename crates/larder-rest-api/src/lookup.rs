@@ -64,12 +64,14 @@ pub(crate) fn find(method: &str, path: &str) -> Result<EndpointMatch, Failure> {
             allowed.push(endpoint.method);
             continue;
         }
+
         let mut params = Vec::with_capacity(parts.len());
         for (name, part) in parts {
             params.push((name, decode_param(name, part)?));
         }
         return Ok(EndpointMatch { endpoint, params });
     }
+
     if allowed.is_empty() {
         let message = "no API call has this URL";
         return Err(Failure::new(
@@ -78,6 +80,7 @@ pub(crate) fn find(method: &str, path: &str) -> Result<EndpointMatch, Failure> {
             message,
         ));
     }
+
     let allowed = allowed.join(", ");
     let message = format!("method not allowed: expected {allowed}");
     let failure = Failure::new(

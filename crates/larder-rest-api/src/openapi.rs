@@ -11,8 +11,9 @@ use larder_core::{ErrorCode, ErrorKind};
 use serde_json::{Map, Value, json};
 
 /// The description of the whole API.
-const API_DESCRIPTION: &str = "Manages the users, projects and files of a Larder server. Authenticate with a user name and \
-     password, or with a token. Large files are uploaded in chunks, or over WebDAV.";
+const API_DESCRIPTION: &str = "Manages the users, projects and files of a Larder server. \
+    Authenticate with a user name and password, or with a token. Large files are uploaded in \
+    chunks, or over WebDAV.";
 
 /// Returns the OpenAPI document for `endpoints`.
 pub(crate) fn document(endpoints: &[Endpoint]) -> Value {
@@ -26,9 +27,14 @@ pub(crate) fn document(endpoints: &[Endpoint]) -> Value {
         let path = paths.entry(endpoint.path).or_insert_with(|| json!({}));
         path[endpoint.method.to_ascii_lowercase()] = operation;
     }
+
     json!({
         "openapi": "3.1.0",
-        "info": { "title": "Larder", "version": env!("CARGO_PKG_VERSION"), "description": API_DESCRIPTION },
+        "info": {
+            "title": "Larder",
+            "version": env!("CARGO_PKG_VERSION"),
+            "description": API_DESCRIPTION,
+        },
         "paths": paths,
         "components": {
             "schemas": schemas,
@@ -53,8 +59,8 @@ pub(crate) fn document(endpoints: &[Endpoint]) -> Value {
                     "type": "apiKey",
                     "in": "cookie",
                     "name": "__Host-larder",
-                    "description": "The cookie set by `/api/auth/login`. Changes also need its `csrf_token` in the \
-                         X-CSRF-Token header",
+                    "description": "The cookie set by `/api/auth/login`. Changes also need its \
+                        `csrf_token` in the X-CSRF-Token header",
                 },
             },
         },
@@ -78,6 +84,7 @@ fn operation(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
     if endpoint.is_deprecated {
         operation["deprecated"] = json!(true);
     }
+
     if let Some(schema_of) = endpoint.takes {
         let mut schema = schema_of(schemas);
         let is_required = has_required_fields(&schema, schemas);
@@ -111,11 +118,12 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
         .path
         .split('/')
         .filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'));
-    let in_path = |name| {
+    let mut list = Vec::new();
+    for name in names {
         let schema = path_schema(name);
-        json!({ "name": name, "in": "path", "required": true, "schema": schema })
-    };
-    let mut list: Vec<Value> = names.map(in_path).collect();
+        list.push(json!({ "name": name, "in": "path", "required": true, "schema": schema }));
+    }
+
     let list_params: &[_] = if matches!(endpoint.returns, ResponseKind::List(_)) {
         &page::PARAMETERS
     } else {
@@ -130,19 +138,27 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
         }
         list.push(parameter);
     }
+
     if endpoint.accepts_idempotency_key() {
-        let description = "Any text, such as a UUID. If the request is retried with the same key within a day, nothing \
-             is done twice and the original response is returned.";
+        let description = "Any text, such as a UUID. If the request is retried with the same key \
+            within a day, nothing is done twice and the original response is returned.";
         let schema = json!({ "type": "string", "minLength": 1, "maxLength": MAX_KEY_BYTES });
-        list.push(
-            json!({ "name": IDEMPOTENCY_KEY, "in": "header", "description": description, "schema": schema }),
-        );
+        list.push(json!({
+            "name": IDEMPOTENCY_KEY,
+            "in": "header",
+            "description": description,
+            "schema": schema,
+        }));
     }
     if endpoint.can_run_as_job {
-        let description = "With `respond-async`, a request that takes longer than a second continues as a background job.";
-        list.push(
-            json!({ "name": PREFER, "in": "header", "description": description, "schema": { "type": "string" } }),
-        );
+        let description = "With `respond-async`, a request that takes longer than a second \
+            continues as a background job.";
+        list.push(json!({
+            "name": PREFER,
+            "in": "header",
+            "description": description,
+            "schema": { "type": "string" },
+        }));
     }
     list
 }
@@ -171,6 +187,7 @@ fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
         ResponseKind::HtmlPage => (200, "text/html", json!({ "type": "string" })),
         ResponseKind::Socket => (101, "", Value::Null),
     };
+
     let reason = StatusCode::from_u16(status)
         .ok()
         .and_then(|status| status.canonical_reason());
@@ -186,9 +203,13 @@ fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
             "content": { "application/problem+json": problem },
         },
     });
+
     if endpoint.can_run_as_job {
         let content = json!({ "application/json": { "schema": schema_of::<JobState>(schemas) } });
-        by_status["202"] = json!({ "description": "The request continues as a background job", "content": content });
+        by_status["202"] = json!({
+            "description": "The request continues as a background job",
+            "content": content,
+        });
     }
     if matches!(
         endpoint.returns,
@@ -210,6 +231,7 @@ fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
 fn problem() -> Value {
     let kinds = ErrorKind::ALL.map(ErrorKind::as_str).join("`, `");
     let kinds = format!("One of `{kinds}`. Later versions may add others");
+
     json!({
         "type": "object",
         "required": ["type", "title", "status", "kind", "code", "detail"],

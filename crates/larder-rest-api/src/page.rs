@@ -84,6 +84,7 @@ impl<'a> PageRequest<'a> {
     ) -> Result<Self, Failure> {
         let query = Query::from_uri(uri)?;
         let limit = query.limit(DEFAULT_LIMIT, MAX_LIMIT)?;
+
         // This is unambiguous, because neither a user name nor a URL path can contain a newline.
         let context = format!("{user}\n{}\n{filter}", uri.path());
         let after = match query.non_empty("cursor")? {
@@ -96,6 +97,7 @@ impl<'a> PageRequest<'a> {
                 Some(RecordCursor(cursor.ok_or_else(invalid_cursor)?))
             }
         };
+
         Ok(Self {
             services,
             context,
@@ -178,14 +180,17 @@ impl<'a> PageRequest<'a> {
     ) -> HandlerResult {
         entries.sort_by_cached_key(&key);
         let read = |after: Option<&RecordCursor>, limit: usize| {
-            let is_before =
-                |entry: &T, after: &RecordCursor| key(entry).as_bytes() <= after.0.as_slice();
-            let start = after.map_or(0, |after| {
-                entries.partition_point(|entry| is_before(entry, after))
-            });
+            let start = match after {
+                Some(after) => entries.partition_point(|entry| key(entry).into_bytes() <= after.0),
+                None => 0,
+            };
             let items: Vec<T> = entries[start..].iter().take(limit).cloned().collect();
-            let last = items.last().filter(|_| start + items.len() < entries.len());
-            let next = last.map(|last| RecordCursor(key(last).into_bytes()));
+
+            let has_more = start + items.len() < entries.len();
+            let next = match items.last() {
+                Some(last) if has_more => Some(RecordCursor(key(last).into_bytes())),
+                _ => None,
+            };
             Ok(RecordPage { items, next })
         };
         self.fill(read, to_entry)

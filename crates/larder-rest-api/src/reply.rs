@@ -168,6 +168,7 @@ impl Reply {
             );
             headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
         }
+
         if let Some(token) = self.room_cookie {
             response.extensions_mut().insert(token);
         }

@@ -107,20 +107,24 @@ pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
         name: name.to_owned(),
         url: services.url_for(PROVIDER_LOGIN_PATH),
     });
-    let url_source = call
-        .api
-        .as_ref()
-        .and_then(|api| api.0.deps.network_url.as_ref());
+    let caller = call.require_caller().ok();
+    let network_url = if caller.is_some()
+        && let Some(api) = &call.api
+        && let Some(source) = &api.0.deps.network_url
+    {
+        source.0()
+    } else {
+        None
+    };
+
     Ok(Reply::ok(&ServerDescription {
         name: "Larder".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         provider,
         public_url: Some(services.url_for("")).filter(|url| !url.is_empty()),
-        network_url: url_source
-            .filter(|_| call.require_caller().is_ok())
-            .and_then(|source| source.0()),
+        network_url,
         first_run: services.accounts().has_initial_password()?,
-        user: call.require_caller().ok().map(|caller| caller.user.clone()),
+        user: caller.map(|caller| caller.user.clone()),
     }))
 }
 
@@ -129,6 +133,7 @@ pub(crate) fn status(call: &ApiCall) -> HandlerResult {
     let source = call.api.as_ref().and_then(|api| api.0.deps.health.as_ref());
     let source = source.ok_or_else(|| Error::unsupported("only a running server has a status"))?;
     let report = source.0()?;
+
     let visible_projects = call
         .services
         .access()
@@ -139,6 +144,7 @@ pub(crate) fn status(call: &ApiCall) -> HandlerResult {
             .find(|project| project.number == number)?;
         Some(project.name.to_string())
     };
+
     Ok(Reply::ok(&ServerStatus {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         started_at: time::rfc3339(report.started_at),

@@ -41,6 +41,7 @@ pub(crate) async fn follow_all(
     let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
     let api = &rest.0.api;
     let slot = Arc::new(api.acquire_slot(&caller)?);
+
     let (sender, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
     let mut stream = AllProjectsStream {
         access_changes: api.services().records().access_changes(),
@@ -52,6 +53,7 @@ pub(crate) async fn follow_all(
         tasks: JoinSet::new(),
         followed: Vec::new(),
     };
+
     // Subscribe before responding, so that the client misses nothing that happens after the
     // response.
     stream.update().await?;
@@ -84,21 +86,24 @@ impl AllProjectsStream {
     /// Updates the followed projects to exactly the projects that the caller can now read. Returns
     /// true if the set changed.
     async fn update(&mut self) -> larder_core::Result<bool> {
+        // Reap the tasks that have finished.
         while self.tasks.try_join_next().is_some() {}
         let projects = self.rest.0.api.enter_all(&self.caller).await?;
         let is_same = |project: &ProjectHandle, followed: &FollowedProject| {
             (project.number, project.role) == (followed.number, followed.role)
                 && !followed.task.is_finished()
         };
-        let before = self.followed.len();
-        self.followed.retain(|followed| {
-            let is_kept = projects.iter().any(|project| is_same(project, followed));
-            if !is_kept {
+
+        let mut has_changed = false;
+        for followed in std::mem::take(&mut self.followed) {
+            if projects.iter().any(|project| is_same(project, &followed)) {
+                self.followed.push(followed);
+            } else {
                 followed.task.abort();
+                has_changed = true;
             }
-            is_kept
-        });
-        let mut has_changed = self.followed.len() < before;
+        }
+
         for project in projects {
             if self
                 .followed
@@ -108,6 +113,7 @@ impl AllProjectsStream {
                 continue;
             }
             has_changed = true;
+
             let ProjectHandle { number, role, .. } = project;
             let rest = self.rest.clone();
             let caller = self.caller.clone();
@@ -120,6 +126,7 @@ impl AllProjectsStream {
                 ResumePoint::default(),
                 self.slot.clone(),
             );
+
             let follow = follow(listener, feed, self.sender.clone()).in_current_span();
             let task = self.tasks.spawn(follow);
             self.followed.push(FollowedProject { number, role, task });

@@ -120,6 +120,7 @@ impl EventReader {
             let requested = limit + MAX_RENAME_SPAN;
             let (changes, mut next) = catalog.changes(after, requested)?;
             let end = page_end(&changes, limit);
+
             let services = self.access.services();
             let files =
                 FileDescriber::for_all(services, &self.drive, self.access.number, self.access.role);
@@ -135,16 +136,14 @@ impl EventReader {
                 usize::MAX
             };
             let events = describer.events(&changes[..end], max_path_bytes)?;
-            let paths = events
-                .iter()
-                .flat_map(|event| [&event.path, &event.old_path])
-                .flatten();
-            let paths_bytes: usize = paths.map(String::len).sum();
+
+            let paths_bytes: usize = events.iter().map(ProjectEvent::path_bytes).sum();
             // A single entry is returned regardless of its size, so that the reader makes progress.
             if limit > 1 && paths_bytes > MAX_PATH_BYTES_PER_PAGE {
                 limit /= 2;
                 continue;
             }
+
             if !changes.is_empty() {
                 // Use the position right after the last change, which is the same for all readers.
                 next = catalog.changes(after, end)?.1;
@@ -198,6 +197,7 @@ impl EventReader {
         } else {
             page?
         };
+
         let events = serde_json::to_string(&events).expect("plain values serialize to JSON");
         Ok(EventPage {
             events,
@@ -299,6 +299,7 @@ impl EventFeed {
         if !Arc::ptr_eq(drive, &access.drive) {
             return self.read(&access.queue).await;
         }
+
         // A reader that is catching up on old events uses its own queue, so that it does not delay
         // new events for other members.
         let queue = if self.has_caught_up {
@@ -306,14 +307,11 @@ impl EventFeed {
         } else {
             &access.queue
         };
+
         let shared =
             pages.get_or_insert(&access.notifications().commits, &self.position, access.role);
-        let page = match timeout(
-            SHARED_PAGE_TIMEOUT,
-            shared.get_or_try_init(|| self.read(queue)),
-        )
-        .await
-        {
+        let read_shared = shared.get_or_try_init(|| self.read(queue));
+        let page = match timeout(SHARED_PAGE_TIMEOUT, read_shared).await {
             Ok(page) => page.cloned(),
             Err(_) => return self.read(&access.queue).await,
         };

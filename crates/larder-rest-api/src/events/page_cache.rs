@@ -87,15 +87,18 @@ impl PageCache {
         // page.
         let is_outdated =
             |page: &Arc<EventPage>| page.is_empty() && page.commit_count != *commits.borrow();
+
         let mut pages = self.0.lock();
         let existing = pages.iter().find(|cached| {
-            (&cached.after, cached.role) == (after, role)
+            cached.after == *after
+                && cached.role == role
                 && cached.commits.same_channel(commits)
                 && !cached.page.get().is_some_and(is_outdated)
         });
         if let Some(existing) = existing {
             return existing.page.clone();
         }
+
         if pages.len() == MAX_PAGES {
             pages.pop_front();
         }

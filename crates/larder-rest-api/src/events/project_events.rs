@@ -75,6 +75,17 @@ pub(crate) struct ProjectEvent {
     pub(super) by: Option<ChangeAuthor>,
 }
 
+impl ProjectEvent {
+    /// Returns the total length of the event's paths.
+    pub(super) fn path_bytes(&self) -> usize {
+        self.path
+            .iter()
+            .chain(&self.old_path)
+            .map(String::len)
+            .sum()
+    }
+}
+
 /// Returns how many of `changes` belong to a page of `limit` entries. A page that would end in the
 /// middle of a rename is extended to include the whole rename.
 pub(super) fn page_end(changes: &[CatalogChange], limit: usize) -> usize {
@@ -182,8 +193,9 @@ impl ChangeDescriber<'_> {
                 renames.insert(end, index);
                 continue;
             }
+
             let previous = index.checked_sub(1).map(|previous| &changes[previous]);
-            let mut event = match change {
+            let event = match change {
                 // A file created through a mount appears twice with the same name: once as a draft,
                 // and again when it gets its content.
                 CatalogChange::Linked { .. } if previous == Some(change) => None,
@@ -213,15 +225,13 @@ impl ChangeDescriber<'_> {
                     .map(|member| self.member_event(member)),
                 CatalogChange::Lock(_) => None,
             };
-            if let (Some(event), Some(node)) = (&mut event, node_of(change)) {
+            let Some(mut event) = event else { continue };
+
+            if let Some(node) = node_of(change) {
                 event.by = self.author(node)?;
             }
-            let paths = event
-                .iter()
-                .flat_map(|event| [&event.path, &event.old_path])
-                .flatten();
-            paths_bytes += paths.map(String::len).sum::<usize>();
-            events.extend(event);
+            paths_bytes += event.path_bytes();
+            events.push(event);
             if paths_bytes > max_path_bytes {
                 break;
             }
@@ -243,6 +253,7 @@ impl ChangeDescriber<'_> {
         let Some(path) = self.path(parent, name, node.kind)? else {
             return Ok(None);
         };
+
         let Some(CatalogChange::Unlinked { parent, name, .. }) = old else {
             return self
                 .file_event(EventType::FileAdded, &path, &node)
@@ -325,19 +336,24 @@ impl ChangeDescriber<'_> {
             let Some(node) = self.find_node(ancestor)?.filter(|node| !node.draft) else {
                 return Ok(None);
             };
-            let Some(name) = node.name.filter(|_| names.len() < MAX_PATH_DEPTH) else {
+            if names.len() >= MAX_PATH_DEPTH {
+                return Ok(None);
+            }
+            let Some(name) = node.name else {
                 return Ok(None);
             };
             names.push(name);
             ancestor = node.parent;
         }
+
         names.reverse();
         let path = DrivePath::from(names);
-        let is_shown = |path: &DrivePath| {
-            let placements = self.drive.placements();
-            placements.is_none_or(|placements| placements.current().decide(path, kind).is_shown())
-        };
-        Ok(Some(path).filter(is_shown))
+        if let Some(placements) = self.drive.placements()
+            && !placements.current().decide(&path, kind).is_shown()
+        {
+            return Ok(None);
+        }
+        Ok(Some(path))
     }
 }
 

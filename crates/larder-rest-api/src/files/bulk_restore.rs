@@ -88,6 +88,7 @@ fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
         since: past::parse_time(query, "since")?,
         until: past::parse_time(query, "until")?,
     };
+
     let handle = open_project(call, ProjectAction::Read)?;
     let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<DeletionMatch>> {
         let before = after.map(|cursor| decode_cursor(&cursor.0)).transpose()?;
@@ -95,21 +96,17 @@ fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
             .drive
             .history()
             .newest_deleted(&filter, before, limit)?;
-        let last = items
-            .last()
-            .filter(|_| items.len() == limit)
-            .map(|last| &last.entry.deletion);
-        let next = last.map(|deletion| {
-            RecordCursor(
-                [
-                    (deletion.at.0 as u64).to_be_bytes(),
-                    deletion.node.0.to_be_bytes(),
-                ]
-                .concat(),
-            )
-        });
+        let next = match items.last() {
+            Some(last) if items.len() == limit => {
+                let deletion = &last.entry.deletion;
+                let fields = [deletion.at.0.to_be_bytes(), deletion.node.0.to_be_bytes()];
+                Some(RecordCursor(fields.concat()))
+            }
+            _ => None,
+        };
         Ok(RecordPage { items, next })
     };
+
     let describer = DeletionDescriber::new(&call.services, &handle)?;
     let to_entry = |found: DeletionMatch| describer.file(&found.path, &found.entry, found.author);
     // Allow extra bytes per entry, because the listed paths are longer than the folder's own path.

@@ -163,6 +163,7 @@ impl<'a> Change<'a> {
         {
             return Err(Error::invalid("to_project: only for rename and copy"));
         }
+
         let needs_content = matches!(request.op, Operation::Add | Operation::Update);
         let content = match (&request.content, &request.upload_id) {
             (Some(_), Some(_)) => {
@@ -175,6 +176,7 @@ impl<'a> Change<'a> {
                 content.map_err(|_| Error::invalid("content: expected base64"))?
             }
         };
+
         let mtime = match &request.modified_at {
             None => None,
             Some(_) if !needs_content => {
@@ -182,6 +184,7 @@ impl<'a> Change<'a> {
             }
             Some(text) => Some(time::parse("modified_at", text)?),
         };
+
         Ok(Self {
             writer,
             drive: &writer.handle.drive,
@@ -230,16 +233,16 @@ impl<'a> Change<'a> {
             Operation::Mkdir => self.make_folder(&path),
             Operation::Rename | Operation::Copy => {
                 let to = self.new_path()?;
-                let handle = self.writer.handle;
-                let dest_project = match &self.request.to_project {
-                    None => None,
-                    Some(project) => Some(self.open_destination_project(project)?),
-                };
-                match dest_project.filter(|dest_project| dest_project.number != handle.number) {
-                    None if self.request.op == Operation::Rename => {
-                        self.commit(self.plan_rename(path, &to)?)
+                if let Some(project) = &self.request.to_project {
+                    let dest_project = self.open_destination_project(project)?;
+                    if dest_project.number != self.writer.handle.number {
+                        return self.copy(&path, &dest_project, &to);
                     }
-                    dest_project => self.copy(&path, dest_project.as_ref().unwrap_or(handle), &to),
+                }
+                if self.request.op == Operation::Rename {
+                    self.commit(self.plan_rename(path, &to)?)
+                } else {
+                    self.copy(&path, self.writer.handle, &to)
                 }
             }
         }
@@ -272,22 +275,24 @@ impl<'a> Change<'a> {
             ..
         } = planned;
         if let Some(to) = to {
-            let version = node.version + u64::from(!ops.is_empty());
+            let version = if ops.is_empty() {
+                node.version
+            } else {
+                node.version + 1
+            };
             return Ok(AppliedChange::new(200, to, node.id)
                 .with_version(self.drive, |current| current.version == version));
         }
+
         let Writer {
             services, handle, ..
         } = self.writer;
         // There is no deletion record in a project that keeps no history.
-        let deletion = self.drive.catalog().deleted(from.0, Some(&from.1))?;
-        let deletion = deletion
-            .into_iter()
-            .rev()
-            .find(|deletion| deletion.node == node.id);
-        let deleted_id = deletion
-            .map(|deletion| trash::encrypted_id(services, handle, &deletion))
-            .transpose()?;
+        let deletions = self.drive.catalog().deleted(from.0, Some(&from.1))?;
+        let deleted_id = match deletions.iter().rfind(|deletion| deletion.node == node.id) {
+            Some(deletion) => Some(trash::encrypted_id(services, handle, deletion)?),
+            None => None,
+        };
         Ok(AppliedChange {
             deleted_id,
             ..AppliedChange::new(204, path, node.id)
@@ -371,6 +376,7 @@ impl<'a> Change<'a> {
                 node,
             });
         }
+
         let dest = self.new_location(self.writer.handle, to)?;
         expect.push(dest.precondition());
         let mut ops = Vec::new();
@@ -391,6 +397,7 @@ impl<'a> Change<'a> {
             }
             Some(_) => Replace::Tree,
         };
+
         ops.push(Op::Rename {
             from: from.clone(),
             to: dest.location,
@@ -421,6 +428,7 @@ impl<'a> Change<'a> {
             self.drive.locks().check(self.actor, from.0, false)?;
             self.drive.locks().check(self.actor, node.id, true)?;
         }
+
         let source = NodeSnapshot::new(self.drive, node.clone(), from)?;
         let dest = self.new_location(dest_project, to)?;
         let replace = if dest.existing_node.is_some() {
@@ -433,14 +441,16 @@ impl<'a> Change<'a> {
             replace,
             expect: vec![dest.precondition()],
         };
+
         // The operation ID (the idempotency key) goes on a change's last commit. For a move, that
         // is the commit that deletes the source, not the copy.
-        let op_id = self.actor.op_id.filter(|_| !is_move);
+        let op_id = if is_move { None } else { self.actor.op_id };
         let dest_actor = Actor {
             op_id,
             ..actor(dest_project, self.writer.caller)
         };
         let dest_actor = with_root_owner(&dest_project.drive, &dest_actor)?;
+
         let permission = || self.writer.check_access(dest_project);
         let mut copier = dest_project
             .drive
@@ -448,6 +458,7 @@ impl<'a> Change<'a> {
             .with_permission_check(&permission);
         let copy = copier.copy(node.id, CopyDepth::Infinity, destination)?;
         let applied = AppliedChange::new(if is_move { 200 } else { 201 }, &dest.path, copy.id);
+
         if is_move {
             let copied = NodeSnapshot::new(&dest_project.drive, copy, dest.location)?;
             if let Err(error) = source.remove(self.actor) {
@@ -492,12 +503,12 @@ impl<'a> Change<'a> {
                 op_id: None,
                 ..actor(dest_project, self.writer.caller)
             };
-            dest_project.drive.make_folders(
-                &with_root_owner(&dest_project.drive, &actor)?,
-                &folder,
-                FOLDER_MODE,
-            )?;
+            let actor = with_root_owner(&dest_project.drive, &actor)?;
+            dest_project
+                .drive
+                .make_folders(&actor, &folder, FOLDER_MODE)?;
         }
+
         let parent = dest_project.drive.resolve(&folder)?.id;
         let mut name = wanted.clone();
         for number in 2..=MAX_NAME_SUFFIX {
@@ -563,6 +574,7 @@ impl<'a> Change<'a> {
             mode: FILE_MODE,
         };
         let actor = with_root_owner(self.drive, self.actor)?;
+
         if let Some(id) = &self.request.upload_id {
             let Writer {
                 services,
@@ -576,20 +588,18 @@ impl<'a> Change<'a> {
                 actor,
                 target,
             };
-            let version = Some(services.uploads().publish_partial(caller, id, &to)?.version);
-            let id = self
-                .drive
-                .lookup(location.0, &location.1)
-                .ok()
-                .map(|current| current.id);
+            let published = services.uploads().publish_partial(caller, id, &to)?;
+
+            let current = self.drive.lookup(location.0, &location.1).ok();
             return Ok(AppliedChange {
                 status,
-                version,
+                version: Some(published.version),
                 path: Some(path.to_text()),
-                id,
+                id: current.map(|current| current.id),
                 deleted_id: None,
             });
         }
+
         let mut upload = self.drive.upload();
         upload.write(&self.content)?;
         let published = upload.finish(&actor, target)?;

@@ -12,7 +12,7 @@ use larder_api_common::Failure;
 use larder_core::{Error, Name, Node, NodeId, Result, Timestamp, existing};
 use larder_drive::SearchHit;
 use larder_rest_proto::{FileEntry, time};
-use larder_services::{ProjectAction, ProjectHandle, RecordPage};
+use larder_services::{Caller, ProjectAction, ProjectHandle, RecordPage, Services};
 use larder_store::Durability;
 use larder_store::catalog::RecordCursor;
 use serde::Serialize;
@@ -112,31 +112,32 @@ impl Filter {
     }
 }
 
+/// A file is a document if its media type contains one of these words.
+const DOCUMENT_WORDS: [&str; 9] = [
+    "pdf",
+    "document",
+    "msword",
+    "excel",
+    "sheet",
+    "powerpoint",
+    "presentation",
+    "rtf",
+    "epub",
+];
+
 /// Returns which of the [`KINDS`] a node with this name belongs to, if any.
 fn file_kind(node: &Node, name: Option<&Name>) -> Option<&'static str> {
     if node.is_folder() {
         return Some("folder");
     }
+
     let name = name?.to_string_lossy();
     let media = media_type(&name);
     let group = media.split('/').next()?;
     if let Some(kind) = KINDS.iter().find(|kind| **kind == group) {
         return Some(*kind);
     }
-    let is_document = group == "text"
-        || [
-            "pdf",
-            "document",
-            "msword",
-            "excel",
-            "sheet",
-            "powerpoint",
-            "presentation",
-            "rtf",
-            "epub",
-        ]
-        .iter()
-        .any(|part| media.contains(part));
+    let is_document = group == "text" || DOCUMENT_WORDS.iter().any(|word| media.contains(word));
     is_document.then_some("document")
 }
 
@@ -146,6 +147,7 @@ pub(crate) fn search(call: &ApiCall) -> HandlerResult {
     let text = call.param_or_query("q")?;
     let filter = Filter::from_call(call)?;
     let limit = call.query()?.limit(DEFAULT_LIMIT, MAX_LIMIT)?;
+
     let projects: Vec<String> = match call.query()?.non_empty("project")? {
         Some(project) => vec![project],
         None => call
@@ -156,6 +158,7 @@ pub(crate) fn search(call: &ApiCall) -> HandlerResult {
             .map(|project| project.id.clone())
             .collect(),
     };
+
     let mut handles = Vec::with_capacity(projects.len());
     let mut found = Vec::new();
     for project in &projects {
@@ -166,20 +169,20 @@ pub(crate) fn search(call: &ApiCall) -> HandlerResult {
             break;
         }
     }
+
     let total = (found.len() <= MAX_MATCHES).then_some(found.len());
     let lowercase_text = text.to_lowercase();
-    found.sort_by_cached_key(|(_, found)| {
-        let name = found
-            .path
-            .names()
-            .last()
-            .map(|name| name.to_string_lossy().to_lowercase());
-        (
-            !name.is_some_and(|name| name.starts_with(&lowercase_text)),
-            Reverse(found.node.mtime),
-        )
+    found.sort_by_cached_key(|(_, hit)| {
+        let name = hit.path.names().last();
+        let is_prefix_match = name.is_some_and(|name| {
+            name.to_string_lossy()
+                .to_lowercase()
+                .starts_with(&lowercase_text)
+        });
+        Reverse((is_prefix_match, hit.node.mtime))
     });
     found.truncate(limit);
+
     Ok(Reply::ok(&FoundFiles {
         items: describe(call, &handles, &found)?,
         total,
@@ -201,12 +204,12 @@ fn add_matches(
             .drive
             .search()
             .by_name(text, after.as_ref(), MATCH_BATCH_SIZE)?;
-        found.extend(
-            page.entries
-                .into_iter()
-                .filter(|found| filter.accepts(found))
-                .map(|found| (project_index, found)),
-        );
+        for hit in page.entries {
+            if filter.accepts(&hit) {
+                found.push((project_index, hit));
+            }
+        }
+
         after = page.next;
         if after.is_none() {
             break;
@@ -219,24 +222,21 @@ fn add_matches(
 pub(crate) fn recent(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let limit = call.query()?.limit(DEFAULT_LIMIT, MAX_LIMIT)?;
+
     let mut handles = Vec::new();
     let mut found = Vec::new();
     for project in call.services.access().visible_projects(caller)?.iter() {
         let project = open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?;
-        found.extend(
-            project
-                .drive
-                .search()
-                .recent(limit)?
-                .into_iter()
-                .map(|found| (handles.len(), found)),
-        );
+        for hit in project.drive.search().recent(limit)? {
+            found.push((handles.len(), hit));
+        }
         handles.push(project);
         // Truncate after each project, because keeping all results for many projects would take too
         // much memory.
         found.sort_by_key(|(_, found)| Reverse(found.node.ctime));
         found.truncate(limit);
     }
+
     let mut items = describe(call, &handles, &found)?;
     for (item, (_, hit)) in items.iter_mut().zip(&found) {
         item.arrived_at = Some(time::rfc3339(hit.node.ctime));
@@ -278,30 +278,7 @@ pub(crate) fn starred(call: &ApiCall) -> HandlerResult {
             caller,
             after,
             limit,
-            |project, after, limit| {
-                let handle =
-                    open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?;
-                let after = after.and_then(|cursor| cursor.0.first_chunk());
-                let after = after.map(|id| NodeId(u64::from_be_bytes(*id)));
-                let starred_ids = handle.drive.favorites().list(&caller.user)?;
-                let mut rest = starred_ids
-                    .into_iter()
-                    .filter(|id| after.is_none_or(|after| *id > after));
-                let ids: Vec<NodeId> = rest.by_ref().take(limit).collect();
-                let next = ids.last().filter(|_| rest.next().is_some());
-                let next = next.map(|last| RecordCursor(last.0.to_be_bytes().to_vec()));
-                let describer = FileDescriber::new(&call.services, &handle, caller);
-                let mut items = Vec::with_capacity(ids.len());
-                for id in ids {
-                    // A node without a path has been deleted, or is hidden by the device's rules.
-                    if let Some(node) = existing(handle.drive.node(id))?
-                        && let Some(path) = existing(handle.drive.path_of(id))?
-                    {
-                        items.push(describer.entry(&path, &node)?);
-                    }
-                }
-                Ok(RecordPage { items, next })
-            },
+            |project, after, limit| starred_in(&call.services, caller, &project.id, after, limit),
         )
     };
     PageRequest::from_call(call, "")?.fill(read, |(project, entry)| {
@@ -311,6 +288,41 @@ pub(crate) fn starred(call: &ApiCall) -> HandlerResult {
             entry,
         })
     })
+}
+
+/// Returns a page of the caller's starred files and folders in one project.
+fn starred_in(
+    services: &Services,
+    caller: &Caller,
+    project: &str,
+    after: Option<&RecordCursor>,
+    limit: usize,
+) -> Result<RecordPage<FileEntry>> {
+    let handle = open_named_project(services, caller, project, ProjectAction::Read)?;
+    let mut ids = handle.drive.favorites().list(&caller.user)?;
+    if let Some(after) = after.and_then(|cursor| cursor.0.first_chunk()) {
+        let after = NodeId(u64::from_be_bytes(*after));
+        ids.retain(|id| *id > after);
+    }
+
+    let has_more = ids.len() > limit;
+    ids.truncate(limit);
+    let next = match ids.last() {
+        Some(last) if has_more => Some(RecordCursor(last.0.to_be_bytes().to_vec())),
+        _ => None,
+    };
+
+    let describer = FileDescriber::new(services, &handle, caller);
+    let mut items = Vec::with_capacity(ids.len());
+    for id in ids {
+        // A node without a path has been deleted, or is hidden by the device's rules.
+        if let Some(node) = existing(handle.drive.node(id))?
+            && let Some(path) = existing(handle.drive.path_of(id))?
+        {
+            items.push(describer.entry(&path, &node)?);
+        }
+    }
+    Ok(RecordPage { items, next })
 }
 
 /// Stars or unstars a file or folder.

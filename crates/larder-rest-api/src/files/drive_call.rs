@@ -143,6 +143,7 @@ impl MountUser<'_> {
                 "only root may restore in a folder that still exists, except for single files",
             ));
         }
+
         let state = drive.history().state_to_restore(path, point)?;
         if current
             .is_some_and(|node| node.id != state.node.id && (node.nlink > 1 || !node.is_file()))
@@ -151,6 +152,7 @@ impl MountUser<'_> {
             // folder.
             return Err(requires_root_error("only root may replace a link"));
         }
+
         let is_allowed = if state.node.is_folder() {
             // Only allow undeleting the folder as it is. Any other restore may copy files from
             // elsewhere.
@@ -161,6 +163,7 @@ impl MountUser<'_> {
         if !is_allowed {
             return Err(private_content_error());
         }
+
         if state.number > 0 {
             return Ok(RestorePoint::Version(state.number));
         }

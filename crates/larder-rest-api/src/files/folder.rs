@@ -97,27 +97,26 @@ pub(crate) fn find(call: &ApiCall) -> HandlerResult {
             format_args!("expected at most {MAX_PATHS}"),
         ));
     }
+
     let handle = open_project(call, ProjectAction::Read)?;
     let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?);
-    let find = |text: &String| -> Result<Option<FileEntry>> {
+    let mut items = Vec::new();
+    for text in &paths {
         stop::check()?;
         // An invalid path cannot exist.
         let Ok(path) = DrivePath::from_text(text) else {
-            return Ok(None);
+            items.push(None);
+            continue;
         };
         match handle.drive.resolve(&path) {
-            Ok(node) => describer.entry(&path, &node).map(Some),
-            Err(error)
-                if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) =>
-            {
-                Ok(None)
-            }
-            Err(error) => Err(error),
+            Ok(node) => items.push(Some(describer.entry(&path, &node)?)),
+            Err(error) => match error.kind() {
+                ErrorKind::NotFound | ErrorKind::NotADirectory => items.push(None),
+                _ => return Err(error.into()),
+            },
         }
-    };
-    Ok(Reply::ok(&EntriesFound {
-        items: paths.iter().map(find).collect::<Result<_>>()?,
-    }))
+    }
+    Ok(Reply::ok(&EntriesFound { items }))
 }
 
 /// Returns one page of the folder named in the query, which defaults to the project root.
@@ -139,6 +138,7 @@ pub(crate) fn list_below(
     let path_text = query.text("path")?.unwrap_or_default();
     let max_entries = MAX_PAGE_TEXT_BYTES / (path_text.len() + ENTRY_BYTES);
     let path = parse_path("path", &path_text)?;
+
     let sort_by = match query.text("sort")?.as_deref() {
         None | Some("name") => SortBy::Name,
         Some("size") => SortBy::Size,
@@ -156,12 +156,13 @@ pub(crate) fn list_below(
         Some("desc") => true,
         Some(_) => return Err(Failure::invalid("order", "expected asc or desc")),
     };
+
     let offset = query.number("offset")?;
     let from = query
         .non_empty("from")?
         .map(|from| Name::new(name_text::decode(&from)))
-        .transpose();
-    let from = from.map_err(|error| Failure::invalid("from", error))?;
+        .transpose()
+        .map_err(|error| Failure::invalid("from", error))?;
     if from.is_some() && sort_by != SortBy::Name {
         return Err(Failure::invalid("from", "requires sorting by name"));
     }
@@ -169,16 +170,17 @@ pub(crate) fn list_below(
         by: sort_by,
         is_descending,
     };
+
     let at = past::parse_time(&query, "at")?;
     let only_folders = match query.text("type")?.as_deref() {
         None => false,
         Some("folder") => true,
         Some(_) => return Err(Failure::invalid("type", "expected folder")),
     };
+
     let folder = find_folder(drive, root, &path, at)?;
-    let page_request =
-        PageRequest::from_call(call, &format!("{folder} {at:?} {only_folders} {order:?}"))?;
-    let page_request = page_request.at_most(max_entries);
+    let cursor_context = format!("{folder} {at:?} {only_folders} {order:?}");
+    let page_request = PageRequest::from_call(call, &cursor_context)?.at_most(max_entries);
     let start = match (page_request.after(), offset, &from) {
         (None, None, None) => ListStart::First,
         (Some(after), None, None) => ListStart::After(after),
@@ -191,9 +193,12 @@ pub(crate) fn list_below(
             ));
         }
     };
+
     let page = if at.is_some() || only_folders {
         let mut entries = read_all(drive, folder, at)?;
-        entries.retain(|entry| !only_folders || entry.node.is_folder());
+        if only_folders {
+            entries.retain(|entry| entry.node.is_folder());
+        }
         drive
             .listing()
             .page_of(&entries, order, start, page_request.limit())?
@@ -202,14 +207,14 @@ pub(crate) fn list_below(
             .listing()
             .page(folder, order, start, page_request.limit())?
     };
+
     let describer = describer.at(at);
     let folder_lock = if at.is_some() {
         None
     } else {
         describer.folder_lock(folder)?
     };
-    let entries = page.items.into_iter();
-    let entries = entries.map(|entry| {
+    let entries = page.items.into_iter().map(|entry| {
         describer.child_entry(&path.join(entry.name), &entry.node, folder_lock.as_ref())
     });
     Ok(page_reply(
@@ -226,9 +231,9 @@ pub(crate) fn list_below(
 /// Responds with a page. Clients of `files-paginated` expect paths with a leading slash.
 fn page_reply(call: &ApiCall, mut page: FolderPage) -> Reply {
     if call.uri.path().ends_with("/files-paginated") {
-        page.items
-            .iter_mut()
-            .for_each(|entry| entry.path.insert(0, '/'));
+        for entry in &mut page.items {
+            entry.path.insert(0, '/');
+        }
     }
     // Convert to a JSON value first, so that the entries' fields are serialized in sorted order.
     Reply::ok(&json!(page))
@@ -273,10 +278,11 @@ fn read_all(drive: &Drive, folder: NodeId, at: Option<Timestamp>) -> Result<Vec<
     } else {
         entries = drive.tree().list(folder, None, MAX_FULL_SCAN_ENTRIES + 1)?;
     }
+
     if entries.len() > MAX_FULL_SCAN_ENTRIES {
         return Err(Error::unsupported(format!(
-            "the folder has more than {MAX_FULL_SCAN_ENTRIES} entries, so it can only be listed in its \
-             current state and without filters"
+            "the folder has more than {MAX_FULL_SCAN_ENTRIES} entries, so it can only be listed \
+             in its current state and without filters"
         )));
     }
     Ok(entries)

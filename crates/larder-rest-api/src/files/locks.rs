@@ -31,24 +31,30 @@ pub(crate) fn acquire(call: &ApiCall) -> HandlerResult {
     if !file.is_file() {
         return Err(Error::invalid(format!("{path} is not a file")).into());
     }
+
     let actor = actor(&handle, caller);
     let is_held = match find_user_lock(drive, file.id, &caller.user) {
-        Some(lock) if lock.timeout_s == LOCK_TIMEOUT_SECS => existing(drive.locks().refresh(
-            &actor,
-            &lock.token,
-            LOCK_TIMEOUT_SECS,
-        ))?
-        .is_some(),
-        lock => lock.is_some(),
+        Some(lock) if lock.timeout_s == LOCK_TIMEOUT_SECS => {
+            let refreshed = drive
+                .locks()
+                .refresh(&actor, &lock.token, LOCK_TIMEOUT_SECS);
+            existing(refreshed)?.is_some()
+        }
+        Some(_) => true,
+        None => false,
     };
-    if !is_held
-        && let Err(error) = drive
+    if !is_held {
+        let acquired = drive
             .locks()
-            .acquire_for_user(&actor, file.id, LOCK_TIMEOUT_SECS)
-    {
+            .acquire_for_user(&actor, file.id, LOCK_TIMEOUT_SECS);
         // Another of this user's tabs may have taken the lock first.
-        find_user_lock(drive, file.id, &caller.user).ok_or(error)?;
+        if let Err(error) = acquired
+            && find_user_lock(drive, file.id, &caller.user).is_none()
+        {
+            return Err(error.into());
+        }
     }
+
     // Resolve the file again, because others may have changed it before it was locked.
     let file = drive.resolve(&path)?;
     Ok(Reply::ok(
@@ -85,33 +91,30 @@ pub(crate) fn break_all_on_drive(call: &DriveCall<'_>) -> HandlerResult {
     let text = Query::from_uri(call.uri)?.text("path")?.unwrap_or_default();
     let path = parse_path("path", &text)?;
     let node = call.drive.resolve(&path)?.id;
-    let broken = call
-        .drive
-        .locks()
-        .break_locks(node)?
-        .into_iter()
-        .map(|lock| {
-            // The file may have several names, so prefer the requested path.
-            let lock_path = if lock.root == node {
-                None
-            } else {
-                call.drive.path_of(lock.root).ok()
-            };
-            let path = lock_path.as_ref().unwrap_or(&path).to_text();
-            ReleasedLock {
-                user: lock.user,
-                expires: time::rfc3339(lock.expires),
-                path,
-            }
-        });
+    let broken = call.drive.locks().break_locks(node)?;
+
+    let mut locks = Vec::new();
     let mut text_bytes = 0;
-    let locks = broken.take_while(|lock| {
-        text_bytes += ENTRY_BYTES + lock.path.len();
-        text_bytes <= call.page_bytes()
-    });
-    Ok(Reply::ok(&ReleasedLocks {
-        locks: locks.collect(),
-    }))
+    for lock in broken {
+        // The file may have several names, so prefer the requested path.
+        let lock_path = if lock.root == node {
+            None
+        } else {
+            call.drive.path_of(lock.root).ok()
+        };
+        let path = lock_path.as_ref().unwrap_or(&path).to_text();
+
+        text_bytes += ENTRY_BYTES + path.len();
+        if text_bytes > call.page_bytes() {
+            break;
+        }
+        locks.push(ReleasedLock {
+            user: lock.user,
+            expires: time::rfc3339(lock.expires),
+            path,
+        });
+    }
+    Ok(Reply::ok(&ReleasedLocks { locks }))
 }
 
 /// Returns the lock that `user` holds on a file, if it is of the kind that lets all of that user's

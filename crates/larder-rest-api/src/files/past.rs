@@ -94,32 +94,23 @@ pub(crate) fn moments(call: &ApiCall) -> HandlerResult {
     let path = parse_path("path", &query.text("path")?.unwrap_or_default())?;
     let handle = open_project(call, ProjectAction::Read)?;
     let drive = &handle.drive;
+
     let until = parse_time(&query, "until")?.unwrap_or(Timestamp(i64::MAX));
-    let history_start = Timestamp(
-        drive
-            .retention()
-            .accepted_now()
-            .0
-            .saturating_sub(drive.retention().history_ns()),
-    );
+    let now = drive.retention().accepted_now();
+    let history_start = Timestamp(now.0.saturating_sub(drive.retention().history_ns()));
     let since = parse_time(&query, "since")?.unwrap_or(history_start);
     let folder = drive.history().folder_at(&path, until.min(drive.now()))?;
     let all_moments = drive.history().moments(folder, since, until)?;
+
     let mut days: BTreeMap<String, u64> = BTreeMap::new();
     for Moment { at, changes, .. } in &all_moments {
-        *days
-            .entry(time::rfc3339(*at).chars().take(10).collect())
-            .or_default() += changes;
+        let day = time::rfc3339(*at)
+            .chars()
+            .take("YYYY-MM-DD".len())
+            .collect();
+        *days.entry(day).or_default() += changes;
     }
-    let to_entry = |Moment {
-                        at,
-                        changes,
-                        author,
-                    }| FolderMoment {
-        at: time::rfc3339(at),
-        changes,
-        by: change_author(author),
-    };
+
     Ok(Reply::ok(&FolderMoments {
         days: days
             .into_iter()
@@ -128,7 +119,11 @@ pub(crate) fn moments(call: &ApiCall) -> HandlerResult {
         moments: all_moments
             .into_iter()
             .take(MAX_MOMENTS)
-            .map(to_entry)
+            .map(|moment| FolderMoment {
+                at: time::rfc3339(moment.at),
+                changes: moment.changes,
+                by: change_author(moment.author),
+            })
             .collect(),
     }))
 }

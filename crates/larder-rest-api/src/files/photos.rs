@@ -20,26 +20,21 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let mut handles = Vec::new();
     for project in call.services.access().visible_projects(caller)?.iter() {
-        handles.push(open_named_project(
-            &call.services,
-            caller,
-            &project.id,
-            ProjectAction::Read,
-        )?);
+        let handle = open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?;
+        handles.push(handle);
     }
     let describers: Vec<_> = handles
         .iter()
         .map(|handle| FileDescriber::new(&call.services, handle, caller))
         .collect();
+
     let read = |after: Option<&RecordCursor>, limit: usize| -> Result<RecordPage<PlacedEntry>> {
-        let after = after
-            .map(|cursor| serde_json::from_slice::<Position>(&cursor.0))
-            .transpose();
-        let newest = merge_timelines(
-            &handles,
-            after.map_err(|_| invalid_cursor())?.as_ref(),
-            limit,
-        )?;
+        let after: Option<Position> = match after {
+            Some(cursor) => Some(serde_json::from_slice(&cursor.0).map_err(|_| invalid_cursor())?),
+            None => None,
+        };
+        let newest = merge_timelines(&handles, after.as_ref(), limit)?;
+
         let mut items = Vec::new();
         let mut text_bytes = 0;
         for (count, (position, index)) in newest.iter().enumerate() {
@@ -58,6 +53,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
                     entry,
                 });
             }
+
             if count + 1 == limit || text_bytes >= MAX_PAGE_TEXT_BYTES {
                 let cursor = serde_json::to_vec(position).expect("plain values always encode");
                 return Ok(RecordPage {
@@ -68,6 +64,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         }
         Ok(RecordPage { items, next: None })
     };
+
     PageRequest::from_call(call, "")?
         .single_read()
         .fill(read, Ok)

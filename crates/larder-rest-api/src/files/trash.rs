@@ -103,6 +103,7 @@ pub(crate) fn list(call: &DriveCall<'_>) -> HandlerResult {
     if let Some(user) = call.mount_user {
         user.check_deleted(call.drive, &path)?;
     }
+
     let read = |after: Option<&RecordCursor>, limit| -> Result<RecordPage<DeletedEntry>> {
         let after = after.map(|cursor| decode_deletion(&cursor.0)).transpose()?;
         let found = call
@@ -117,10 +118,11 @@ pub(crate) fn list(call: &DriveCall<'_>) -> HandlerResult {
             next,
         })
     };
-    let describer = call
-        .member
-        .map(|(services, handle, _)| DeletionDescriber::new(services, handle))
-        .transpose()?;
+
+    let describer = match call.member {
+        Some((services, handle, _)) => Some(DeletionDescriber::new(services, handle)?),
+        None => None,
+    };
     let to_entry = |entry: DeletedEntry| {
         let author = call.drive.history().author_at(entry.deletion.at)?;
         let path = path.join(entry.deletion.name.clone());
@@ -129,6 +131,7 @@ pub(crate) fn list(call: &DriveCall<'_>) -> HandlerResult {
             None => Ok(deleted_file(&path, &entry, author)),
         }
     };
+
     call.page_request(&path_text)?
         .at_most(call.page_bytes() / (path_text.len() + ENTRY_BYTES))
         .fill(read, to_entry)

@@ -27,11 +27,10 @@ pub(crate) fn undo(call: &ApiCall) -> HandlerResult {
         since: Some(time::parse("since", &since)?),
         until: time::parse_optional("until", until.as_deref())?,
     };
+
     let handle = open_project(call, ProjectAction::Write)?;
-    let (history, actor) = (
-        handle.drive.history(),
-        actor(&handle, call.require_caller()?),
-    );
+    let history = handle.drive.history();
+    let actor = actor(&handle, call.require_caller()?);
     let report = if preview {
         history.preview_undo(&actor, &filter)?
     } else {
@@ -60,16 +59,16 @@ fn describe(report: &UndoReport) -> UndoResult {
             larder_drive::UndoAction::Move => UndoAction::Move,
             larder_drive::UndoAction::Remove => UndoAction::Remove,
         };
-        let (path, from) = (
-            change.path.to_text(),
-            change.from.as_ref().map(|from| from.to_text()),
-        );
+        let path = change.path.to_text();
+        let from = change.from.as_ref().map(|from| from.to_text());
+
         text_bytes += path.len() + from.as_ref().map_or(0, String::len);
         if text_bytes > MAX_PAGE_TEXT_BYTES / 2 {
             break;
         }
         changes.push(UndoneChange { action, path, from });
     }
+
     UndoResult {
         since: time::rfc3339(report.since),
         restored: report.restored,
@@ -87,7 +86,8 @@ pub(super) fn describe_problems(problems: &Problems, max_text_bytes: usize) -> V
     let mut described = Vec::new();
     let mut text_bytes = 0;
     for problem in &problems.listed {
-        let (path, code) = (problem.path.to_text(), problem.code.as_str().to_owned());
+        let path = problem.path.to_text();
+        let code = problem.code.as_str().to_owned();
         text_bytes += path.len() + code.len() + problem.message.len();
         if text_bytes > max_text_bytes {
             break;

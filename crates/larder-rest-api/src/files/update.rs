@@ -16,7 +16,6 @@ use crate::create::run_idempotent;
 use crate::reply::{HandlerResult, Reply};
 use larder_api_common::Failure;
 use larder_core::{Error, ErrorKind, OpId, Result, stop};
-use larder_device_proto::WireProblem;
 use larder_drive::Actor;
 use larder_services::{ProjectAction, StepIds};
 use serde::{Deserialize, Serialize};
@@ -81,47 +80,34 @@ pub(crate) struct FileProblem {
 impl FileResult {
     fn new(delta: &FileChange, outcome: Result<AppliedChange>) -> Self {
         let error = match outcome {
-            Ok(AppliedChange {
-                status,
-                version,
-                path,
-                id,
-                deleted_id,
-            }) => {
-                let id = id.map(|id| id.to_string());
+            Ok(applied) => {
                 return Self {
-                    status,
-                    version,
-                    path,
-                    id,
-                    deleted_id,
+                    status: applied.status,
+                    version: applied.version,
+                    path: applied.path,
+                    id: applied.id.map(|id| id.to_string()),
+                    deleted_id: applied.deleted_id,
                     problem: None,
                 };
             }
             Err(error) => error,
         };
+
         if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Internal) {
             tracing::warn!(op = ?delta.op, path = delta.path, %error, "file change failed");
         }
-        let WireProblem {
-            status,
-            kind,
-            code,
-            detail,
-            ..
-        } = Failure::from(error).into_problem();
-        let problem = Some(FileProblem {
-            kind,
-            code,
-            message: detail,
-        });
+        let problem = Failure::from(error).into_problem();
         Self {
-            status,
+            status: problem.status,
             version: None,
             path: None,
             id: None,
             deleted_id: None,
-            problem,
+            problem: Some(FileProblem {
+                kind: problem.kind,
+                code: problem.code,
+                message: problem.detail,
+            }),
         }
     }
 }
@@ -129,28 +115,23 @@ impl FileResult {
 /// Applies the changes in the request.
 pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let changes = call.json::<FileChanges>();
+
     // Copying out only reads this project. Its past, which `Access::open_project` rejects, is not a
     // source.
-    let only_reads = changes
-        .as_ref()
-        .is_ok_and(|changes| !changes.deltas.is_empty() && changes.deltas.iter().all(is_copy_out))
-        && call
-            .services
-            .access()
-            .open_project(
-                call.require_caller()?,
-                call.param("project"),
-                ProjectAction::Read,
-            )
-            .is_ok();
-    let handle = open_project(
-        call,
-        if only_reads {
-            ProjectAction::Read
-        } else {
-            ProjectAction::Write
-        },
-    )?;
+    let mut action = ProjectAction::Write;
+    if let Ok(changes) = &changes
+        && !changes.deltas.is_empty()
+        && changes.deltas.iter().all(is_copy_out)
+    {
+        let caller = call.require_caller()?;
+        let access = call.services.access();
+        let source = access.open_project(caller, call.param("project"), ProjectAction::Read);
+        if source.is_ok() {
+            action = ProjectAction::Read;
+        }
+    }
+    let handle = open_project(call, action)?;
+
     let FileChanges { deltas, atomic } = changes?;
     if deltas.is_empty() || deltas.len() > MAX_CHANGES {
         return Err(Failure::invalid(
@@ -158,6 +139,7 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
             format_args!("expected 1 to {MAX_CHANGES}"),
         ));
     }
+
     run_idempotent(call, |ids| {
         let writer = Writer {
             services: &call.services,
@@ -170,6 +152,7 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
         } else {
             batch.apply_each(&deltas)?
         };
+
         // Some changes defer durability to the end of the batch.
         handle.drive.commits().wait_durable()?;
         Ok(Reply::ok(&FileResults { results }))
@@ -245,9 +228,10 @@ impl Batch<'_> {
                 services
                     .access()
                     .open_project(caller, project, ProjectAction::Write);
-            return dest_project.map_or(Ok(false), |dest_project| {
-                dest_project.drive.catalog().is_applied(op_id)
-            });
+            return match dest_project {
+                Ok(dest_project) => dest_project.drive.catalog().is_applied(op_id),
+                Err(_) => Ok(false),
+            };
         }
         handle.drive.catalog().is_applied(op_id)
     }

@@ -38,47 +38,7 @@ pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
     if let Some(user) = call.mount_user {
         user.check_location(drive, &path)?;
     }
-    let read = |after: Option<&RecordCursor>,
-                limit: usize|
-     -> Result<RecordPage<(VersionEntry, Option<String>)>> {
-        let before = after.map(|cursor| decode_cursor(&cursor.0)).transpose()?;
-        let near = before.map_or(RestorePoint::Latest, |before| {
-            RestorePoint::At(Timestamp(before))
-        });
-        let mut states = drive.history().versions_near(&path, near)?;
-        // The versions are sorted by end time.
-        let end = before.map_or(states.len(), |before| {
-            states.partition_point(|state| end_ns(state) < before)
-        });
-        states.truncate(end);
-        states.retain(|state| {
-            call.mount_user
-                .is_none_or(|user| (user.may_read)(&state.node))
-        });
-        let mut paths: HashMap<NodeId, Option<String>> = HashMap::new();
-        let mut text_bytes = 0;
-        let mut items = Vec::new();
-        while items.len() < limit
-            && text_bytes < call.page_bytes()
-            && let Some(state) = states.pop()
-        {
-            let current_path = || {
-                drive
-                    .history()
-                    .moved_to(&state, &path)
-                    .map(|moved_path| moved_path.to_text())
-            };
-            let current_path = paths
-                .entry(state.node.id)
-                .or_insert_with(current_path)
-                .clone();
-            text_bytes += VERSION_BYTES + current_path.as_ref().map_or(0, String::len);
-            items.push((state, current_path));
-        }
-        let last = items.last().filter(|_| !states.is_empty());
-        let next = last.map(|(last, _)| RecordCursor(end_ns(last).to_be_bytes().to_vec()));
-        Ok(RecordPage { items, next })
-    };
+
     let to_entry = |(state, current_path): (VersionEntry, Option<String>)| {
         Ok(FileVersion {
             number: state.number,
@@ -92,9 +52,54 @@ pub(crate) fn list_on_drive(call: &DriveCall<'_>) -> HandlerResult {
             by: change_author(drive.history().author_at(state.since)?),
         })
     };
-    call.page_request(&path_text)?
-        .single_read()
-        .fill(read, to_entry)
+    call.page_request(&path_text)?.single_read().fill(
+        |after, limit| read_versions(call, &path, after, limit),
+        to_entry,
+    )
+}
+
+/// Returns a page of the versions of `path`, newest first. A version of a file that has moved comes
+/// with the file's current path.
+fn read_versions(
+    call: &DriveCall<'_>,
+    path: &DrivePath,
+    after: Option<&RecordCursor>,
+    limit: usize,
+) -> Result<RecordPage<(VersionEntry, Option<String>)>> {
+    let history = call.drive.history();
+    let mut states = match after {
+        None => history.versions_near(path, RestorePoint::Latest)?,
+        Some(cursor) => {
+            let before = decode_cursor(&cursor.0)?;
+            let mut states = history.versions_near(path, RestorePoint::At(Timestamp(before)))?;
+            // The versions are sorted by end time.
+            states.truncate(states.partition_point(|state| end_ns(state) < before));
+            states
+        }
+    };
+    if let Some(user) = call.mount_user {
+        states.retain(|state| (user.may_read)(&state.node));
+    }
+
+    let mut paths: HashMap<NodeId, Option<String>> = HashMap::new();
+    let mut text_bytes = 0;
+    let mut items = Vec::new();
+    while items.len() < limit && text_bytes < call.page_bytes() {
+        let Some(state) = states.pop() else { break };
+        let current_path = paths
+            .entry(state.node.id)
+            .or_insert_with(|| history.moved_to(&state, path).map(|moved| moved.to_text()))
+            .clone();
+        text_bytes += VERSION_BYTES + current_path.as_ref().map_or(0, String::len);
+        items.push((state, current_path));
+    }
+
+    let has_more = !states.is_empty();
+    let next = match items.last() {
+        Some((last, _)) if has_more => Some(RecordCursor(end_ns(last).to_be_bytes().to_vec())),
+        _ => None,
+    };
+    Ok(RecordPage { items, next })
 }
 
 /// Restores an earlier version. The state that it replaces becomes an earlier version itself.

@@ -13,24 +13,19 @@ use larder_services::{AuditEntry, AuditFilter, Services};
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let services = &call.services;
     let caller = call.require_caller()?;
+
     let query = call.query()?;
     let project_id = query.non_empty("project")?;
     let project = match &project_id {
-        Some(project_id) => Some(
-            services
-                .projects()
-                .info(caller, project_id)?
-                .project
-                .record
-                .number,
-        ),
+        Some(project_id) => {
+            let info = services.projects().info(caller, project_id)?;
+            Some(info.project.record.number)
+        }
         None => None,
     };
     let actor = query.text("actor")?;
-    let since = query
-        .text("since")?
-        .map(|since| time::parse("since", &since))
-        .transpose()?;
+    let since = time::parse_optional("since", query.text("since")?.as_deref())?;
+
     // `since` only limits the list and does not affect its order, so it is not part of the cursor's
     // context.
     let cursor_context = format!(

@@ -18,8 +18,8 @@ pub(crate) struct PageSettings(Map<String, Value>);
 
 impl PartialSchema for PageSettings {
     fn schema() -> RefOr<Schema> {
-        let description = "Arbitrary values by name. In an update, null removes a setting, and omitted settings are \
-             left unchanged.";
+        let description = "Arbitrary values by name. In an update, null removes a setting, and \
+            omitted settings are left unchanged.";
         let any = Some(AdditionalProperties::FreeForm(true));
         ObjectBuilder::new()
             .description(Some(description))

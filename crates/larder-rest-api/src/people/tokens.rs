@@ -48,14 +48,13 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     } = call.json()?;
     let services = &call.services;
     let caller = call.require_caller()?;
+
     let project = match &project {
         Some(project) => Some(services.projects().info(caller, project)?.project.record),
         None => None,
     };
     let only_project = project.as_ref().map(|project| project.number);
-    let expires = expires
-        .map(|text| time::parse("expires", &text))
-        .transpose()?;
+    let expires = time::parse_optional("expires", expires.as_deref())?;
     let new_token = NewToken {
         name,
         kind: TokenKind::App,
@@ -64,23 +63,18 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
         expires,
         replaces: None,
     };
+
     create(
         call,
         || services.tokens().create(caller, new_token.clone()),
         |(token, secret)| {
             // The request may have given the project's name, but the entry needs its ID.
-            let entry = entry(
-                token,
-                project.as_ref().map(|project| project.id.clone()),
-                None,
-            );
-            Reply::json(
-                StatusCode::CREATED,
-                &CreatedAppPassword {
-                    entry,
-                    token: secret.clone(),
-                },
-            )
+            let project_id = project.as_ref().map(|project| project.id.clone());
+            let created = CreatedAppPassword {
+                entry: entry(token, project_id, None),
+                token: secret.clone(),
+            };
+            Reply::json(StatusCode::CREATED, &created)
         },
     )
 }

@@ -101,45 +101,31 @@ pub(crate) struct OwnPassword {
 pub(crate) fn me(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let account = call.services.records().user(&caller.user)?.record;
-    let display_name = account.shown_name().to_owned();
-    let totp = account.has_totp();
-    let csrf_token = caller.session().map(BrowserSession::csrf_token);
-    let Account {
-        name,
-        quota_bytes,
-        passkeys,
-        needs_passkey,
-        ..
-    } = account;
-    // Credentials that are limited to one project must not reveal anything about the others.
-    let quota = quota_bytes.filter(|_| caller.only_project.is_none());
-    let used = caller
-        .only_project
-        .is_none()
-        .then(|| call.services.drives().used_by(&name))
-        .transpose()?;
-    let space = caller
-        .only_project
-        .is_none()
-        .then(|| call.services.projects().user_space(caller))
-        .transpose()?;
-    let storage = space.map(|space| UserStorage {
-        used: space.used_bytes,
-        total: space.used_bytes.saturating_add(space.available_bytes),
-    });
-    Ok(Reply::ok(&Me {
-        user: name,
-        display_name,
+    let mut me = Me {
+        user: account.name.clone(),
+        display_name: account.shown_name().to_owned(),
         server_role: caller.server_role,
-        quota,
-        used,
-        storage,
+        quota: None,
+        used: None,
+        storage: None,
         scopes: caller.scopes,
-        totp,
-        passkeys: passkeys.len(),
-        needs_passkey,
-        csrf_token,
-    }))
+        totp: account.has_totp(),
+        passkeys: account.passkeys.len(),
+        needs_passkey: account.needs_passkey,
+        csrf_token: caller.session().map(BrowserSession::csrf_token),
+    };
+
+    // Credentials that are limited to one project must not reveal anything about the others.
+    if caller.only_project.is_none() {
+        me.quota = account.quota_bytes;
+        me.used = Some(call.services.drives().used_by(&account.name)?);
+        let space = call.services.projects().user_space(caller)?;
+        me.storage = Some(UserStorage {
+            used: space.used_bytes,
+            total: space.used_bytes.saturating_add(space.available_bytes),
+        });
+    }
+    Ok(Reply::ok(&me))
 }
 
 /// Changes the calling user's display name.
@@ -212,11 +198,12 @@ pub(crate) fn get(call: &ApiCall) -> HandlerResult {
 /// Adds a user.
 pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let mut request: NewUser = call.json()?;
-    let generated = request
-        .password
-        .is_none()
-        .then(|| call.services.accounts().generate_password());
-    request.password = request.password.or_else(|| generated.clone());
+    let mut generated = None;
+    if request.password.is_none() {
+        generated = Some(call.services.accounts().generate_password());
+        request.password.clone_from(&generated);
+    }
+
     let caller = call.require_caller()?;
     create(
         call,
@@ -287,29 +274,19 @@ fn describe(services: &Services, account: Account) -> Result<User> {
 fn base_user(account: Account, role: Option<Role>) -> User {
     let display_name = account.shown_name().to_owned();
     let totp = account.has_totp();
-    let passkeys = account.passkeys.len();
-    let identities = account.identities.len();
-    let Account {
-        name,
-        server_role,
-        email,
-        quota_bytes: quota,
-        state,
-        ..
-    } = account;
     User {
-        name,
+        name: account.name,
         display_name,
-        server_role,
+        server_role: account.server_role,
         role,
-        email,
-        quota,
+        email: account.email,
+        quota: account.quota_bytes,
         used: 0,
-        state,
+        state: account.state,
         tokens: 0,
         totp,
-        passkeys,
-        identities,
+        passkeys: account.passkeys.len(),
+        identities: account.identities.len(),
         version: None,
     }
 }

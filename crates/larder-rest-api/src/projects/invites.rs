@@ -80,6 +80,7 @@ pub(crate) fn accept(call: &ApiCall) -> HandlerResult {
         display_name,
         password,
     } = call.json()?;
+
     if name.is_none() && password.is_none() {
         let caller = call
             .require_caller()
@@ -90,6 +91,7 @@ pub(crate) fn accept(call: &ApiCall) -> HandlerResult {
             membership,
         );
     }
+
     if call.caller.is_some() {
         return Err(Failure::invalid(
             "name",

@@ -136,21 +136,14 @@ fn base_project(
     role: Option<Role>,
 ) -> Project {
     let private = project.is_private();
-    let larder_services::ProjectRecord {
-        id,
-        payer,
-        quota_bytes,
-        history_days,
-        ..
-    } = project;
     Project {
-        id,
+        id: project.id,
         name,
         role,
-        payer,
-        quota: quota_bytes,
+        payer: project.payer,
+        quota: project.quota_bytes,
         used: 0,
-        history_days,
+        history_days: project.history_days,
         history_purged_at: project
             .former_history
             .map(|former| time::rfc3339(former.applies_until)),

@@ -190,10 +190,13 @@ impl ArchiveWriter {
         let mut file_end = first.content_bytes;
         for (mut entry, index) in archive.entries_from(first).zip(first.index..) {
             output.add(entry.header().into()).await;
+
             let file_start = file_end;
             file_end += entry.size_bytes;
-            output.offset +=
-                zip::encoded_length(self.content_offset.min(file_end).saturating_sub(file_start));
+            // Skip the content that comes before the requested range.
+            let skipped_bytes = self.content_offset.min(file_end).saturating_sub(file_start);
+            output.offset += zip::encoded_length(skipped_bytes);
+
             while self.content_offset < file_end && output.offset < output.range.end {
                 let offset = self.content_offset - file_start;
                 let (header, block) = entry.block(offset);
@@ -203,6 +206,7 @@ impl ArchiveWriter {
                         break;
                     }
                 }
+
                 if pending.is_empty() {
                     output.flush().await;
                     pending = self
@@ -211,8 +215,9 @@ impl ArchiveWriter {
                         .await?
                         .ok_or_else(|| Error::internal("the content ended early"))?;
                 }
-                let bytes =
-                    pending.split_to((block.end - offset).min(pending.len() as u64) as usize);
+
+                let length = (block.end - offset).min(pending.len() as u64);
+                let bytes = pending.split_to(length as usize);
                 update_checksum(
                     &mut self.checksums.lock(),
                     index,
@@ -222,6 +227,7 @@ impl ArchiveWriter {
                 self.content_offset += bytes.len() as u64;
                 output.add(bytes).await;
             }
+
             if output.offset >= output.range.end {
                 output.flush().await;
                 return Ok(());
@@ -229,6 +235,7 @@ impl ArchiveWriter {
             entry.crc = self.checksums.lock().per_file.get(index).copied();
             output.add(entry.trailer().into()).await;
         }
+
         let FirstRecords {
             directory_entry,
             directory_offset,
@@ -245,6 +252,7 @@ impl ArchiveWriter {
             entry.crc = self.checksums.lock().per_file.get(index).copied();
             output.add(entry.directory_record().into()).await;
         }
+
         output
             .add(zip::end_records(archive.files.len(), &archive.directory).into())
             .await;

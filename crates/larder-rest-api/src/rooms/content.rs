@@ -50,24 +50,27 @@ fn download(
     let id = call.param("transfer_id");
     receiver.check_readable(id).map_err(room_failure)?;
     let transfer = receiver.transfer(id)?;
-    let archive = call
-        .query()?
-        .text("as")?
-        .map(|_| archive_layout(&receiver, &transfer))
-        .transpose()?;
-    let size = archive
-        .as_ref()
-        .map_or(transfer.part_layout().content_bytes(), Archive::size_bytes);
-    let extension = if archive.is_some() { ".zip" } else { "" };
+
+    let archive = match call.query()?.text("as")? {
+        Some(_) => Some(archive_layout(&receiver, &transfer)?),
+        None => None,
+    };
+    let (size, extension) = match &archive {
+        Some(archive) => (archive.size_bytes(), ".zip"),
+        None => (transfer.part_layout().content_bytes(), ""),
+    };
     let etag = format!("\"{}{extension}\"", transfer.transfer_id);
     let requested = requested_range(headers, &etag, size)?;
     let range = requested.clone().unwrap_or(0..size);
+
     let mut response = response::empty(if requested.is_some() {
         StatusCode::PARTIAL_CONTENT
     } else {
         StatusCode::OK
     });
-    if let Some(rest) = call.api.as_ref().filter(|_| method != Method::HEAD) {
+    if method != Method::HEAD
+        && let Some(rest) = &call.api
+    {
         let source = match archive {
             Some(archive) => stream_archive(&receiver, id, archive, range.clone()),
             None => receiver.read(id, range.clone()).map(Source::Content),
@@ -77,6 +80,7 @@ fn download(
             rest.0.api.streams().shutdown_signal(),
         );
     }
+
     let headers = response.headers_mut();
     if requested.is_some() {
         headers.insert(
@@ -207,7 +211,9 @@ fn abortable_body(content: Source, shutdown: watch::Receiver<bool>) -> Body {
         |(mut content, mut shutdown)| async move {
             let bytes = tokio::select! {
                 biased;
-                _ = shutdown.wait_for(|shutdown| *shutdown) => return Err(Error::unavailable("the server is shutting down")),
+                _ = shutdown.wait_for(|shutdown| *shutdown) => {
+                    return Err(Error::unavailable("the server is shutting down"));
+                }
                 bytes = content.next() => bytes?,
             };
             Ok(bytes.map(|bytes| (Frame::data(bytes), (content, shutdown))))
@@ -246,22 +252,28 @@ async fn receive(
 ) -> Result<(), Failure> {
     let mut hasher = Sha256::new();
     let mut received_bytes = 0;
-    while received_bytes <= MAX_ROOM_PART_BYTES
-        && let Some(frame) = body.frame().await
-    {
-        let Ok(bytes) = frame
-            .map_err(|error| Failure::invalid("body", error))?
-            .into_data()
-        else {
+    while received_bytes <= MAX_ROOM_PART_BYTES {
+        let Some(frame) = body.frame().await else {
+            break;
+        };
+        let frame = frame.map_err(|error| Failure::invalid("body", error))?;
+        let Ok(bytes) = frame.into_data() else {
             continue;
         };
+
         received_bytes += bytes.len() as u64;
-        part = part.and_then(|mut part| part.append(&bytes).map(|()| part));
+        if let Ok(upload) = &mut part {
+            let appended = upload.append(&bytes);
+            if let Err(error) = appended {
+                part = Err(error);
+            }
+        }
         if digest.is_some() {
             hasher.update(&bytes);
         }
     }
+
     let digest_matches = digest.is_none_or(|digest| digest[..] == hasher.finalize()[..]);
-    part.and_then(|part| part.finish(digest_matches))
-        .map_err(room_failure)
+    let part = part.map_err(room_failure)?;
+    part.finish(digest_matches).map_err(room_failure)
 }

@@ -41,21 +41,13 @@ pub(crate) fn open(
     head: &request::Parts,
 ) -> Result<Response<Body>, Failure> {
     let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
-    let api = call
-        .api
-        .as_ref()
-        .ok_or_else(upgrade_required)?
-        .0
-        .api
-        .clone();
-    let is_browser = call
-        .room_token
-        .as_ref()
-        .is_some_and(|token| token.is_cookie);
-    let browser_address = call
-        .request_client()
-        .filter(|_| is_browser)
-        .map(|client| client.address);
+    let rest = call.api.as_ref().ok_or_else(upgrade_required)?;
+    let api = rest.0.api.clone();
+    let browser_address = match &call.room_token {
+        Some(token) if token.is_cookie => call.request_client().map(|client| client.address),
+        _ => None,
+    };
+
     // Connect before responding, so that the participant is already online for its next request.
     let person = participant(&call)?;
     let connection = person.connect(browser_address);
@@ -103,6 +95,7 @@ async fn serve(
     let mut feed = person.chunk_feed(&connection);
     let mut pushing: Option<PushedChunk> = None;
     let mut next_allowed_at = Instant::now();
+
     loop {
         let event = tokio::select! {
             // A chunk must not overtake the messages that announce its transfer.
@@ -114,6 +107,7 @@ async fn serve(
             }
             event = next_event(socket, &mut feed, &person, pushing.as_ref()) => event?,
         };
+
         let frame = match event {
             Event::Received(Received::Heartbeat) => continue,
             Event::Received(Received::Text(text)) => Frame {
@@ -138,6 +132,7 @@ async fn serve(
                 continue;
             }
         };
+
         let message = json::<ParticipantMessage>(frame.split().0);
         let transfer_id = message
             .as_ref()
@@ -151,10 +146,11 @@ async fn serve(
             Ok(chunk) => pushing = chunk,
             Err(failure) => socket.send(error_message(failure, transfer_id)).await?,
         }
-        if pushing
+
+        let is_bulk = pushing
             .as_ref()
-            .is_none_or(|chunk| chunk.bytes.len() < MIN_BULK_BYTES)
-        {
+            .is_some_and(|chunk| chunk.bytes.len() >= MIN_BULK_BYTES);
+        if !is_bulk {
             sleep_until(next_allowed_at).await;
             next_allowed_at = Instant::now() + MIN_MESSAGE_INTERVAL;
         }
@@ -216,6 +212,7 @@ fn handle_message(
     let (text, raw) = frame.split();
     let sender = participant(call)?;
     let id = message.transfer_id.as_deref().unwrap_or_default();
+
     let result = match message.kind.as_deref().unwrap_or(CHUNK_TYPE) {
         CHUNK_TYPE => return frames::decode(text, raw).map(Some),
         "FILE_SHARE_OFFER" => sender.offer(json(text)?).map(drop),
@@ -231,15 +228,13 @@ fn handle_message(
         "FILE_SHARE_COMPLETE" if sender.check_readable(id).is_err() => {
             sender.transfer(id).map(drop)
         }
-        "FILE_SHARE_COMPLETE" => sender
-            .report(
-                id,
-                &RoomReport {
-                    verified: true,
-                    ..json(text)?
-                },
-            )
-            .map(drop),
+        "FILE_SHARE_COMPLETE" => {
+            let report = RoomReport {
+                verified: true,
+                ..json(text)?
+            };
+            sender.report(id, &report).map(drop)
+        }
         "SIGNAL" if text.len() > MAX_SIGNAL_BYTES => {
             return Err(Failure::invalid(
                 "SIGNAL",

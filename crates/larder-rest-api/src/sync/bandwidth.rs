@@ -142,11 +142,14 @@ impl NewBandwidthLimits {
     }
 
     fn limits(self) -> Result<UserLimits, Failure> {
-        let hours = match (self.throttle_start_hour, self.throttle_end_hour) {
-            (None, None) => None,
+        let mut windows = self.windows.unwrap_or_default();
+        match (self.throttle_start_hour, self.throttle_end_hour) {
+            (None, None) => {}
             (Some(from), Some(to)) if from < HOURS_PER_DAY && to <= HOURS_PER_DAY => {
                 // Equal hours mean the whole day.
-                (from != to).then(|| format!("{from:02}:00-{to:02}:00"))
+                if from != to {
+                    windows.push(format!("{from:02}:00-{to:02}:00"));
+                }
             }
             _ => {
                 return Err(Failure::invalid(
@@ -154,18 +157,13 @@ impl NewBandwidthLimits {
                     "expected two hours from 0 to 24",
                 ));
             }
-        };
-        let windows = self
-            .windows
-            .unwrap_or_default()
-            .into_iter()
-            .chain(hours)
-            .collect::<Vec<String>>()
-            .join(" ");
+        }
+        let windows = windows.join(" ");
         if !windows.is_empty() {
             // Reject invalid windows even if no rate is given.
             Timetable::with_windows("off", &windows)?;
         }
+
         let limit = |field: &str, bytes_per_s: Option<Option<u64>>| -> Result<Timetable, Failure> {
             Ok(match bytes_per_s.flatten() {
                 None | Some(0) => Timetable::always(None),
@@ -178,6 +176,7 @@ impl NewBandwidthLimits {
                 Some(bytes) => Timetable::with_windows(&Rate::new(bytes).to_string(), &windows)?,
             })
         };
+
         let up = limit("upload_speed_limit", self.upload_speed_limit)?;
         let down = limit("download_speed_limit", self.download_speed_limit)?;
         Ok(with_enabled(
@@ -191,6 +190,7 @@ impl BandwidthLimits {
     fn from_limits(limits: &UserLimits) -> Self {
         let UserLimits { up, down } = limits;
         let speed = |limit: &Timetable| limit.enabled().lowest_rate().map(Rate::bytes_per_s);
+
         let enabled_limits = [up.enabled(), down.enabled()];
         let mut window_lists = enabled_limits
             .iter()
@@ -204,6 +204,7 @@ impl BandwidthLimits {
         } else {
             None
         };
+
         Self {
             throttle_start_hour: hours.map(|(from, _)| from),
             throttle_end_hour: hours.map(|(_, to)| to),

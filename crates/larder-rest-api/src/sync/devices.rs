@@ -137,6 +137,7 @@ pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
     if device.user != caller.user {
         return Err(Error::denied("only a device's own user may send it commands").into());
     }
+
     let file = file.map(|id| id.parse::<u64>()).transpose();
     let file = file.map_err(|_| Failure::invalid("file", "expected a file ID"))?;
     let works_without_file = matches!(
@@ -149,19 +150,22 @@ pub(crate) fn send_command(call: &ApiCall) -> HandlerResult {
     if file.is_some() && project.is_none() {
         return Err(Failure::invalid("project", "missing"));
     }
-    let handle = project
-        .map(|project| {
-            call.services
-                .access()
-                .open_project(caller, &project, ProjectAction::Read)
-        })
-        .transpose()?;
-    let project = handle.map(|handle| handle.number);
-    if online(call).is_some_and(|online| {
-        online.send_command(&device.id, project, DeviceCommand { action, file })
-    }) {
-        return Ok(Reply::empty());
+
+    let project = match project {
+        Some(project) => {
+            let access = call.services.access();
+            let handle = access.open_project(caller, &project, ProjectAction::Read)?;
+            Some(handle.number)
+        }
+        None => None,
+    };
+    if let Some(online) = online(call) {
+        let is_sent = online.send_command(&device.id, project, DeviceCommand { action, file });
+        if is_sent {
+            return Ok(Reply::empty());
+        }
     }
+
     let failure = Failure::new(
         StatusCode::CONFLICT,
         ErrorKind::Conflict,
@@ -179,8 +183,11 @@ pub(crate) fn report(call: &ApiCall) -> HandlerResult {
             "expected at most 10 files per list, and 512 bytes per string",
         ));
     }
-    let sender = online(call).zip(call.require_caller()?.token());
-    let stream = sender.and_then(|(online, device)| online.store_report(&device.id, report));
+
+    let stream = match (online(call), call.require_caller()?.token()) {
+        (Some(online), Some(device)) => online.store_report(&device.id, report),
+        _ => None,
+    };
     let (project, commands) =
         stream.ok_or_else(|| Error::not_found("this report was not requested"))?;
     let wanted = call
@@ -216,12 +223,13 @@ fn describe(call: &ApiCall, caller: &Caller, device: Token) -> Result<Device> {
             .last_use(&device)?
             .map(|last| last.at)
     };
+
+    let reports = match online(call) {
+        Some(online) if device.user == caller.user => online.reports(&device.id),
+        _ => Vec::new(),
+    };
     let mut state = None;
-    let own = online(call).filter(|_| device.user == caller.user);
-    for (project, report) in own
-        .map(|online| online.reports(&device.id))
-        .unwrap_or_default()
-    {
+    for (project, report) in reports {
         let Some(project) = call.services.projects().project_id(project)? else {
             continue;
         };
@@ -229,6 +237,7 @@ fn describe(call: &ApiCall, caller: &Caller, device: Token) -> Result<Device> {
             .get_or_insert_with(|| DeviceState::empty(&report))
             .add_project(project, report);
     }
+
     Ok(Device {
         current: caller.token().is_some_and(|own| own.id == device.id),
         id: device.id,

@@ -108,21 +108,18 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
         user: &caller.user,
         device: caller.token().map_or("", |own| &own.name),
     };
+
     let record = retry(|| {
         let record = rules::read(&handle.drive, &device.id)?;
         let text = with_placement(&record.text, &path, placement.into())?;
         if text == record.text {
             return Ok(record);
         }
-        rules::set(
-            &handle.drive,
-            &device,
-            WireRulesUpdate {
-                text,
-                version: record.version,
-            },
-            &author,
-        )
+        let update = WireRulesUpdate {
+            text,
+            version: record.version,
+        };
+        rules::set(&handle.drive, &device, update, &author)
     })?;
     Ok(Reply::ok(&describe(&device, &record)?))
 }
@@ -132,22 +129,16 @@ pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
     let query = call.query()?;
     let path_text = query.text("path")?.unwrap_or_default();
     let path = parse_path("path", &path_text)?;
-    let (device, handle) = device_and_project(
-        call,
-        call.param("id"),
-        query.non_empty("project")?.as_deref(),
-    )?;
-    let rules =
-        Rules::parse_stored(&rules::read(&handle.drive, &device.id)?.text)?.for_folder(&path);
+    let project = query.non_empty("project")?;
+    let (device, handle) = device_and_project(call, call.param("id"), project.as_deref())?;
+    let record = rules::read(&handle.drive, &device.id)?;
+    let rules = Rules::parse_stored(&record.text)?.for_folder(&path);
+
     // If the caller is itself a device, filter the drive by the caller's own rules, as all other
     // endpoints do.
-    let drive = open_named_project(
-        &call.services,
-        call.require_caller()?,
-        &handle.id,
-        ProjectAction::Read,
-    )?
-    .drive;
+    let caller = call.require_caller()?;
+    let drive = open_named_project(&call.services, caller, &handle.id, ProjectAction::Read)?.drive;
+
     let folder = drive.resolve(&path)?.id;
     let order = SortOrder {
         by: SortBy::Name,
@@ -158,6 +149,7 @@ pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
         .page(folder, order, ListStart::First, MAX_FOLDERS)?
         .items;
     found.retain(|entry| entry.node.is_folder());
+
     let budget = Cell::new(MAX_COUNTED_ENTRIES);
     let to_entry = |DirEntry { name, node }: DirEntry| {
         // Spend at most half of the remaining budget, so that a large folder leaves some for later
@@ -173,6 +165,7 @@ pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
             total_size_known: size.is_complete,
         })
     };
+
     let key =
         |entry: &DirEntry| format!("{}/{}", Name::to_string_lossy(&entry.name), entry.node.id);
     PageRequest::from_call(call, &format!("{} {folder}", handle.id))?

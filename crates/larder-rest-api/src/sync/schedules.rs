@@ -128,6 +128,7 @@ fn timing(request: &NewSchedule) -> Result<Option<Timing>, Failure> {
             Days::monthly(day, request.short_month.unwrap_or_default())?
         }
     };
+
     let at = request
         .time_of_day
         .as_ref()
@@ -156,6 +157,7 @@ fn scheduled_task(request: NewSchedule, call: &ApiCall) -> Result<ScheduledTask,
             ));
         }
     };
+
     let remote_path = request.remote_path.unwrap_or_else(|| HOME.to_owned());
     let name = remote_path
         .rsplit('/')
@@ -183,6 +185,7 @@ pub(super) fn describe(schedule: &Schedule) -> ScheduleEntry {
         last_run,
         ..
     } = schedule;
+
     let days = timing.as_ref().map(|timing| timing.days);
     let (schedule_type, short_month) = match days {
         None => (ScheduleType::OnChange, None),
@@ -199,6 +202,7 @@ pub(super) fn describe(schedule: &Schedule) -> ScheduleEntry {
         .into_iter()
         .map(time::rfc3339)
         .collect();
+
     ScheduleEntry {
         id: id.clone(),
         schedule_id: id.clone(),

@@ -85,12 +85,14 @@ pub(crate) fn configure(call: &ApiCall) -> HandlerResult {
     if !folders.is_empty() && !folders.contains(&root(true)) && !folders.contains(&root(false)) {
         folders.insert(0, root(false));
     }
+
     let (device, handle) = device_and_project(call, &device_id, project.as_deref())?;
     let caller = call.require_caller()?;
     let author = RuleAuthor {
         user: &caller.user,
         device: caller.token().map_or("", |token| &token.name),
     };
+
     let (record, removed) = retry(|| {
         let record = rules::read(&handle.drive, &device.id)?;
         let change = with_folders(&record.text, &folders)?;
@@ -101,10 +103,8 @@ pub(crate) fn configure(call: &ApiCall) -> HandlerResult {
             text: change.text,
             version: record.version,
         };
-        Ok((
-            rules::set(&handle.drive, &device, update, &author)?,
-            change.removed_pins,
-        ))
+        let record = rules::set(&handle.drive, &device, update, &author)?;
+        Ok((record, change.removed_pins))
     })?;
     Ok(Reply::ok(&describe(&device, &record, &removed)?))
 }

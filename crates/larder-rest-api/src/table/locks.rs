@@ -11,8 +11,8 @@ const PATH: &str = "/api/projects/{project}/locks/{path}";
 
 pub(super) const ACQUIRE: Endpoint = Endpoint::new("PUT", PATH, Project(Write), locks::acquire)
     .summary(
-        "Locks a file against other users for two minutes, or renews that lock, and returns the file's \
-         metadata.",
+        "Locks a file against other users for two minutes, or renews that lock, and returns the \
+         file's metadata.",
     )
     .returns::<FileEntry>(200);
 pub(super) const RELEASE: Endpoint = Endpoint::new("DELETE", PATH, Project(Write), locks::release)

@@ -26,9 +26,14 @@ pub(super) const LOGIN_ENDPOINTS: &[Endpoint] = &[
         .summary("Logs in a browser with a passkey.")
         .takes::<passkeys::PasskeyLogin>()
         .returns::<LoggedIn>(200),
-    Endpoint::new("POST", "/api/auth/passkey-options", RecentLogin, passkeys::options)
-        .summary("Returns the options that a browser needs to create a passkey.")
-        .returns::<passkeys::PasskeyOptions>(200),
+    Endpoint::new(
+        "POST",
+        "/api/auth/passkey-options",
+        RecentLogin,
+        passkeys::options,
+    )
+    .summary("Returns the options that a browser needs to create a passkey.")
+    .returns::<passkeys::PasskeyOptions>(200),
     Endpoint::new("GET", "/api/auth/passkeys", PasswordLogin, passkeys::list)
         .summary("Lists the caller's passkeys.")
         .lists::<passkeys::PasskeyEntry>(),
@@ -36,25 +41,43 @@ pub(super) const LOGIN_ENDPOINTS: &[Endpoint] = &[
         .summary("Adds a passkey that a browser has created.")
         .takes::<passkeys::NewPasskey>()
         .returns::<passkeys::PasskeyEntry>(201),
-    Endpoint::new("PATCH", "/api/auth/passkeys/{id}", PasswordLogin, passkeys::rename)
-        .summary("Renames a passkey.")
-        .takes::<passkeys::PasskeyChange>()
-        .returns::<passkeys::PasskeyEntry>(200),
-    Endpoint::new("DELETE", "/api/auth/passkeys/{id}", RecentLogin, passkeys::remove)
-        .summary("Removes a passkey, and revokes the sessions that were created with it."),
-    Endpoint::new("PUT", "/api/auth/passkey-requirement", PasswordInRequest, passkeys::set_required)
-        .summary("Sets whether password logins also require a passkey.")
-        .takes::<passkeys::PasskeyRequirement>(),
+    Endpoint::new(
+        "PATCH",
+        "/api/auth/passkeys/{id}",
+        PasswordLogin,
+        passkeys::rename,
+    )
+    .summary("Renames a passkey.")
+    .takes::<passkeys::PasskeyChange>()
+    .returns::<passkeys::PasskeyEntry>(200),
+    Endpoint::new(
+        "DELETE",
+        "/api/auth/passkeys/{id}",
+        RecentLogin,
+        passkeys::remove,
+    )
+    .summary("Removes a passkey, and revokes the sessions that were created with it."),
+    Endpoint::new(
+        "PUT",
+        "/api/auth/passkey-requirement",
+        PasswordInRequest,
+        passkeys::set_required,
+    )
+    .summary("Sets whether password logins also require a passkey.")
+    .takes::<passkeys::PasskeyRequirement>(),
     Endpoint::new("GET", "/api/me/settings", PasswordLogin, settings::get)
         .summary("Returns the caller's web app settings, such as the language.")
         .returns::<settings::PageSettings>(200)
         .large_response(),
     Endpoint::new("PATCH", "/api/me/settings", PasswordLogin, settings::update)
         .summary(
-            "Updates some of these settings, and returns all of them. Their total size is limited to 64 \
-             KiB.",
+            "Updates some of these settings, and returns all of them. Their total size is limited \
+             to 64 KiB.",
         )
         .takes::<settings::PageSettings>()
-        .body_limit(larder_services::MAX_PREFERENCES_BYTES, settings::MEMORY_BYTES)
+        .body_limit(
+            larder_services::MAX_PREFERENCES_BYTES,
+            settings::MEMORY_BYTES,
+        )
         .returns::<settings::PageSettings>(200),
 ];

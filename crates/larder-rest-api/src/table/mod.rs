@@ -145,47 +145,91 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .summary("Changes the caller's display name.")
         .takes::<users::OwnChange>()
         .returns::<users::Me>(200),
-    Endpoint::new("POST", "/api/auth/login", PasswordInRequest, sessions::log_in)
-        .summary("Logs in a browser with the password in the body, and sets a session cookie.")
-        .takes::<sessions::Login>()
-        .returns::<sessions::LoggedIn>(200),
+    Endpoint::new(
+        "POST",
+        "/api/auth/login",
+        PasswordInRequest,
+        sessions::log_in,
+    )
+    .summary("Logs in a browser with the password in the body, and sets a session cookie.")
+    .takes::<sessions::Login>()
+    .returns::<sessions::LoggedIn>(200),
     Endpoint::new("POST", "/api/auth/logout", PasswordLogin, sessions::log_out)
         .summary("Logs out the current session."),
     Endpoint::new("GET", "/api/auth/sessions", PasswordLogin, sessions::list)
         .summary("Lists the caller's browser sessions.")
         .lists::<sessions::SessionEntry>(),
-    Endpoint::new("DELETE", "/api/auth/sessions", PasswordLogin, sessions::remove_all)
-        .summary("Revokes all of the caller's browser sessions."),
-    Endpoint::new("DELETE", "/api/auth/sessions/{id}", PasswordLogin, sessions::remove)
-        .summary("Revokes one of the caller's browser sessions."),
+    Endpoint::new(
+        "DELETE",
+        "/api/auth/sessions",
+        PasswordLogin,
+        sessions::remove_all,
+    )
+    .summary("Revokes all of the caller's browser sessions."),
+    Endpoint::new(
+        "DELETE",
+        "/api/auth/sessions/{id}",
+        PasswordLogin,
+        sessions::remove,
+    )
+    .summary("Revokes one of the caller's browser sessions."),
     Endpoint::new("GET", "/api/auth/provider", Public, identities::provider)
         .summary("Returns the OpenID provider that users can log in with.")
         .returns::<identities::LoginProvider>(200),
-    Endpoint::new("GET", "/api/auth/identities", PasswordLogin, identities::list)
-        .summary("Lists the provider identities that the caller has linked.")
-        .lists::<identities::LinkedLogin>(),
-    Endpoint::new("DELETE", "/api/auth/identities/{id}", PasswordInRequest, identities::remove)
-        .summary("Unlinks an identity, and revokes the sessions that were created with it.")
-        .takes::<sessions::CurrentPassword>(),
-    Endpoint::new("POST", "/api/auth/totp", PasswordInRequest, second_factor::begin)
-        .summary(
-            "Generates a secret for an authenticator app. It takes effect once the first code is confirmed.",
-        )
-        .takes::<sessions::CurrentPassword>()
-        .returns::<second_factor::NewTotp>(200),
-    Endpoint::new("POST", "/api/auth/totp/confirm", PasswordLogin, second_factor::confirm)
-        .summary("Enables two-factor authentication, and returns the recovery codes.")
-        .takes::<second_factor::FirstCode>()
-        .returns::<second_factor::RecoveryCodes>(200)
-        .idempotent(),
-    Endpoint::new("DELETE", "/api/auth/totp", PasswordInRequest, second_factor::remove)
-        .summary("Disables two-factor authentication with an authenticator app.")
-        .takes::<sessions::CurrentPassword>(),
+    Endpoint::new(
+        "GET",
+        "/api/auth/identities",
+        PasswordLogin,
+        identities::list,
+    )
+    .summary("Lists the provider identities that the caller has linked.")
+    .lists::<identities::LinkedLogin>(),
+    Endpoint::new(
+        "DELETE",
+        "/api/auth/identities/{id}",
+        PasswordInRequest,
+        identities::remove,
+    )
+    .summary("Unlinks an identity, and revokes the sessions that were created with it.")
+    .takes::<sessions::CurrentPassword>(),
+    Endpoint::new(
+        "POST",
+        "/api/auth/totp",
+        PasswordInRequest,
+        second_factor::begin,
+    )
+    .summary(
+        "Generates a secret for an authenticator app. It takes effect once the first code is \
+             confirmed.",
+    )
+    .takes::<sessions::CurrentPassword>()
+    .returns::<second_factor::NewTotp>(200),
+    Endpoint::new(
+        "POST",
+        "/api/auth/totp/confirm",
+        PasswordLogin,
+        second_factor::confirm,
+    )
+    .summary("Enables two-factor authentication, and returns the recovery codes.")
+    .takes::<second_factor::FirstCode>()
+    .returns::<second_factor::RecoveryCodes>(200)
+    .idempotent(),
+    Endpoint::new(
+        "DELETE",
+        "/api/auth/totp",
+        PasswordInRequest,
+        second_factor::remove,
+    )
+    .summary("Disables two-factor authentication with an authenticator app.")
+    .takes::<sessions::CurrentPassword>(),
     Endpoint::new("GET", "/api/users", Admin, users::list)
         .summary("Lists the users by name.")
         .lists::<messages::User>(),
     Endpoint::new("GET", "/api/people", User, users::search)
-        .summary("Finds users by user name or display name, ignoring case. Only available to project owners.")
+        .summary(
+            "Finds users by user name or display name, ignoring case. Only available to project \
+             owners.",
+        )
         .query(&[("q", RequiredText, "The name prefix.")])
         .lists::<users::Person>(),
     Endpoint::new("POST", "/api/users", RecentAdmin, users::add)
@@ -203,12 +247,15 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .hashes_password(),
     Endpoint::new("DELETE", "/api/users/{name}", RecentAdmin, users::remove)
         .summary(
-            "Removes a user, who loses all access immediately. The server must keep an admin, and each \
-             project an owner.",
+            "Removes a user, who loses all access immediately. The server must keep an admin, and \
+             each project an owner.",
         )
         .returns::<users::LeavingUser>(202),
     Endpoint::new("GET", "/api/tokens", User, tokens::list)
-        .summary("Lists devices and app passwords: the caller's own, or those of all users for an admin.")
+        .summary(
+            "Lists devices and app passwords: the caller's own, or those of all users for an \
+             admin.",
+        )
         .query(&[("user", Text, "Only this user's tokens.")])
         .lists::<messages::TokenEntry>(),
     Endpoint::new("POST", "/api/tokens", RecentLogin, tokens::add)
@@ -219,13 +266,22 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .summary("Renames a device or an app password.")
         .takes::<messages::TokenChange>()
         .returns::<messages::TokenEntry>(200),
-    Endpoint::new("DELETE", "/api/tokens/{id}", TokenRevocation, tokens::remove)
-        .summary("Revokes a device or an app password."),
+    Endpoint::new(
+        "DELETE",
+        "/api/tokens/{id}",
+        TokenRevocation,
+        tokens::remove,
+    )
+    .summary("Revokes a device or an app password."),
     SET_PASSWORD,
     AUDIT,
     Endpoint::new("GET", "/api/projects", User, projects::list)
         .summary("Lists the caller's projects, or all projects for an admin.")
-        .query(&[("deleted", Flag, "`true` lists deleted projects that can still be restored.")])
+        .query(&[(
+            "deleted",
+            Flag,
+            "`true` lists deleted projects that can still be restored.",
+        )])
         .lists::<messages::Project>(),
     Endpoint::new("POST", "/api/projects", User, projects::add)
         .summary("Creates a project, owned by the caller.")
@@ -238,88 +294,193 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .summary("Updates a project.")
         .takes::<messages::ProjectChange>()
         .returns::<messages::Project>(200),
-    Endpoint::new("DELETE", "/api/projects/{project}", MANAGE, projects::remove)
-        .summary("Deletes a project, which can be restored for 30 days.")
-        .returns::<messages::DeletedProject>(202),
-    Endpoint::new("POST", "/api/projects/{project}/restore", MANAGE, projects::restore)
-        .summary("Restores a deleted project.")
-        .returns::<messages::Project>(200),
-    Endpoint::new("POST", "/api/projects/{project}/split", MANAGE, projects::split)
-        .summary(
-            "Turns a folder into a project with the same members, so that it can be shared with more people. \
-             Share links and stars follow it. An admin must be an owner or editor of the project.",
-        )
-        .takes::<messages::ProjectSplit>()
-        .returns::<messages::Project>(201)
-        .as_job(),
-    Endpoint::new("POST", "/api/projects/{project}/owner", MANAGE, members::transfer)
-        .summary(
-            "Makes a user an owner. Owners who name themselves also become the project's payer. An admin \
-             can make any user the payer.",
-        )
-        .takes::<messages::NewOwner>()
-        .returns::<messages::Project>(200),
-    Endpoint::new("GET", "/api/projects/{project}/members", DESCRIBE, members::list)
-        .summary("Lists the members of a project by name.")
-        .lists::<messages::Member>(),
-    Endpoint::new("POST", "/api/projects/{project}/members", MANAGE, members::add)
-        .summary("Adds a member.")
-        .takes::<messages::NewMember>()
-        .returns::<messages::Member>(201),
-    Endpoint::new("PATCH", "/api/projects/{project}/members", MANAGE, members::update)
-        .summary("Changes a member's role. At least one owner must remain.")
-        .takes::<messages::NewMember>()
-        .returns::<messages::Member>(200),
-    Endpoint::new("DELETE", "/api/projects/{project}/members", MANAGE_OR_SELF, members::remove)
-        .summary("Removes a member. Members need their password to leave. At least one owner must remain.")
-        .query(&[("user", RequiredText, "The name of the member.")]),
-    Endpoint::new("PATCH", "/api/projects/{project}/members/{user}", MANAGE, members::update)
-        .summary("Changes a member's role. At least one owner must remain.")
-        .takes::<messages::MemberChange>()
-        .returns::<messages::Member>(200),
-    Endpoint::new("DELETE", "/api/projects/{project}/members/{user}", MANAGE_OR_SELF, members::remove)
-        .summary("Removes a member. Members need their password to leave. At least one owner must remain."),
-    Endpoint::new("GET", "/api/projects/{project}/files/{path}", READ, files::metadata)
-        .summary(
-            "Returns the content of a file, and supports range and conditional requests. With `?meta`, or \
-             if the client accepts `application/json`, returns the metadata of the file or folder.",
-        )
-        .query(&files::PARAMETERS)
-        .returns_file::<larder_rest_proto::FileEntry>(),
-    Endpoint::new("POST", "/api/projects/{project}/entries/lookup", READ, folder::find)
-        .summary("Looks up several files and folders by path.")
-        .takes::<folder::PathsToFind>()
-        .body_limit(folder::LOOKUP_BODY_BYTES, folder::LOOKUP_MEMORY_BYTES)
-        .returns::<folder::EntriesFound>(200),
+    Endpoint::new(
+        "DELETE",
+        "/api/projects/{project}",
+        MANAGE,
+        projects::remove,
+    )
+    .summary("Deletes a project, which can be restored for 30 days.")
+    .returns::<messages::DeletedProject>(202),
+    Endpoint::new(
+        "POST",
+        "/api/projects/{project}/restore",
+        MANAGE,
+        projects::restore,
+    )
+    .summary("Restores a deleted project.")
+    .returns::<messages::Project>(200),
+    Endpoint::new(
+        "POST",
+        "/api/projects/{project}/split",
+        MANAGE,
+        projects::split,
+    )
+    .summary(
+        "Turns a folder into a project with the same members, so that it can be shared with \
+             more people. Share links and stars follow it. An admin must be an owner or editor of \
+             the project.",
+    )
+    .takes::<messages::ProjectSplit>()
+    .returns::<messages::Project>(201)
+    .as_job(),
+    Endpoint::new(
+        "POST",
+        "/api/projects/{project}/owner",
+        MANAGE,
+        members::transfer,
+    )
+    .summary(
+        "Makes a user an owner. Owners who name themselves also become the project's payer. \
+             An admin can make any user the payer.",
+    )
+    .takes::<messages::NewOwner>()
+    .returns::<messages::Project>(200),
+    Endpoint::new(
+        "GET",
+        "/api/projects/{project}/members",
+        DESCRIBE,
+        members::list,
+    )
+    .summary("Lists the members of a project by name.")
+    .lists::<messages::Member>(),
+    Endpoint::new(
+        "POST",
+        "/api/projects/{project}/members",
+        MANAGE,
+        members::add,
+    )
+    .summary("Adds a member.")
+    .takes::<messages::NewMember>()
+    .returns::<messages::Member>(201),
+    Endpoint::new(
+        "PATCH",
+        "/api/projects/{project}/members",
+        MANAGE,
+        members::update,
+    )
+    .summary("Changes a member's role. At least one owner must remain.")
+    .takes::<messages::NewMember>()
+    .returns::<messages::Member>(200),
+    Endpoint::new(
+        "DELETE",
+        "/api/projects/{project}/members",
+        MANAGE_OR_SELF,
+        members::remove,
+    )
+    .summary(
+        "Removes a member. Members need their password to leave. At least one owner must \
+             remain.",
+    )
+    .query(&[("user", RequiredText, "The name of the member.")]),
+    Endpoint::new(
+        "PATCH",
+        "/api/projects/{project}/members/{user}",
+        MANAGE,
+        members::update,
+    )
+    .summary("Changes a member's role. At least one owner must remain.")
+    .takes::<messages::MemberChange>()
+    .returns::<messages::Member>(200),
+    Endpoint::new(
+        "DELETE",
+        "/api/projects/{project}/members/{user}",
+        MANAGE_OR_SELF,
+        members::remove,
+    )
+    .summary(
+        "Removes a member. Members need their password to leave. At least one owner must \
+             remain.",
+    ),
+    Endpoint::new(
+        "GET",
+        "/api/projects/{project}/files/{path}",
+        READ,
+        files::metadata,
+    )
+    .summary(
+        "Returns the content of a file, and supports range and conditional requests. With \
+             `?meta`, or if the client accepts `application/json`, returns the metadata of the \
+             file or folder.",
+    )
+    .query(&files::PARAMETERS)
+    .returns_file::<larder_rest_proto::FileEntry>(),
+    Endpoint::new(
+        "POST",
+        "/api/projects/{project}/entries/lookup",
+        READ,
+        folder::find,
+    )
+    .summary("Looks up several files and folders by path.")
+    .takes::<folder::PathsToFind>()
+    .body_limit(folder::LOOKUP_BODY_BYTES, folder::LOOKUP_MEMORY_BYTES)
+    .returns::<folder::EntriesFound>(200),
     CHANGES,
     CHANGES.deprecated_path("/api/projects/{project}/files/update"),
     REQUEST_FILE,
     REQUEST_FILE.deprecated_path("/api/projects/{project}/files/download"),
-    Endpoint::new("GET", "/api/projects/{project}/transfers", READ, transfers::list)
-        .summary("Lists the caller's transfers, or all members' transfers for an owner, newest first.")
-        .query(&[("status", OneOf(&messages::TRANSFER_STATES), "Only transfers in this state.")])
-        .lists::<messages::TransferEntry>(),
-    Endpoint::new("GET", "/api/projects/{project}/transfers/{id}", READ, transfers::get)
-        .summary("Returns the progress of a transfer.")
-        .returns::<messages::TransferEntry>(200),
-    Endpoint::new("PATCH", "/api/projects/{project}/transfers/{id}", READ, transfers::update)
-        .summary("Pauses, resumes or cancels a transfer, or reports its progress.")
-        .takes::<messages::TransferChange>()
-        .returns::<messages::TransferEntry>(200),
-    Endpoint::new("GET", "/api/projects/{project}/transfers/{id}/events", READ, transfers::events)
-        .summary("Lists the events of a transfer, in order.")
-        .lists::<transfers::TransferEventEntry>(),
-    Endpoint::new("POST", "/api/projects/{project}/archives", READ, archives::add)
-        .summary("Returns a URL from which several files and folders can be downloaded as a zip archive.")
-        .takes::<archives::NewArchive>()
-        .body_limit(archives::BODY_BYTES, archives::MEMORY_BYTES)
-        .returns::<archives::ArchiveLink>(200),
-    Endpoint::new("GET", "/api/projects/{project}/archives/{id}", READ, archives::not_found)
-        .summary(
-            "Returns the archive. Range requests are supported, so that an interrupted download can be \
-             resumed.",
-        )
-        .returns_archive(),
+    Endpoint::new(
+        "GET",
+        "/api/projects/{project}/transfers",
+        READ,
+        transfers::list,
+    )
+    .summary("Lists the caller's transfers, or all members' transfers for an owner, newest first.")
+    .query(&[(
+        "status",
+        OneOf(&messages::TRANSFER_STATES),
+        "Only transfers in this state.",
+    )])
+    .lists::<messages::TransferEntry>(),
+    Endpoint::new(
+        "GET",
+        "/api/projects/{project}/transfers/{id}",
+        READ,
+        transfers::get,
+    )
+    .summary("Returns the progress of a transfer.")
+    .returns::<messages::TransferEntry>(200),
+    Endpoint::new(
+        "PATCH",
+        "/api/projects/{project}/transfers/{id}",
+        READ,
+        transfers::update,
+    )
+    .summary("Pauses, resumes or cancels a transfer, or reports its progress.")
+    .takes::<messages::TransferChange>()
+    .returns::<messages::TransferEntry>(200),
+    Endpoint::new(
+        "GET",
+        "/api/projects/{project}/transfers/{id}/events",
+        READ,
+        transfers::events,
+    )
+    .summary("Lists the events of a transfer, in order.")
+    .lists::<transfers::TransferEventEntry>(),
+    Endpoint::new(
+        "POST",
+        "/api/projects/{project}/archives",
+        READ,
+        archives::add,
+    )
+    .summary(
+        "Returns a URL from which several files and folders can be downloaded as a zip \
+             archive.",
+    )
+    .takes::<archives::NewArchive>()
+    .body_limit(archives::BODY_BYTES, archives::MEMORY_BYTES)
+    .returns::<archives::ArchiveLink>(200),
+    Endpoint::new(
+        "GET",
+        "/api/projects/{project}/archives/{id}",
+        READ,
+        archives::not_found,
+    )
+    .summary(
+        "Returns the archive. Range requests are supported, so that an interrupted download \
+             can be resumed.",
+    )
+    .returns_archive(),
     FOLDER,
     FOLDER.deprecated_path("/api/projects/{project}/files-paginated"),
     Endpoint::new("GET", "/api/projects/{project}/search", READ, search::find)
@@ -342,10 +503,20 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/stars", User, cross_project::starred)
         .summary("Lists the caller's starred files and folders across all projects.")
         .lists::<cross_project::PlacedEntry>(),
-    Endpoint::new("PUT", "/api/projects/{project}/stars/{id}", STAR, cross_project::star)
-        .summary("Stars a file or folder. Stars are only visible to the caller."),
-    Endpoint::new("DELETE", "/api/projects/{project}/stars/{id}", STAR, cross_project::unstar)
-        .summary("Removes a star."),
+    Endpoint::new(
+        "PUT",
+        "/api/projects/{project}/stars/{id}",
+        STAR,
+        cross_project::star,
+    )
+    .summary("Stars a file or folder. Stars are only visible to the caller."),
+    Endpoint::new(
+        "DELETE",
+        "/api/projects/{project}/stars/{id}",
+        STAR,
+        cross_project::unstar,
+    )
+    .summary("Removes a star."),
     locks::ACQUIRE,
     locks::RELEASE,
     locks::BREAK_ALL,
@@ -365,16 +536,33 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     history::REMOVE_JOB,
     EVENTS,
     EVENTS.deprecated_path("/api/projects/{project}/project_events"),
-    Endpoint::new("GET", "/api/projects/{project}/ws", READ, events::needs_socket)
-        .summary("Opens a WebSocket that sends the same events as they happen.")
-        .query(&[("since", Text, "As for events. Without it, only later events are sent.")])
-        .opens_socket(),
+    Endpoint::new(
+        "GET",
+        "/api/projects/{project}/ws",
+        READ,
+        events::needs_socket,
+    )
+    .summary("Opens a WebSocket that sends the same events as they happen.")
+    .query(&[(
+        "since",
+        Text,
+        "As for events. Without it, only later events are sent.",
+    )])
+    .opens_socket(),
     Endpoint::new("GET", "/api/events", User, events::needs_socket)
-        .summary("Opens a WebSocket that sends the events of all of the caller's projects as they happen.")
+        .summary(
+            "Opens a WebSocket that sends the events of all of the caller's projects as they \
+             happen.",
+        )
         .opens_socket(),
-    Endpoint::new("GET", "/api/projects/{project}/invites", MANAGE, invites::list)
-        .summary("Lists the invitations to a project that can still be accepted.")
-        .lists::<messages::Invite>(),
+    Endpoint::new(
+        "GET",
+        "/api/projects/{project}/invites",
+        MANAGE,
+        invites::list,
+    )
+    .summary("Lists the invitations to a project that can still be accepted.")
+    .lists::<messages::Invite>(),
     Endpoint::new(
         "POST",
         "/api/projects/{project}/invites",
@@ -384,26 +572,50 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     .summary("Invites people to a project. They do not need an account.")
     .takes::<messages::NewInvite>()
     .returns::<messages::CreatedInvite>(201),
-    Endpoint::new("DELETE", "/api/projects/{project}/invites/{id}", MANAGE, invites::remove)
-        .summary("Revokes an invitation. Users who have already joined with it remain members."),
+    Endpoint::new(
+        "DELETE",
+        "/api/projects/{project}/invites/{id}",
+        MANAGE,
+        invites::remove,
+    )
+    .summary("Revokes an invitation. Users who have already joined with it remain members."),
     Endpoint::new("GET", "/api/projects/{project}/shares", SHARE, shares::list)
         .summary("Lists the share links of a project.")
         .lists::<messages::Share>(),
     Endpoint::new("POST", "/api/projects/{project}/shares", SHARE, shares::add)
-        .summary("Creates a share link, which gives people without an account access to a file or folder.")
+        .summary(
+            "Creates a share link, which gives people without an account access to a file or \
+             folder.",
+        )
         .takes::<messages::NewShare>()
         .returns::<messages::CreatedShare>(201)
         .hashes_password(),
     Endpoint::new("GET", "/api/shares", User, shares::list_own)
         .summary("Lists the share links that the caller has created, across all projects.")
         .lists::<messages::Share>(),
-    Endpoint::new("PATCH", "/api/projects/{project}/shares/{id}", SHARE, shares::update)
-        .summary("Updates a share link. Members can update their own links, and owners can update any link.")
-        .takes::<messages::ShareUpdate>()
-        .returns::<messages::Share>(200)
-        .hashes_password(),
-    Endpoint::new("DELETE", "/api/projects/{project}/shares/{id}", SHARE, shares::remove)
-        .summary("Revokes a share link. Members can revoke their own links, and owners can revoke any link."),
+    Endpoint::new(
+        "PATCH",
+        "/api/projects/{project}/shares/{id}",
+        SHARE,
+        shares::update,
+    )
+    .summary(
+        "Updates a share link. Members can update their own links, and owners can update any \
+             link.",
+    )
+    .takes::<messages::ShareUpdate>()
+    .returns::<messages::Share>(200)
+    .hashes_password(),
+    Endpoint::new(
+        "DELETE",
+        "/api/projects/{project}/shares/{id}",
+        SHARE,
+        shares::remove,
+    )
+    .summary(
+        "Revokes a share link. Members can revoke their own links, and owners can revoke any \
+             link.",
+    ),
     guests::LINK,
     guests::FOLDER,
     guests::TUS_CREATE,
@@ -412,9 +624,17 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/invites/{token}", Public, invites::get)
         .summary("Returns the details of an invitation.")
         .returns::<messages::Invitation>(200),
-    Endpoint::new("POST", "/api/invites/{token}/accept", Invitee, invites::accept)
-        .summary("Accepts an invitation, either for the caller or for a new user who signs up with it.")
-        .takes::<messages::NewAccount>()
-        .returns::<messages::Membership>(201)
-        .hashes_password(),
+    Endpoint::new(
+        "POST",
+        "/api/invites/{token}/accept",
+        Invitee,
+        invites::accept,
+    )
+    .summary(
+        "Accepts an invitation, either for the caller or for a new user who signs up with \
+             it.",
+    )
+    .takes::<messages::NewAccount>()
+    .returns::<messages::Membership>(201)
+    .hashes_password(),
 ];

@@ -100,7 +100,8 @@ const LIST_SCHEDULES: Endpoint = Endpoint::new("GET", "/api/schedules", User, sc
     .lists::<messages::ScheduleEntry>();
 const ADD_SCHEDULE: Endpoint = Endpoint::new("POST", "/api/schedules", User, schedules::add)
     .summary(
-        "Creates a schedule for a folder on one of the caller's devices or, for admins, for a server task.",
+        "Creates a schedule for a folder on one of the caller's devices or, for admins, for a \
+         server task.",
     )
     .takes::<messages::NewSchedule>()
     .returns::<messages::ScheduleEntry>(201);
@@ -122,7 +123,10 @@ const REPORT_RUN: Endpoint =
 
 pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
     Endpoint::new("GET", "/api/devices", User, devices::list)
-        .summary("Lists devices with their state: the caller's own, or those of all users for an admin.")
+        .summary(
+            "Lists devices with their state: the caller's own, or those of all users for an \
+             admin.",
+        )
         .query(&[("user", Text, "Only this user's devices.")])
         .lists::<devices::Device>(),
     ADD_DEVICE,
@@ -131,14 +135,21 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
         .returns::<devices::Device>(200)
         .large_response(),
     REMOVE_DEVICE,
-    Endpoint::new("POST", "/api/devices/{id}/commands", User, devices::send_command)
-        .summary(
-            "Tells one of the caller's online devices to pause, resume, free space or resolve a conflict.",
-        )
-        .takes::<devices::NewDeviceCommand>(),
+    Endpoint::new(
+        "POST",
+        "/api/devices/{id}/commands",
+        User,
+        devices::send_command,
+    )
+    .summary(
+        "Tells one of the caller's online devices to pause, resume, free space or resolve a \
+             conflict.",
+    )
+    .takes::<devices::NewDeviceCommand>(),
     Endpoint::new("PUT", "/api/devices/current/report", User, devices::report)
         .summary(
-            "Receives a requested status report from the calling device, and returns its pending commands.",
+            "Receives a requested status report from the calling device, and returns its pending \
+             commands.",
         )
         .takes::<messages::DeviceReport>()
         .body_limit(devices::MAX_REPORT_BYTES, devices::MEMORY_BYTES)
@@ -149,16 +160,28 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
         .returns::<placements::RuleList>(200)
         .large_response(),
     Endpoint::new("PATCH", "/api/devices/{id}/rules", User, placements::update)
-        .summary("Sets whether a device always keeps a folder, fetches its files on demand, or hides it.")
+        .summary(
+            "Sets whether a device always keeps a folder, fetches its files on demand, or hides \
+             it.",
+        )
         .takes::<placements::PlacementChange>()
         .returns::<placements::RuleList>(200)
         .large_response(),
-    Endpoint::new("GET", "/api/devices/{id}/folders", User, placements::folders)
-        .summary(
-            "Lists up to 1,000 subfolders of a folder, each with its size and its placement on a device.",
-        )
-        .query(&[PROJECT, ("path", Text, "The folder. Defaults to the project root.")])
-        .lists::<placements::PlacedFolder>(),
+    Endpoint::new(
+        "GET",
+        "/api/devices/{id}/folders",
+        User,
+        placements::folders,
+    )
+    .summary(
+        "Lists up to 1,000 subfolders of a folder, each with its size and its placement on a \
+             device.",
+    )
+    .query(&[
+        PROJECT,
+        ("path", Text, "The folder. Defaults to the project root."),
+    ])
+    .lists::<placements::PlacedFolder>(),
     Endpoint::new("GET", "/api/devices/{id}/limits", User, limits::show)
         .summary("Returns a device's weekly rate limits.")
         .returns::<limits::Speeds>(200),
@@ -172,7 +195,8 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
         .returns::<limits::Speeds>(200),
     Endpoint::new("PUT", "/api/me/limits", User, limits::set)
         .summary(
-            "Sets the rate limits for all of the caller's devices combined, unless an admin has set them.",
+            "Sets the rate limits for all of the caller's devices combined, unless an admin has \
+             set them.",
         )
         .takes::<limits::NewSpeeds>()
         .body_limit(limits::BODY_BYTES, limits::MEMORY_BYTES)
@@ -202,7 +226,9 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
     START_UPLOAD.deprecated_path("/api/sync/upload/start"),
     STORE_CHUNK.deprecated_path("/api/sync/upload/{id}/chunk/{number}"),
     SHOW_UPLOAD.deprecated_path("/api/sync/upload/{id}/progress"),
-    RESUME_UPLOAD.deprecated_method("POST").deprecated_path("/api/sync/upload/{id}/resume"),
+    RESUME_UPLOAD
+        .deprecated_method("POST")
+        .deprecated_path("/api/sync/upload/{id}/resume"),
     CANCEL_UPLOAD.deprecated_path("/api/sync/upload/{id}"),
     Endpoint::new("GET", "/api/sync/bandwidth/limit", User, bandwidth::show)
         .summary("Returns the bandwidth limits for all of the caller's devices combined.")
@@ -210,27 +236,42 @@ pub(super) const SYNC_ENDPOINTS: &[Endpoint] = &[
         .deprecated(),
     Endpoint::new("POST", "/api/sync/bandwidth/limit", User, bandwidth::set)
         .summary(
-            "Sets the bandwidth limits for all of the caller's devices combined, unless an admin has set \
-             them.",
+            "Sets the bandwidth limits for all of the caller's devices combined, unless an admin \
+             has set them.",
         )
         .takes::<bandwidth::NewBandwidthLimits>()
         .returns::<bandwidth::BandwidthLimits>(200)
         .deprecated(),
-    Endpoint::new("GET", "/api/sync/selective/list/{id}", User, selective::list)
-        .summary("Returns which folders a device shows and hides.")
-        .query(&[PROJECT])
-        .returns::<selective::Selection>(200)
-        .deprecated(),
-    Endpoint::new("POST", "/api/sync/selective/configure", User, selective::configure)
-        .summary("Sets which folders a device shows and hides. Its other rules are preserved.")
-        .takes::<selective::NewSelection>()
-        .body_limit(selective::BODY_BYTES, selective::MEMORY_BYTES)
-        .returns::<selective::Selection>(200)
-        .deprecated(),
+    Endpoint::new(
+        "GET",
+        "/api/sync/selective/list/{id}",
+        User,
+        selective::list,
+    )
+    .summary("Returns which folders a device shows and hides.")
+    .query(&[PROJECT])
+    .returns::<selective::Selection>(200)
+    .deprecated(),
+    Endpoint::new(
+        "POST",
+        "/api/sync/selective/configure",
+        User,
+        selective::configure,
+    )
+    .summary("Sets which folders a device shows and hides. Its other rules are preserved.")
+    .takes::<selective::NewSelection>()
+    .body_limit(selective::BODY_BYTES, selective::MEMORY_BYTES)
+    .returns::<selective::Selection>(200)
+    .deprecated(),
     ADD_SCHEDULE.deprecated_path("/api/sync/schedule/create"),
     LIST_SCHEDULES.deprecated_path("/api/sync/schedule/list"),
-    Endpoint::new("POST", "/api/sync/schedule/{id}/disable", User, schedules::disable)
-        .summary("Disables a schedule, and cancels its run.")
-        .returns::<messages::ScheduleEntry>(200)
-        .deprecated(),
+    Endpoint::new(
+        "POST",
+        "/api/sync/schedule/{id}/disable",
+        User,
+        schedules::disable,
+    )
+    .summary("Disables a schedule, and cancels its run.")
+    .returns::<messages::ScheduleEntry>(200)
+    .deprecated(),
 ];

@@ -57,6 +57,7 @@ fn status_to_action(
             "cannot be combined with `action`",
         ));
     }
+
     let cap = |bytes: u64| bytes.min(total_bytes.saturating_sub(1));
     Ok(match status {
         TransferState::InProgress => {
@@ -103,6 +104,7 @@ fn to_input(
         error_message,
         ..
     } = change;
+
     let action = action.ok_or_else(|| Failure::invalid("action", "missing"))?;
     let has_progress = bytes_transferred.is_some() || file_hash.is_some();
     if action != TransferAction::Progress && has_progress {
@@ -118,6 +120,7 @@ fn to_input(
             "only `progress` and `fail` take a message",
         ));
     }
+
     let reason = error_message.map(validate_reason).transpose()?;
     Ok(match action {
         TransferAction::Pause => TransferInput::Pause,
@@ -131,12 +134,14 @@ fn to_input(
             if let Some(message) = reason {
                 return Ok(TransferInput::Rejected(message));
             }
+
             let done_bytes = bytes_transferred
                 .ok_or_else(|| Failure::invalid("bytes_transferred", "missing"))?;
-            match find_mismatch(TransferReport {
+            let report = TransferReport {
                 done_bytes,
                 hash: hash.as_deref(),
-            })? {
+            };
+            match find_mismatch(report)? {
                 Some(message) => TransferInput::Rejected(message),
                 None => TransferInput::Arrived(done_bytes),
             }

@@ -137,7 +137,9 @@ fn describe(status: TransferStatus) -> TransferEntry {
         file,
         ..
     } = transfer;
-    let [done_bytes, total_bytes] = [file.done_bytes(), file.total_bytes()];
+    let done_bytes = file.done_bytes();
+    let total_bytes = file.total_bytes();
+
     TransferEntry {
         id,
         user,
@@ -181,6 +183,7 @@ fn describe_event(logged: LoggedTransferEvent, transfer: &Transfer) -> TransferE
         TransferEvent::Failed | TransferEvent::Cancelled => transfer.file.error_code(),
         _ => None,
     };
+
     let data = TransferEventData {
         bytes_transferred: done_bytes,
         source_device,

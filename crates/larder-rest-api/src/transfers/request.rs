@@ -35,6 +35,7 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
         priority,
         ttl_ms,
     } = call.json()?;
+
     let path = files::parse_path("file_path", &file_path)?;
     if file_id.is_some() && !file_path.is_empty() {
         return Err(Failure::invalid(
@@ -42,9 +43,10 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
             "cannot be combined with `file_path`",
         ));
     }
-    let file_id = file_id.map(|id| id.parse().map(NodeId)).transpose();
-    let file_id =
-        file_id.map_err(|_| Failure::invalid("file_id", "expected the `id` of a file"))?;
+    let file_id = file_id
+        .map(|id| id.parse().map(NodeId))
+        .transpose()
+        .map_err(|_| Failure::invalid("file_id", "expected the `id` of a file"))?;
     let hash = file_hash.as_deref().map(validate_hash).transpose()?;
     if priority.is_some_and(|priority| !(1..=MAX_PRIORITY).contains(&priority)) {
         return Err(Failure::invalid(
@@ -52,6 +54,7 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
             format_args!("expected 1 to {MAX_PRIORITY}"),
         ));
     }
+
     if let Some(reply) = original_reply(call)? {
         return Ok(reply);
     }
@@ -62,6 +65,7 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
             "transfers are not available in a view of the past",
         ));
     }
+
     let caller = call.require_caller()?;
     let device = match &device_id {
         Some(id) => {
@@ -75,6 +79,7 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
         }
         None => caller.token().map(|token| token.id.clone()),
     };
+
     let path = match file_id {
         Some(id) => handle.drive.path_of(id)?,
         None => path,
@@ -83,11 +88,16 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
     if !node.is_file() {
         return Err(Failure::invalid("file_path", "expected a file"));
     }
-    let ttl_ns = ttl_ms
-        .filter(|ttl| *ttl > 0)
-        .map(|ttl| i64::try_from(ttl).unwrap_or(i64::MAX));
-    let ttl_ns = ttl_ns.map(|ttl| ttl.saturating_mul(NS_PER_MS));
-    let deadline = ttl_ns.map(|ttl| Timestamp(handle.drive.now().0.saturating_add(ttl)));
+
+    let deadline = match ttl_ms {
+        None | Some(0) => None,
+        Some(ttl_ms) => {
+            let ttl_ns = i64::try_from(ttl_ms)
+                .unwrap_or(i64::MAX)
+                .saturating_mul(NS_PER_MS);
+            Some(Timestamp(handle.drive.now().0.saturating_add(ttl_ns)))
+        }
+    };
     let spec = NewTransfer {
         node,
         path: path.to_text(),
@@ -100,6 +110,7 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
         .services
         .transfers()
         .new_transfer(caller, &handle, &spec)?;
+
     let is_delta = request_mode == Some(RequestMode::Delta);
     let request = FileRequest {
         services: &call.services,
@@ -156,6 +167,7 @@ impl FileRequest<'_> {
             path,
             is_delta,
         } = self;
+
         let source = transfer.file.source();
         // Only a device can receive chunks directly from another device.
         let is_receiver = caller
@@ -168,6 +180,7 @@ impl FileRequest<'_> {
                 .is_reachable(handle.number, sender, caller),
             _ => false,
         };
+
         let url = if *is_delta {
             format!(
                 "/api/v1/projects/{}/nodes/{}/chunks",
@@ -188,6 +201,7 @@ impl FileRequest<'_> {
             expires_at: time::rfc3339(transfer.expires_at),
             url,
         };
+
         let file = RequestedFile {
             path: path.clone(),
             size: transfer.file.total_bytes(),

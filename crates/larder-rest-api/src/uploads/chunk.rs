@@ -20,7 +20,7 @@ use larder_api_common::{Body, Failure, Incoming};
 use larder_core::{Error, ErrorKind};
 use larder_http::BodyWriter;
 use larder_rest_proto::UploadProgress;
-use larder_services::{PartWriter, Upload};
+use larder_services::Upload;
 use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
@@ -71,15 +71,19 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
     } = streamed;
     let id = call.param("id").to_owned();
     let number = call.param("number");
-    let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
-    let number: Option<u64> = number.parse().ok().filter(|_| is_number);
-    let number = number.ok_or_else(|| Failure::invalid("number", "expected a chunk number"))?;
+    let has_only_digits = number.bytes().all(|byte| byte.is_ascii_digit());
+    let number: u64 = match number.parse() {
+        Ok(number) if has_only_digits => number,
+        _ => return Err(Failure::invalid("number", "expected a chunk number")),
+    };
+
     let status_id = id.clone();
     let upload = run_blocking(&queue, &call, move |services, caller| {
         Ok(services.uploads().status(caller, &status_id)?.upload)
     })
     .await?;
     let length_bytes = chunk_length(&upload, number)?;
+
     let form = form_parser(&headers)?;
     // Compute both hashes for a form, whose hash can be of either kind and can come after the
     // chunk.
@@ -90,6 +94,7 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
             hash => (hash, &[HashFunction::Sha256]),
         },
     };
+
     let upload_id = id.clone();
     let offset = number * upload.part_bytes;
     let part_writer = run_blocking(&queue, &call, move |services, caller| {
@@ -110,24 +115,24 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
     if chunk.writer.received_bytes() != length_bytes {
         return Err(chunk.wrong_length_error());
     }
+
     let IncomingChunk { writer, hash, .. } = chunk;
     let received = writer.finish().await.map_err(store_failure)?;
     let stored = queue.call_checked(move || {
-        let mismatch = || {
-            Error::invalid("the chunk does not match its hash").with_hint("send the chunk again")
+        let part = received.into_sink().map_err(store_failure)?;
+        let Some(part_writer) = part.verify(hash.as_deref()) else {
+            let error = Error::invalid("the chunk does not match its hash");
+            return Err(store_failure(error.with_hint("send the chunk again")));
         };
-        let part_writer = received
-            .into_sink()
-            .and_then(|part_writer| part_writer.verify(hash.as_deref()).ok_or_else(mismatch));
-        part_writer
-            .and_then(PartWriter::store)
-            .map_err(store_failure)?;
+        part_writer.store().map_err(store_failure)?;
+
         let status = call
             .services
             .uploads()
             .finish(call.require_caller()?, &id)?;
         Ok::<_, Failure>(describe_progress(&status))
     });
+
     let progress = stored.await?;
     Ok(Reply::ok(&ReceivedChunk {
         chunk_number: number,
@@ -156,6 +161,7 @@ impl IncomingChunk {
     ) -> Result<(), Failure> {
         let limit = to_usize(self.length_bytes.saturating_add(MAX_FORM_OVERHEAD_BYTES));
         let mut body = BodyReader::new(headers, body, FORM, limit)?;
+
         let mut field = String::new();
         let mut hash: Option<Vec<u8>> = None;
         let mut has_chunk = false;
@@ -164,10 +170,11 @@ impl IncomingChunk {
             while let Some(event) = form.next()? {
                 match event {
                     FormEvent::Part(name) => {
-                        if name == CHUNK_HASH {
-                            hash = Some(Vec::new());
+                        match name.as_str() {
+                            CHUNK_HASH => hash = Some(Vec::new()),
+                            CHUNK_FILE => has_chunk = true,
+                            _ => {}
                         }
-                        has_chunk |= name == CHUNK_FILE;
                         field = name;
                     }
                     FormEvent::Bytes(bytes) if field == CHUNK_FILE => self.push(bytes).await?,
@@ -181,6 +188,7 @@ impl IncomingChunk {
                 }
             }
         }
+
         if !form.is_complete() {
             return Err(Failure::invalid(
                 "body",
@@ -231,20 +239,20 @@ fn store_failure(error: Error) -> Failure {
 /// # Errors
 /// 404 if the upload has no chunk with this number.
 fn chunk_length(upload: &Upload, number: u64) -> Result<u64, Failure> {
-    let Upload {
-        size_bytes,
-        part_bytes,
-        ..
-    } = upload;
-    let offset = number
-        .checked_mul(*part_bytes)
-        .filter(|offset| offset < size_bytes || number == 0);
-    let offset = offset.filter(|_| *part_bytes > 0);
-    let missing = || {
-        let message = format!("the upload has no chunk {number}");
-        Failure::new(StatusCode::NOT_FOUND, ErrorKind::NotFound, message)
-    };
-    Ok((size_bytes - offset.ok_or_else(missing)?).min(*part_bytes))
+    let part_bytes = upload.part_bytes;
+    if part_bytes > 0
+        && let Some(offset) = number.checked_mul(part_bytes)
+        && (offset < upload.size_bytes || number == 0)
+    {
+        return Ok((upload.size_bytes - offset).min(part_bytes));
+    }
+
+    let message = format!("the upload has no chunk {number}");
+    Err(Failure::new(
+        StatusCode::NOT_FOUND,
+        ErrorKind::NotFound,
+        message,
+    ))
 }
 
 /// Returns a parser for the body if it is a multipart form, and `None` otherwise.

@@ -81,9 +81,10 @@ impl HashedPart {
 
 impl Sink for HashedPart {
     fn write(&mut self, batch: &[Bytes]) -> Result<()> {
-        batch.iter().try_for_each(|bytes| {
+        for bytes in batch {
             self.hashers.update(bytes);
-            self.part.write(bytes)
-        })
+            self.part.write(bytes)?;
+        }
+        Ok(())
     }
 }

@@ -60,10 +60,7 @@ pub(crate) fn start(call: &ApiCall) -> HandlerResult {
         return Err(Failure::invalid("file_name", "missing"));
     }
     check_size(request.total_size)?;
-    let mtime = request
-        .modified_at
-        .map(|at| time::parse("modified_at", &at))
-        .transpose()?;
+    let mtime = time::parse_optional("modified_at", request.modified_at.as_deref())?;
     let spec = larder_services::UploadSpec {
         project: request.project.unwrap_or_else(|| HOME.to_owned()),
         path: join_path(&request.file_path, &request.file_name),
@@ -76,6 +73,7 @@ pub(crate) fn start(call: &ApiCall) -> HandlerResult {
         metadata: None,
         is_partial: request.publish == Some(false),
     };
+
     let caller = call.require_caller()?;
     call.services
         .access()
@@ -85,6 +83,7 @@ pub(crate) fn start(call: &ApiCall) -> HandlerResult {
         || call.services.uploads().start(caller, spec.clone()),
         |upload| Reply::json(StatusCode::CREATED, &describe_started(upload)),
     )?;
+
     if spec.size_bytes == 0 {
         let response = reply.clone().value()?;
         let id = response["upload_id"].as_str().unwrap_or_default();
@@ -120,8 +119,10 @@ pub(crate) fn resume(call: &ApiCall) -> HandlerResult {
     if request.resume_token.is_some_and(|token| token != secret) {
         return Err(Error::denied("resume_token: it belongs to another upload").into());
     }
+
     services.uploads().renew(caller, id, request.if_version)?;
     let status = services.uploads().finish(caller, id)?;
+
     let missing = services
         .uploads()
         .missing_ranges(&status.upload, MAX_MISSING_RANGES)?;
@@ -160,11 +161,15 @@ fn describe_progress(status: &UploadStatus) -> UploadProgress {
         ..
     } = &status.upload;
     let published = status.published();
-    let file = published.filter(|_| !is_partial).map(|file| PublishedFile {
-        path: path.clone(),
-        version: file.version,
-        hash: hash.clone(),
-    });
+    let file = match published {
+        Some(file) if !is_partial => Some(PublishedFile {
+            path: path.clone(),
+            version: file.version,
+            hash: hash.clone(),
+        }),
+        _ => None,
+    };
+
     UploadProgress {
         id: status.upload.id(),
         completed_chunks: status.completed_parts(),

@@ -143,26 +143,29 @@ impl Multipart {
             self.state = ParserState::End;
             return Ok(None);
         }
+
         let end = memmem::find(&self.buffer, b"\r\n\r\n");
         if end.unwrap_or(self.buffer.len()) > MAX_HEADER_BYTES {
             let message = format!("body: the headers of a part exceed {MAX_HEADER_BYTES} bytes");
             return Err(Error::invalid(message));
         }
         let Some(end) = end else { return Ok(None) };
+
         let headers = self.buffer.split_to(end + 4);
         let headers = String::from_utf8_lossy(&headers);
         let mut lines = headers.split("\r\n");
         // Only white space may follow a boundary.
         let is_boundary = lines.next().is_some_and(|rest| rest.trim().is_empty());
-        let disposition = lines.find_map(|line| {
-            let (name, value) = line.split_once(':')?;
-            name.eq_ignore_ascii_case("content-disposition")
-                .then_some(value)
-        });
-        let disposition = disposition.filter(|_| is_boundary).unwrap_or_default();
-        let name = header_parameter(disposition, "name");
-        let name = name.ok_or_else(|| Error::invalid("body: expected parts with names"))?;
+        let disposition = lines
+            .filter_map(|line| line.split_once(':'))
+            .find(|(name, _)| name.eq_ignore_ascii_case("content-disposition"))
+            .map_or("", |(_, value)| value);
+        let name = match header_parameter(disposition, "name") {
+            Some(name) if is_boundary => name,
+            _ => return Err(Error::invalid("body: expected parts with names")),
+        };
         self.file_name = header_parameter(disposition, "filename");
+
         self.part_count += 1;
         if self.part_count > MAX_PARTS {
             return Err(Error::invalid(format!("body: more than {MAX_PARTS} parts")));

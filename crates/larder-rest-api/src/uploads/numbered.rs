@@ -28,6 +28,7 @@ pub fn receive_part(
         number,
         mut body,
     } = part;
+
     // Boxed, so that the compiler generates the code of the future in this crate.
     Box::pin(async move {
         let queue = api.queue(&caller);
@@ -41,6 +42,7 @@ pub fn receive_part(
                     .begin_numbered_part(&caller, &upload_id, number, size_bytes)
             })
             .await?;
+
         let mut writer = BodyWriter::new(&queue, HashedPart::new(part, &[]));
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| Error::invalid(format!("request body: {error}")))?;
@@ -49,6 +51,7 @@ pub fn receive_part(
             }
         }
         let received = writer.finish().await?;
+
         let store = move || {
             let part = received.into_sink()?.verify(None);
             part.ok_or_else(|| Error::internal("a part without an expected hash cannot mismatch"))?

@@ -160,20 +160,24 @@ impl<'a> FileDescriber<'a> {
             .unwrap_or_default()
             .into_owned();
         let mime_type = node.is_file().then(|| media_type(&name).to_owned());
-        let hosts = self.services.map_or(Ok(Vec::new()), |services| {
-            services
+
+        let hosts = match self.services {
+            Some(services) => services
                 .hosts()
-                .hosts_for_file(self.project, self.drive, node)
-        })?;
-        let residency = match node.manifest_root().filter(|_| !hosts.is_empty()) {
-            Some(root) => self.availability.estimate(self.drive.chunks(), root)?,
-            None => LocalState::Available,
+                .hosts_for_file(self.project, self.drive, node)?,
+            None => Vec::new(),
         };
-        let hash = node
-            .manifest_root()
-            .map(|root| self.drive.hashes().get(root))
-            .transpose()?
-            .flatten();
+        let residency = match node.manifest_root() {
+            Some(root) if !hosts.is_empty() => {
+                self.availability.estimate(self.drive.chunks(), root)?
+            }
+            _ => LocalState::Available,
+        };
+        let hash = match node.manifest_root() {
+            Some(root) => self.drive.hashes().get(root)?,
+            None => None,
+        };
+
         let (lock, hosts) = if self.is_for_guests {
             (None, Vec::new())
         } else {
@@ -210,7 +214,7 @@ impl<'a> FileDescriber<'a> {
     }
 
     fn on_devices(&self, path: &DrivePath, kind: NodeKind) -> Result<Vec<PinningDevice>> {
-        let Some((services, caller)) = self.services.zip(self.caller) else {
+        let (Some(services), Some(caller)) = (self.services, self.caller) else {
             return Ok(Vec::new());
         };
         if let Some(pins) = self.pins.get() {

@@ -128,6 +128,7 @@ pub fn describe_space(
         overhead_bytes,
         offloaded_bytes,
     } = report;
+
     let mut largest_histories = Vec::new();
     for file in referenced.largest_histories {
         if let Some(project) = project_name(file.project) {
@@ -140,6 +141,7 @@ pub fn describe_space(
             });
         }
     }
+
     SpaceUsage {
         measured_at: time::rfc3339(measured_at),
         current_bytes: referenced.current_bytes,

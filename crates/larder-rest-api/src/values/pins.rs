@@ -35,6 +35,7 @@ impl DevicePins {
         if caller.require_all_projects().is_err() {
             return Ok(pins);
         }
+
         let mut text_bytes = 0;
         for device in services
             .tokens()
@@ -49,18 +50,18 @@ impl DevicePins {
             if text_bytes > MAX_RULE_TEXT_BYTES {
                 break;
             }
+
             // Rules written by a newer release may not parse, and are treated as pinning nothing.
             let rules = Rules::parse_stored(&text).unwrap_or_default();
             if rules.may_pin_below(&DrivePath::default()) {
-                pins.devices.push((
-                    PinningDevice {
-                        id: device.id,
-                        name: device.name,
-                    },
-                    rules,
-                ));
+                let device = PinningDevice {
+                    id: device.id,
+                    name: device.name,
+                };
+                pins.devices.push((device, rules));
             }
         }
+
         pins.devices
             .sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
         Ok(pins)

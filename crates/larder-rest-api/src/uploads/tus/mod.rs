@@ -115,6 +115,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
         append_locks,
         ..
     } = streamed;
+
     if !partial_ids.is_empty() {
         let id = start(&queue, &call, spec, partial_ids).await?;
         let finished = run_blocking(&queue, &call, move |services, caller| {
@@ -122,16 +123,14 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
         });
         return Ok(created_response(&call, &finished.await?));
     }
+
     let body = if body.is_end_stream() {
         None
     } else {
-        Some(BodyReader::new(
-            &headers,
-            body,
-            OFFSET_MEDIA_TYPE,
-            to_usize(spec.size_bytes),
-        )?)
+        let limit = to_usize(spec.size_bytes);
+        Some(BodyReader::new(&headers, body, OFFSET_MEDIA_TYPE, limit)?)
     };
+
     let id = start(&queue, &call, spec, partial_ids).await?;
     let append_lock = append_locks.acquire(&id).await?;
     let upload_id = id.clone();
@@ -140,16 +139,15 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
         services.uploads().finish(caller, &upload_id)
     })
     .await;
+
     let stored = match (status, body) {
         (Ok(status), Some(body)) if status.received_bytes == 0 && status.published().is_none() => {
-            let id = id.clone();
-            let frame = Bytes::new();
             let request = AppendRequest {
                 call: call.clone(),
                 queue: queue.clone(),
-                id,
+                id: id.clone(),
                 body,
-                frame,
+                frame: Bytes::new(),
                 append_lock,
             };
             request.store(0, checksum).await
@@ -158,6 +156,7 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
         // resumes after it.
         (status, _) => status,
     };
+
     if stored.is_err() && call.idempotent.is_none() {
         // Cancel the upload, because the client does not know its URL and cannot resume it. If
         // canceling fails, the upload expires eventually.
@@ -185,6 +184,7 @@ async fn start(
                 .access()
                 .check(caller, &spec.project, ProjectAction::Write)?;
         }
+
         let prepare = || match &partial_ids[..] {
             [] => call.services.uploads().start(caller, spec.clone()),
             partial_ids => call
@@ -196,6 +196,7 @@ async fn start(
             Reply::json(StatusCode::CREATED, &upload.id())
         })
     });
+
     let id = started.await?.value()?;
     Ok(id.as_str().unwrap_or_default().into())
 }
@@ -213,6 +214,7 @@ async fn append_bytes(streamed: StreamedCall) -> Result<Response<Body>, Failure>
         append_locks,
         ..
     } = streamed;
+
     let id: Arc<str> = call.param("id").into();
     let append_lock = lock_upload(&queue, &call, &append_locks).await?;
     let upload_id = id.clone();
@@ -230,6 +232,7 @@ async fn append_bytes(streamed: StreamedCall) -> Result<Response<Body>, Failure>
             message,
         ));
     }
+
     let remaining_bytes = status.upload.size_bytes.saturating_sub(offset);
     let body = BodyReader::new(&headers, body, OFFSET_MEDIA_TYPE, to_usize(remaining_bytes))?;
     let request = AppendRequest {
@@ -253,6 +256,7 @@ async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> 
         ..
     } = streamed;
     let _lock = lock_upload(&queue, &call, &append_locks).await?;
+
     // Publish the file first if it is complete, because a client that sees the final offset assumes
     // that the file is stored.
     let shared_call = call.clone();
@@ -260,6 +264,7 @@ async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> 
         services.uploads().finish(caller, shared_call.param("id"))
     })
     .await?;
+
     let mut response = offset_response(StatusCode::OK, &status);
     let headers = response.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
@@ -268,6 +273,7 @@ async fn read_offset(streamed: StreamedCall) -> Result<Response<Body>, Failure> 
     if let Some(metadata) = &upload.metadata {
         headers.insert(UPLOAD_METADATA, header_value(metadata));
     }
+
     if upload.is_partial {
         headers.insert(UPLOAD_CONCAT, HeaderValue::from_static("partial"));
     } else if !upload.partial_ids.is_empty() {
@@ -319,6 +325,7 @@ impl AppendRequest {
             MAX_PART_BYTES
         };
         let function = checksum.as_ref().map(|checksum| checksum.function);
+
         loop {
             let id = self.id.clone();
             let part = run_blocking(&self.queue, &self.call, move |services, caller| {
@@ -331,6 +338,7 @@ impl AppendRequest {
                 end => end,
             };
             let received = writer.finish().await?;
+
             let hash = checksum.as_ref().map(|checksum| checksum.hash.clone());
             let id = self.id.clone();
             let stored = run_blocking(&self.queue, &self.call, move |services, caller| {
@@ -341,6 +349,7 @@ impl AppendRequest {
                 services.uploads().finish(caller, &id).map(Some)
             });
             let status = stored.await?.ok_or_else(checksum_mismatch_error)?;
+
             match end {
                 PartEnd::Full => offset = status.received_bytes,
                 PartEnd::EndOfBody => return Ok(status),

@@ -84,6 +84,7 @@ impl CreationRequest {
             let found = pairs.iter().find(|(key, _)| *key == name);
             found.map(|(_, value)| value.clone())
         };
+
         let concat = text(headers, UPLOAD_CONCAT)?;
         let is_partial = concat == Some("partial");
         let partial_ids: Vec<String> = match concat.and_then(|concat| concat.strip_prefix("final;"))
@@ -97,6 +98,7 @@ impl CreationRequest {
                 ));
             }
         };
+
         let size_bytes = match number(headers, UPLOAD_LENGTH)? {
             Some(bytes) => bytes,
             None if !partial_ids.is_empty() => 0,
@@ -108,6 +110,7 @@ impl CreationRequest {
             }
         };
         check_size(size_bytes)?;
+
         let path = match field("filename").filter(|name| !name.is_empty()) {
             Some(name) => {
                 let folder = field("path").or(query.text("path")?).unwrap_or_default();
@@ -122,6 +125,7 @@ impl CreationRequest {
             None if is_partial => String::new(),
             None => return Err(Failure::invalid(UPLOAD_METADATA, "expected a filename")),
         };
+
         let spec = UploadSpec {
             project: field("project")
                 .or(query.text("project")?)
@@ -151,10 +155,11 @@ fn text<'a>(headers: &'a HeaderMap, name: &str) -> Result<Option<&'a str>, Failu
     let Some(value) = values.next() else {
         return Ok(None);
     };
-    let value = value.to_str().ok().filter(|_| values.next().is_none());
-    value
-        .map(Some)
-        .ok_or_else(|| Failure::invalid(name, "expected a single ASCII value"))
+    let is_repeated = values.next().is_some();
+    match value.to_str() {
+        Ok(text) if !is_repeated => Ok(Some(text)),
+        _ => Err(Failure::invalid(name, "expected a single ASCII value")),
+    }
 }
 
 /// Parses a header as a number.
@@ -168,9 +173,11 @@ pub(super) fn number(headers: &HeaderMap, name: &str) -> Result<Option<u64>, Fai
 }
 
 fn parse_digits(name: &str, text: &str) -> Result<u64, Failure> {
-    let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
-    let number = text.parse().ok().filter(|_| is_number);
-    number.ok_or_else(|| Failure::invalid(name, "expected a number"))
+    let has_only_digits = text.bytes().all(|byte| byte.is_ascii_digit());
+    match text.parse() {
+        Ok(number) if has_only_digits => Ok(number),
+        _ => Err(Failure::invalid(name, "expected a number")),
+    }
 }
 
 /// Returns the keys and values of the Upload-Metadata header. Values are base64, and may be
@@ -189,17 +196,18 @@ fn parse_metadata(metadata: &str) -> Result<Vec<(&str, String)>, Failure> {
                 format_args!("{key} occurs twice"),
             ));
         }
+
         let value = STANDARD
             .decode(value.trim())
             .ok()
             .and_then(|bytes| String::from_utf8(bytes).ok());
-        let invalid = || {
-            Failure::invalid(
+        let Some(value) = value else {
+            return Err(Failure::invalid(
                 UPLOAD_METADATA,
                 format_args!("{key} is not base64-encoded UTF-8"),
-            )
+            ));
         };
-        pairs.push((key, value.ok_or_else(invalid)?));
+        pairs.push((key, value));
     }
     Ok(pairs)
 }
@@ -215,12 +223,10 @@ fn parse_mtime(text: &str) -> Result<Timestamp, Failure> {
     // Pad or truncate the fraction to nine digits to get nanoseconds.
     let nanos = format!("{fraction:0<9.9}").parse().ok();
     let invalid = || Failure::invalid(UPLOAD_METADATA, "expected mtime in seconds since 1970");
-    let time = seconds
-        .parse()
-        .ok()
-        .zip(nanos)
-        .map(|(seconds, nanos)| Timestamp::new(seconds, nanos));
-    time.ok_or_else(invalid)
+    match (seconds.parse(), nanos) {
+        (Ok(seconds), Some(nanos)) => Ok(Timestamp::new(seconds, nanos)),
+        _ => Err(invalid()),
+    }
 }
 
 #[cfg(test)]
