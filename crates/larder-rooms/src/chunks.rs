@@ -89,26 +89,32 @@ impl Participant {
         if chunk.index >= transfer.entry.total_chunks {
             return Err(Error::invalid("chunk_index: past the end of the file"));
         }
+
         let offset = chunk.index * u64::from(transfer.entry.chunk_size);
         let length_bytes = chunk_bytes(&transfer.entry, chunk.index);
-        let damage = if chunk.bytes.len() as u64 == length_bytes {
-            (!chunk.checksum_matches).then(|| "wrong checksum".to_owned())
-        } else {
+        let damage = if chunk.bytes.len() as u64 != length_bytes {
             Some(format!("expected {length_bytes} bytes"))
+        } else if !chunk.checksum_matches {
+            Some("wrong checksum".to_owned())
+        } else {
+            None
         };
 
         let targets = self.push_targets(room, &chunk.transfer_id);
-        let mut sent = room
-            .transfers
+        let is_too_early = targets
             .iter()
-            .filter(|transfer| transfer.entry.sender_id == self.id);
-        if targets
-            .iter()
-            .any(|index| room.transfers[*index].relay.is_too_early(chunk.index))
-            && !sent.any(|transfer| transfer.is_starved(now.tick))
-        {
-            return Ok(false);
+            .any(|index| room.transfers[*index].relay.is_too_early(chunk.index));
+        if is_too_early {
+            let has_starved_transfer = room
+                .transfers
+                .iter()
+                .filter(|transfer| transfer.entry.sender_id == self.id)
+                .any(|transfer| transfer.is_starved(now.tick));
+            if !has_starved_transfer {
+                return Ok(false);
+            }
         }
+
         let mut result = Ok(());
         for index in targets {
             let transfer = &mut room.transfers[index];
@@ -181,27 +187,28 @@ impl ChunkFeed {
         loop {
             let changed = wake.notified();
             self.update_readers();
+
             let mut bandwidth_wait: Option<Duration> = None;
             for _ in 0..self.readers.len() {
                 let Some(mut reader) = self.readers.pop_front() else {
                     break;
                 };
-                match reader
-                    .content
-                    .step(reader.length_bytes - reader.buffer.len() as u64)
-                {
+                let missing_bytes = reader.length_bytes - reader.buffer.len() as u64;
+                match reader.content.step(missing_bytes) {
                     Ok(Step::Return(bytes)) => reader.buffer.extend_from_slice(&bytes),
                     Ok(Step::Sleep(wait)) => bandwidth_wait = Some(wait),
                     Ok(Step::Wait) => {}
                     // The transfer has ended, which the room announces in a message.
                     Err(_) => continue,
                 }
+
                 let chunk = reader.take_chunk(&mut self.receiver.room.lock());
                 self.readers.push_back(reader);
                 if let Some(chunk) = chunk {
                     return chunk;
                 }
             }
+
             match bandwidth_wait {
                 Some(wait) => tokio::time::sleep(wait).await,
                 None => changed.await,
@@ -214,6 +221,7 @@ impl ChunkFeed {
         // Declared before the guard, because dropping a reader locks the room.
         let mut stale = Vec::new();
         let mut room = self.receiver.room.lock();
+
         let newest = room
             .person(&self.receiver.id)
             .and_then(|person| person.sockets.last());
@@ -225,6 +233,7 @@ impl ChunkFeed {
                 unread.push(index);
             }
         }
+
         for reader in std::mem::take(&mut self.readers) {
             match room.index_of(&reader.content.transfer_id) {
                 Some(index)
@@ -237,6 +246,7 @@ impl ChunkFeed {
                 _ => stale.push(reader),
             }
         }
+
         for position in unread {
             let transfer = &mut room.transfers[position];
             transfer.relay.remove_readers();
@@ -259,6 +269,7 @@ impl ChunkFeed {
                 Err(_) => room.transfers[position].delivery = None,
             }
         }
+
         drop(room);
         drop(stale);
     }

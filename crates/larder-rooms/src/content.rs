@@ -83,11 +83,13 @@ impl Participant {
                 relay.window.as_ref(),
                 readers,
             );
-            room.transfers[index].relay.window = Some(window.ok_or_else(|| {
-                rate_limited("too many downloads are running".to_owned())
-                    .with_hint("try again when one has finished")
-            })?);
+            let Some(window) = window else {
+                return Err(rate_limited("too many downloads are running".to_owned())
+                    .with_hint("try again when one has finished"));
+            };
+            room.transfers[index].relay.window = Some(window);
         }
+
         let transfer = &mut room.transfers[index];
         let wake = Arc::<Notify>::default();
         transfer.on_read_started(now.tick);
@@ -96,6 +98,7 @@ impl Participant {
         } else if transfer.entry.file_size == 0 {
             transfer.record_progress(0, now);
         }
+
         let transfer_id = transfer.entry.transfer_id.clone();
         room.update_all();
         if !range.is_empty() && room.transfers[index].relay.position(&wake).is_none() {
@@ -139,24 +142,26 @@ impl Participant {
         let index = self.find_as_sender(&room, transfer_id)?;
         room.upload_count += 1;
         let upload_number = room.upload_count;
+
         let layout = room.transfers[index].entry.part_layout();
         let part = first_chunk / layout.chunks_per_part();
         let is_aligned = first_chunk.is_multiple_of(layout.chunks_per_part());
         // Transfers that share an ID each request the part, so prefer one to which it is not being
         // uploaded.
-        let needing = room
+        let candidates = room
             .find_all(&self.id, transfer_id)
             .into_iter()
             .filter_map(|index| {
                 let relay = &room.transfers[index].relay;
                 let slot = relay.slots.get(&part)?;
-                (is_aligned && relay.push.is_none() && slot.complete.is_none())
-                    .then_some((slot.upload_number, index))
+                let is_needed = is_aligned && relay.push.is_none() && slot.complete.is_none();
+                is_needed.then_some((slot.upload_number, index))
             });
-        let Some((_, index)) = needing.min() else {
+        let Some((_, index)) = candidates.min() else {
             room.transfers[index].require_not_stopped()?;
             return Err(part_not_needed_error());
         };
+
         let transfer = &mut room.transfers[index];
         let slot = transfer
             .relay
@@ -168,6 +173,7 @@ impl Participant {
             (plaintext_range.end - plaintext_range.start + layout.overhead_bytes()) as usize;
         slot.upload_number = upload_number;
         slot.buffer = Vec::with_capacity(length_bytes);
+
         let transfer_id = transfer.entry.transfer_id.clone();
         Ok(PartUpload {
             sender: self.clone(),
@@ -220,6 +226,7 @@ impl ContentReader {
         let Some(bytes) = transfer.relay.bytes_at(position, layout) else {
             return Ok(Step::Wait);
         };
+
         let mut length = max_bytes
             .min(bytes.len() as u64)
             .min(self.range.end - position);
@@ -230,6 +237,7 @@ impl ContentReader {
             }
             bucket.spend(length);
         }
+
         room.shared
             .relayed_bytes
             .fetch_add(length, Ordering::Relaxed);
@@ -237,6 +245,8 @@ impl ContentReader {
         transfer
             .relay
             .advance(&self.wake, position..self.range.start);
+
+        // Progress counts bytes of the file, without the overhead of encryption.
         let scaled = u128::from(transfer.relay.delivered_bytes()) * u128::from(layout.file_size);
         transfer.record_progress((scaled / u128::from(layout.content_bytes())) as u64, now);
         room.update(index, now);
@@ -377,26 +387,24 @@ fn check_types(types: &MediaTypes, transfer: &Transfer, offset: u64, bytes: &[u8
     if types.allows_all() || entry.sealed {
         return Ok(());
     }
+
     let range = offset..offset + bytes.len() as u64;
-    let single = transfer
-        .files
-        .is_empty()
-        .then_some((&entry.filename, entry.file_size));
-    let mut start = 0;
-    for (name, size) in transfer
-        .files
-        .iter()
-        .map(|file| (&file.path, file.size))
-        .chain(single)
-    {
+    let check_file = |name: &str, start: u64, size: u64| {
         let end = start + size.min(SNIFF_BYTES);
-        if size > 0 && range.start <= start && end <= range.end {
-            types.check_magic(
-                name,
-                &bytes[(start - range.start) as usize..(end - range.start) as usize],
-            )?;
+        if size == 0 || start < range.start || end > range.end {
+            return Ok(());
         }
-        start += size;
+        let head = &bytes[(start - offset) as usize..(end - offset) as usize];
+        types.check_magic(name, head)
+    };
+
+    if transfer.files.is_empty() {
+        return check_file(&entry.filename, 0, entry.file_size);
+    }
+    let mut start = 0;
+    for file in transfer.files.iter() {
+        check_file(&file.path, start, file.size)?;
+        start += file.size;
     }
     Ok(())
 }

@@ -241,10 +241,12 @@ impl Rooms {
         if !(16..=128).contains(&request.proof.len()) {
             return Err(Error::invalid("proof: expected 16 to 128 characters"));
         }
+
         let proof_hash = blake3::hash(request.proof.as_bytes());
         if self.room(&request.room_id).is_none() {
             self.evict_empty_room(&creator.name);
         }
+
         let mut rooms = self.rooms.lock();
         let room = match rooms.get(&request.room_id) {
             // Check the creator as well as the proof. Other users must not learn whether their
@@ -257,37 +259,30 @@ impl Rooms {
                     Error::exists("another room has this number").with_hint("choose another")
                 );
             }
-            None if rooms
-                .values()
-                .filter(|open| open.creator == creator.name)
-                .count()
-                >= MAX_ROOMS_PER_USER =>
-            {
-                let message = format!(
-                    "user {} already has {MAX_ROOMS_PER_USER} rooms open",
-                    creator.name
-                );
-                return Err(rate_limited(message).with_hint("close one, or close its page"));
-            }
             None => {
+                let own_rooms = rooms.values().filter(|open| open.creator == creator.name);
+                if own_rooms.count() >= MAX_ROOMS_PER_USER {
+                    let message = format!(
+                        "user {} already has {MAX_ROOMS_PER_USER} rooms open",
+                        creator.name
+                    );
+                    return Err(rate_limited(message).with_hint("close one, or close its page"));
+                }
+
                 let name = creator.name.clone();
-                let room = Arc::new(Mutex::new(Room::new(
-                    self.shared.clone(),
-                    &request.room_id,
-                    creator,
-                )));
-                rooms.insert(
-                    request.room_id.clone(),
-                    OpenRoom {
-                        creator: name,
-                        proof_hash,
-                        room: room.clone(),
-                    },
-                );
+                let room = Room::new(self.shared.clone(), &request.room_id, creator);
+                let room = Arc::new(Mutex::new(room));
+                let open = OpenRoom {
+                    creator: name,
+                    proof_hash,
+                    room: room.clone(),
+                };
+                rooms.insert(request.room_id.clone(), open);
                 room
             }
         };
         drop(rooms);
+
         room.lock().renew()
     }
 
@@ -332,19 +327,19 @@ impl Rooms {
         user: Option<RoomUser>,
     ) -> Result<JoinedRoom> {
         let proof = blake3::hash(join.proof.as_bytes());
-        let room = self
-            .rooms
-            .lock()
-            .get(room_id)
-            .filter(|open| open.proof_hash == proof)
-            .map(|o| o.room.clone());
-        let room = room.ok_or_else(|| {
-            Error::not_found("no open room has this code")
-                .with_code(ErrorCode::RoomNotFound)
-                .with_hint("check the code, or ask for a new one")
-        })?;
-        let token = token.filter(|token| offer::is_hex(token, 64));
-        let token = token.map_or_else(|| self.shared.random_hex(32), str::to_owned);
+        let room = match self.rooms.lock().get(room_id) {
+            Some(open) if open.proof_hash == proof => open.room.clone(),
+            _ => {
+                return Err(Error::not_found("no open room has this code")
+                    .with_code(ErrorCode::RoomNotFound)
+                    .with_hint("check the code, or ask for a new one"));
+            }
+        };
+
+        let token = match token {
+            Some(token) if offer::is_hex(token, 64) => token.to_owned(),
+            _ => self.shared.random_hex(32),
+        };
         let participant_id = room
             .lock()
             .join(token_hash(room_id, &token), &join.name, user)?;

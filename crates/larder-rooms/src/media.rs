@@ -56,9 +56,10 @@ impl MediaTypes {
         let declared = declared
             .and_then(|media| media.split(';').next())
             .filter(|media| !media.is_empty());
-        declared.map_or(Ok(()), |media| {
-            self.check(name, &media.trim().to_ascii_lowercase())
-        })
+        if let Some(media) = declared {
+            self.check(name, &media.trim().to_ascii_lowercase())?;
+        }
+        Ok(())
     }
 
     /// Checks the leading bytes of a file whose name has already been accepted.

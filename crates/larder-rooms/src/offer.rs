@@ -35,6 +35,7 @@ pub(crate) fn validate(offer: &RoomOffer, limits: &RoomLimits) -> Result<RoomTra
     if let Some(attributes) = &offer.attributes {
         validate_field("attributes.signature", &attributes.signature)?;
     }
+
     if offer.files.is_empty() {
         check_size(&offer.filename, offer.file_size, limits)?;
         limits
@@ -43,6 +44,7 @@ pub(crate) fn validate(offer: &RoomOffer, limits: &RoomLimits) -> Result<RoomTra
     } else {
         check_list(&offer.files, offer.file_size, limits)?;
     }
+
     Ok(RoomTransfer {
         receiver_id: offer.receiver_id.clone(),
         filename: offer.filename.clone(),
@@ -65,15 +67,16 @@ fn check_list(files: &[RoomFile], total_bytes: u64, limits: &RoomLimits) -> Resu
         return Err(Error::new(ErrorKind::TooLarge, message)
             .with_hint("send them in batches, or as an archive"));
     }
-    if files
+
+    let sum = files
         .iter()
-        .try_fold(0_u64, |sum, file| sum.checked_add(file.size))
-        != Some(total_bytes)
-    {
+        .try_fold(0_u64, |sum, file| sum.checked_add(file.size));
+    if sum != Some(total_bytes) {
         return Err(Error::invalid(
             "file_size: expected the sum of the sizes in `files`",
         ));
     }
+
     for RoomFile { path, size, .. } in files {
         let folder = path.strip_suffix('/');
         if path.len() > MAX_PATH_BYTES || (folder.is_some() && *size > 0) {

@@ -160,24 +160,28 @@ impl Participant {
     /// `Invalid`; `TooLarge`, `Unsupported` or `RateLimited` if the limits reject the offer.
     pub fn offer(&self, offer: RoomOffer) -> Result<RoomTransfer> {
         let shared = self.room.lock().shared.clone();
-        let id = offer
-            .transfer_id
-            .as_deref()
-            .map_or_else(|| shared.random_uuid(), str::to_ascii_lowercase);
+        let id = match &offer.transfer_id {
+            Some(id) => id.to_ascii_lowercase(),
+            None => shared.random_uuid(),
+        };
         if !offer::is_uuid(&id) && !offer::is_hex(&id, 32) {
             return Err(Error::invalid(
                 "transfer_id: expected a UUID, or 32 hexadecimal digits",
             ));
         }
+
         let hash = validate_field("file_hash", &offer.file_hash)?;
         let hash_signature = validate_field("hash_signature", &offer.hash_signature)?;
         let has_hash = hash.is_some() || hash_signature.is_some();
         let has_metadata = offer.transfer_id.is_none() || !offer.filename.is_empty();
         // Validating a long list takes a few milliseconds, so do it without holding the room's
         // lock.
-        let entry = has_metadata
-            .then(|| offer::validate(&offer, &shared.deps.limits))
-            .transpose()?;
+        let entry = if has_metadata {
+            Some(offer::validate(&offer, &shared.deps.limits)?)
+        } else {
+            None
+        };
+
         let mut room = self.room.lock();
         let now = room.now().tick;
         let index = match (entry, room.index_of(&id)) {
@@ -197,18 +201,20 @@ impl Participant {
                 );
                 self.add_offer(&mut room, transfer)?
             }
-            (Some(entry), Some(index)) => self
-                .repeat_offer(&mut room, index, &entry)
-                .map(|()| index)?,
+            (Some(entry), Some(index)) => {
+                self.repeat_offer(&mut room, index, &entry)?;
+                index
+            }
             (None, _) => self.find_as_sender(&room, &id)?,
         };
+
         for transfer in room
             .transfers
             .iter_mut()
             .filter(|transfer| transfer.entry.offer_id == id)
         {
             let entry = &mut transfer.entry;
-            if has_hash && (&entry.file_hash, &entry.hash_signature) != (&hash, &hash_signature) {
+            if has_hash && (entry.file_hash != hash || entry.hash_signature != hash_signature) {
                 entry.file_hash.clone_from(&hash);
                 entry.hash_signature.clone_from(&hash_signature);
                 transfer.notification.get_or_insert(Notification::Change);
@@ -244,13 +250,16 @@ impl Participant {
     fn repeat_offer(&self, room: &mut Room, index: usize, repeated: &RoomTransfer) -> Result<()> {
         let now = room.now().tick;
         let old = &room.transfers[index].entry;
-        let is_same = (&old.sender_id, &old.offer_id) == (&self.id, &old.transfer_id)
-            && (&old.filename, old.file_size, old.chunk_size)
-                == (&repeated.filename, repeated.file_size, repeated.chunk_size)
-            && (&old.receiver_id, old.file_count) == (&repeated.receiver_id, repeated.file_count);
-        if !is_same {
+        let is_own_offer = old.sender_id == self.id && old.offer_id == old.transfer_id;
+        let is_same = old.filename == repeated.filename
+            && old.file_size == repeated.file_size
+            && old.chunk_size == repeated.chunk_size
+            && old.receiver_id == repeated.receiver_id
+            && old.file_count == repeated.file_count;
+        if !is_own_offer || !is_same {
             return Err(Error::exists("transfer_id: another offer has this ID"));
         }
+
         let id = old.offer_id.clone();
         if room.transfers[index].has_timed_out() && old.receiver_id.is_some() && !old.accepted {
             room.admit(&self.id)?;
@@ -280,19 +289,28 @@ impl Participant {
         check_delivery(&room.transfers[room.find(&self.id, transfer_id)?], accept)?;
         let index = self.find_or_create_receiving_transfer(&mut room, transfer_id, true)?;
         let now = room.now().tick;
+
         let address = |id: &str| room.person(id)?.sockets.last()?.browser_address;
-        let addresses = address(&room.transfers[index].entry.sender_id).zip(address(&self.id));
+        let sender_address = address(&room.transfers[index].entry.sender_id);
         let deps = &room.shared.deps;
         // The server cannot check file types if the content bypasses it.
         let may_bypass_server = deps.limits.types.allows_all();
-        let is_direct = may_bypass_server
-            && addresses.is_some_and(|(one, other)| (deps.can_connect_directly)(one, other));
+        let is_direct = match (sender_address, address(&self.id)) {
+            (Some(sender), Some(receiver)) if may_bypass_server => {
+                (deps.can_connect_directly)(sender, receiver)
+            }
+            _ => false,
+        };
+
         let transfer = &mut room.transfers[index];
         transfer.require_not_stopped()?;
         transfer.relay.is_in_order |= accept.verifies;
-        let default_delivery = accept.signature.is_some().then_some(RoomDelivery::Http);
-        transfer.delivery = accept.delivery.or(transfer.delivery).or(default_delivery);
+        transfer.delivery = accept.delivery.or(transfer.delivery);
+        if transfer.delivery.is_none() && accept.signature.is_some() {
+            transfer.delivery = Some(RoomDelivery::Http);
+        }
         transfer.next_chunk = accept.chunk_index.unwrap_or(transfer.next_chunk);
+
         let entry = &mut transfer.entry;
         entry.verifies |= accept.verifies;
         if !entry.accepted {
@@ -300,16 +318,13 @@ impl Participant {
             entry.sealed = accept.sealed && entry.offer_sealed;
             entry.accept_signature.clone_from(&accept.signature);
             entry.direct = is_direct && !entry.sealed;
-            let RoomTransfer {
-                room_id,
-                transfer_id,
-                ..
-            } = &*entry;
             entry.content_url = Some(format!(
-                "/api/rooms/{room_id}/file-transfer/{transfer_id}/content"
+                "/api/rooms/{}/file-transfer/{}/content",
+                entry.room_id, entry.transfer_id
             ));
             transfer.accept();
         }
+
         transfer.touch(now);
         Ok(update_and_describe(&mut room, index))
     }
@@ -347,11 +362,12 @@ impl Participant {
         let Some(offer) = offer.filter(|offer| offer.entry.receiver_id.is_none()) else {
             return Ok(index);
         };
+
         // Derive the ID deterministically, so that a download URL stays valid after a server
         // restart.
         let key = room.person(&self.id).ok_or_else(not_joined)?.token_hash;
-        let id = blake3::keyed_hash(key.as_bytes(), offer.entry.offer_id.as_bytes()).to_hex()[..32]
-            .to_owned();
+        let hash = blake3::keyed_hash(key.as_bytes(), offer.entry.offer_id.as_bytes());
+        let id = hash.to_hex()[..32].to_owned();
         let earlier = room.index_of(&id);
         if let Some(earlier) = earlier {
             let existing = &room.transfers[earlier];
@@ -364,6 +380,7 @@ impl Participant {
                 return Ok(earlier);
             }
         }
+
         offer.require_not_stopped()?;
         if is_accepting {
             room.admit(&offer.entry.sender_id)?;
@@ -379,6 +396,7 @@ impl Participant {
             room.shared.deps.limits.timeouts,
             room.now().tick,
         );
+
         if let Some(earlier) = earlier {
             room.transfers.remove(earlier);
         }
@@ -437,25 +455,29 @@ impl Participant {
                 .or_else(|_| self.find_as_receiver(&room, transfer_id))?,
             None => self.find_as_receiver(&room, transfer_id)?,
         };
+
         let transfer = &room.transfers[index];
         if let Some(message) = &report.error {
             let is_sender = transfer.entry.sender_id == self.id;
             // An error from the sender does not fail a transfer that has already ended, unless the
             // receiver verifies the content. A download that a browser has completed therefore
             // stays completed.
-            let unfinished = transfer_and_children(&mut room, index, &self.id)
-                .filter(|t| !is_sender || !t.has_ended() || t.entry.verifies);
-            unfinished.for_each(|transfer| {
-                transfer.fail(ErrorCode::TransferFailed, offer::sanitize_reason(message))
-            });
+            for transfer in transfer_and_children(&mut room, index, &self.id) {
+                if is_sender && transfer.has_ended() && !transfer.entry.verifies {
+                    continue;
+                }
+                transfer.fail(ErrorCode::TransferFailed, offer::sanitize_reason(message));
+            }
             return Ok(update_and_describe(&mut room, index));
         }
+
         require_accepted(transfer)?;
         transfer.require_not_stopped()?;
         let is_last = report.verified || report.bytes_transferred >= Some(transfer.entry.file_size);
         if !is_last && !transfer.has_ended() {
             room.admit_existing(index)?;
         }
+
         let transfer = &mut room.transfers[index];
         transfer.on_receiver_activity(now.tick);
         if report.verified {

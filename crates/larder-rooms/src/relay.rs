@@ -217,21 +217,19 @@ impl Relay {
         if self.readers.is_empty() {
             self.window = None;
         }
-        let parts_per_reader = self
-            .window
-            .as_ref()
-            .map_or(0, |parts| **parts / self.reader_count() - 1);
+
+        let parts_per_reader = match &self.window {
+            Some(parts) => **parts / self.reader_count() - 1,
+            None => 0,
+        };
         let slot_bytes = self.slot_bytes(layout);
         let slots_per_reader = parts_per_reader * layout.wire_bytes() / slot_bytes;
         let needed = |reader: &Reader| {
             let first = reader.range.start / slot_bytes;
-            first
-                ..reader
-                    .range
-                    .end
-                    .div_ceil(slot_bytes)
-                    .min(first + slots_per_reader)
+            let end = reader.range.end.div_ceil(slot_bytes);
+            first..end.min(first + slots_per_reader)
         };
+
         self.slots.retain(|part, _| {
             self.readers
                 .iter()
@@ -262,9 +260,9 @@ impl Relay {
 
     /// Allows the missing parts to be requested again.
     pub(crate) fn reset_requests(&mut self) {
-        self.slots
-            .values_mut()
-            .for_each(|slot| slot.is_requested = false);
+        for slot in self.slots.values_mut() {
+            slot.is_requested = false;
+        }
     }
 
     /// Drops all readers and frees all parts.

@@ -139,41 +139,56 @@ impl Room {
         if self.is_closed {
             return Err(not_joined());
         }
+
         let existing = self
             .people
             .iter()
             .position(|person| person.token_hash == token_hash);
-        if existing.is_none() {
-            self.evict_participant_if_full()?;
-            let user_name = user.as_ref().map(|user| user.name.clone());
-            let stem = user_name.as_deref().unwrap_or("guest");
-            let suffixed_ids =
-                [8, 64].map(|digits| format!("{stem}-{}", &token_hash.to_hex()[..digits]));
-            let name = user_name.clone().unwrap_or_else(|| "Guest".to_owned());
-            let id = user_name
-                .into_iter()
-                .chain(suffixed_ids)
-                .find(|id| self.person(id).is_none());
-            let id = id.ok_or_else(not_joined)?;
-            self.people.push(Person {
-                id,
-                token_hash,
-                user: None,
-                sockets: Vec::new(),
-                name,
-            });
-        }
-        let index = existing.unwrap_or(self.people.len() - 1);
+        let index = match existing {
+            Some(index) => index,
+            None => self.add_person(token_hash, user.as_ref())?,
+        };
+
         let person = &mut self.people[index];
-        person.user = user.or(person.user.take());
+        if user.is_some() {
+            person.user = user;
+        }
         let name = offer::sanitize(name, MAX_NAME_CHARS);
         if !name.is_empty() {
             person.name = name;
         }
         let id = person.id.clone();
+
         self.last_used_at = self.now().tick;
         self.broadcast_state();
         Ok(id)
+    }
+
+    /// Adds a participant with the shortest unused ID, and returns the participant's index.
+    fn add_person(&mut self, token_hash: blake3::Hash, user: Option<&RoomUser>) -> Result<usize> {
+        self.evict_participant_if_full()?;
+
+        let user_name = user.map(|user| user.name.as_str());
+        let mut ids = Vec::new();
+        if let Some(name) = user_name {
+            ids.push(name.to_owned());
+        }
+        let stem = user_name.unwrap_or("guest");
+        for digits in [8, 64] {
+            ids.push(format!("{stem}-{}", &token_hash.to_hex()[..digits]));
+        }
+        let Some(id) = ids.into_iter().find(|id| self.person(id).is_none()) else {
+            return Err(not_joined());
+        };
+
+        self.people.push(Person {
+            id,
+            token_hash,
+            user: None,
+            sockets: Vec::new(),
+            name: user_name.unwrap_or("Guest").to_owned(),
+        });
+        Ok(self.people.len() - 1)
     }
 
     /// If the room is full, evicts a participant who has left, preferring one without unfinished
@@ -236,14 +251,16 @@ impl Room {
             .transfers
             .iter_mut()
             .filter(|transfer| transfer.entry.sender_id == id);
-        sent.for_each(|transfer| transfer.relay.reset_requests());
+        for transfer in sent {
+            transfer.relay.reset_requests();
+        }
         self.update_all();
     }
 
     pub(crate) fn drop_closed_sockets(&mut self) {
-        self.people
-            .iter_mut()
-            .for_each(|person| person.sockets.retain(|socket| !socket.is_closed()));
+        for person in &mut self.people {
+            person.sockets.retain(|socket| !socket.is_closed());
+        }
         self.last_used_at = self.now().tick;
         self.update_all();
         self.broadcast_state();
@@ -351,6 +368,7 @@ impl Room {
                 .filter(|transfer| transfer.entry.sender_id == sender_id)
                 .count(),
         };
+
         let message = if running().count() >= limits.room_transfers {
             format!(
                 "the room already has {} concurrent transfers",
@@ -386,16 +404,16 @@ impl Room {
     /// `RateLimited` if there are too many unfinished transfers, or no memory for the file list.
     pub(crate) fn add(&mut self, new_transfer: Transfer) -> Result<usize> {
         let is_evictable = |transfer: &Transfer| transfer.has_ended() && !transfer.is_running();
-        if !fits(
-            self.transfers
-                .iter()
-                .filter(|transfer| !is_evictable(transfer)),
-            &new_transfer,
-        ) {
+        let unevictable = self
+            .transfers
+            .iter()
+            .filter(|transfer| !is_evictable(transfer));
+        if !fits(unevictable, &new_transfer) {
             let error =
                 rate_limited("the room has too many offers, or too many files in them".to_owned());
             return Err(error.with_hint("cancel an offer, or open another room"));
         }
+
         while !fits(self.transfers.iter(), &new_transfer)
             && let Some(oldest) = self.transfers.iter().position(is_evictable)
         {
@@ -417,6 +435,7 @@ impl Room {
                 error.with_hint("close a room, or send an archive")
             })?);
         }
+
         self.transfers.push(new_transfer);
         Ok(self.transfers.len() - 1)
     }
@@ -435,27 +454,30 @@ impl Room {
             sender: self.is_online(&entry.sender_id),
             receiver,
         };
+
         let transfer = &mut self.transfers[index];
         let was_running = transfer.is_running();
         let due = transfer.update(present, now);
         let has_changed = transfer.has_changed() || transfer.is_running() != was_running;
         let message = transfer.claim_message(now.tick);
+
         let transfer = &self.transfers[index];
         if let Some(text) = message {
-            let involved = self
-                .people
-                .iter_mut()
-                .filter(|person| is_shown(&self.transfers, transfer, &person.id));
-            involved.for_each(|person| person.send(&text));
+            for person in &mut self.people {
+                if is_shown(&self.transfers, transfer, &person.id) {
+                    person.send(&text);
+                }
+            }
         }
         for slot in due {
             let text = serialize(&transfer.request_message(slot));
-            let sender = self
-                .people
-                .iter_mut()
-                .filter(|person| person.id == transfer.entry.sender_id);
-            sender.for_each(|person| person.send(&text));
+            for person in &mut self.people {
+                if person.id == transfer.entry.sender_id {
+                    person.send(&text);
+                }
+            }
         }
+
         if has_changed || transfer.relay.push.is_some() || transfer.has_chunks_to_deliver() {
             self.chunk_wake.notify_waiters();
         }
@@ -466,7 +488,9 @@ impl Room {
 
     pub(crate) fn update_all(&mut self) {
         let now = self.now();
-        (0..self.transfers.len()).for_each(|index| self.update(index, now));
+        for index in 0..self.transfers.len() {
+            self.update(index, now);
+        }
         self.publish_senders();
     }
 
@@ -503,23 +527,23 @@ impl Room {
             self.remove(id);
             self.broadcast_state();
         }
+
         // An offer made to everyone does not expire while it is in use.
-        let running = self
+        let offers_in_use: Vec<String> = self
             .transfers
             .iter()
-            .filter(|transfer| transfer.entry.accepted && !transfer.has_ended());
-        for offer_id in running
+            .filter(|transfer| transfer.entry.accepted && !transfer.has_ended())
             .map(|transfer| transfer.entry.offer_id.clone())
-            .collect::<Vec<_>>()
-        {
-            let offer = self
-                .index_of(&offer_id)
-                .filter(|index| !self.transfers[*index].entry.accepted);
-            offer
-                .into_iter()
-                .for_each(|index| self.transfers[index].touch(now));
+            .collect();
+        for offer_id in offers_in_use {
+            if let Some(index) = self.index_of(&offer_id)
+                && !self.transfers[index].entry.accepted
+            {
+                self.transfers[index].touch(now);
+            }
         }
         self.update_all();
+
         let is_read = self
             .transfers
             .iter()
@@ -527,9 +551,9 @@ impl Room {
         if is_read || self.people.iter().any(|person| !person.sockets.is_empty()) {
             self.last_used_at = now;
         }
-        is_read
-            || (now.since(self.opened.tick) < LIFETIME
-                && now.since(self.last_used_at) < EMPTY_TIMEOUT)
+        let has_expired = now.since(self.opened.tick) >= LIFETIME
+            || now.since(self.last_used_at) >= EMPTY_TIMEOUT;
+        is_read || !has_expired
     }
 
     /// Returns how long the room has had no sockets and no readers.

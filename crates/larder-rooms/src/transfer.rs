@@ -69,8 +69,14 @@ pub(crate) struct Transfer {
     /// `wait`.
     timer_started_at: Tick,
     parts_requested_at: Tick,
-    /// What the last message reported: the status, whether the sender was absent, and the progress.
-    announced: (RoomStatus, bool, u64),
+    announced: Announced,
+}
+
+/// What the last message about a transfer reported.
+struct Announced {
+    status: RoomStatus,
+    is_sender_absent: bool,
+    done_bytes: u64,
 }
 
 /// The state of a transfer.
@@ -204,7 +210,11 @@ impl Transfer {
             wait: Wait::Person,
             timer_started_at: now,
             parts_requested_at: now,
-            announced: (RoomStatus::Pending, false, 0),
+            announced: Announced {
+                status: RoomStatus::Pending,
+                is_sender_absent: false,
+                done_bytes: 0,
+            },
         }
     }
 
@@ -339,6 +349,7 @@ impl Transfer {
             0
         };
         let is_complete = status == RoomStatus::Completed;
+
         let waiting_for = if self.is_sender_absent() {
             Some(self.entry.sender_id.clone())
         } else if matches!(self.state, State::Paused(PausedBy::Absence)) {
@@ -347,6 +358,7 @@ impl Transfer {
             None
         };
         let (error_code, error) = self.error();
+
         RoomTransfer {
             transfer_id: self.public_id().to_owned(),
             status,
@@ -603,6 +615,7 @@ impl Transfer {
         // minutes.
         let awaits_check =
             self.entry.direct && !self.has_read && self.done_bytes + 1 == self.entry.file_size;
+
         let wait = if is_finished {
             Wait::Other
         } else if matches!(self.state, State::Offered | State::Paused(_)) || awaits_check {
@@ -615,17 +628,20 @@ impl Transfer {
         } else {
             Wait::Bytes
         };
-        if std::mem::replace(&mut self.wait, wait) != wait {
+        if self.wait != wait {
+            self.wait = wait;
             self.timer_started_at = now;
         }
-        if wait == Wait::Bytes && now.since(self.timer_started_at) >= self.timeouts.stall {
-            self.time_out(Timeout::NoActivity);
-        } else if wait == Wait::Person && now.since(self.timer_started_at) >= PERSON_TIMEOUT {
-            self.time_out(if self.entry.accepted {
+
+        let waited = now.since(self.timer_started_at);
+        match wait {
+            Wait::Bytes if waited >= self.timeouts.stall => self.time_out(Timeout::NoActivity),
+            Wait::Person if waited >= PERSON_TIMEOUT => self.time_out(if self.entry.accepted {
                 Timeout::NotResumed
             } else {
                 Timeout::NotAccepted
-            });
+            }),
+            _ => {}
         }
     }
 
@@ -640,7 +656,8 @@ impl Transfer {
     /// Returns true if participants must be told about a change other than progress.
     pub(crate) fn has_changed(&self) -> bool {
         self.notification.is_some()
-            || (self.status(), self.is_sender_absent()) != (self.announced.0, self.announced.1)
+            || self.status() != self.announced.status
+            || self.is_sender_absent() != self.announced.is_sender_absent
     }
 
     /// Returns the message that asks the sender for the content of a slot.
@@ -664,11 +681,21 @@ impl Transfer {
 
     /// Returns the text of the message that is due, if any, and marks it as sent.
     pub(crate) fn claim_message(&mut self, now: Tick) -> Option<String> {
-        let has_progressed = self.done_bytes != self.announced.2;
-        if !(self.has_changed() || (has_progressed && self.meter.claim_report(now))) {
-            return None;
+        if !self.has_changed() {
+            if self.done_bytes == self.announced.done_bytes {
+                return None;
+            }
+            let is_report_due = self.meter.claim_report(now);
+            if !is_report_due {
+                return None;
+            }
         }
-        self.announced = (self.status(), self.is_sender_absent(), self.done_bytes);
+        self.announced = Announced {
+            status: self.status(),
+            is_sender_absent: self.is_sender_absent(),
+            done_bytes: self.done_bytes,
+        };
+
         let transfer = self.snapshot(now);
         let RoomTransfer {
             status,
@@ -685,6 +712,7 @@ impl Transfer {
             },
             _ => RoomMessage::FileShareProgress { transfer },
         };
+
         Some(serialize(&Announcement {
             message,
             transfer_id: &self.entry.offer_id,
