@@ -91,7 +91,8 @@ pub use records::{
     InviteRecord, LastRun, LastUse, LinkVisits, LinkedIdentity, LoggedTransferEvent, MemberRecord,
     Passkey, Precondition, Prepared, ProjectRecord, RecordChanges, RecordPage, Records,
     RequestClient, Schedule, ScheduledRun, ScheduledTask, SecondFactor, ShareLink, Stored, Token,
-    Transfer, UnknownFields, Upload, UploadState, UploadedFile, Versioned, looks_like_token,
+    Transfer, UnknownFields, Upload, UploadLayout, UploadState, UploadedFile, Versioned,
+    looks_like_token,
 };
 pub use schedules::{ClaimedRun, RunClaim, RunReport, ScheduleSpec, Schedules};
 pub use shares::{ShareLinks, ShareTarget, unknown_link};

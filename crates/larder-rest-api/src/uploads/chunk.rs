@@ -20,7 +20,7 @@ use larder_api_common::{Body, Failure, Incoming};
 use larder_core::{Error, ErrorKind};
 use larder_http::BodyWriter;
 use larder_rest_proto::UploadProgress;
-use larder_services::Upload;
+use larder_services::{Upload, UploadLayout};
 use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::ToSchema;
@@ -96,7 +96,7 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
     };
 
     let upload_id = id.clone();
-    let offset = number * upload.part_bytes;
+    let offset = number * upload.layout.part_bytes();
     let part_writer = run_blocking(&queue, &call, move |services, caller| {
         services.uploads().begin_part(caller, &upload_id, offset)
     })
@@ -239,8 +239,7 @@ fn store_failure(error: Error) -> Failure {
 /// # Errors
 /// 404 if the upload has no chunk with this number.
 fn chunk_length(upload: &Upload, number: u64) -> Result<u64, Failure> {
-    let part_bytes = upload.part_bytes;
-    if part_bytes > 0
+    if let UploadLayout::Fixed(part_bytes) = upload.layout
         && let Some(offset) = number.checked_mul(part_bytes)
         && (offset < upload.size_bytes || number == 0)
     {

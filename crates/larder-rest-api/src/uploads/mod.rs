@@ -128,7 +128,7 @@ pub(crate) fn resume(call: &ApiCall) -> HandlerResult {
         .missing_ranges(&status.upload, MAX_MISSING_RANGES)?;
     let missing_ranges: Vec<ChunkRange> = missing
         .into_iter()
-        .map(|range| chunk_range(range, status.upload.part_bytes))
+        .map(|range| chunk_range(range, status.upload.layout.part_bytes()))
         .collect();
     let progress = describe_progress(&status);
     let resume_from_chunk = missing_ranges
@@ -191,8 +191,10 @@ fn describe_started(upload: &Upload) -> StartedUpload {
     StartedUpload {
         id: upload.id(),
         upload_id: upload.id(),
-        chunk_size: upload.part_bytes,
-        total_chunks: upload.size_bytes.div_ceil(upload.part_bytes.max(1)),
+        chunk_size: upload.layout.part_bytes(),
+        total_chunks: upload
+            .size_bytes
+            .div_ceil(upload.layout.part_bytes().max(1)),
         resume_token: upload.resume_token.clone(),
         expires_at: time::rfc3339(upload.expires_at),
     }

@@ -48,7 +48,7 @@ pub(crate) use token::UnstoredUse;
 pub use token::{LastUse, Token, looks_like_token};
 pub use transfer::{LoggedTransferEvent, Transfer};
 pub(crate) use upload::{Receipt, UploadPart};
-pub use upload::{Upload, UploadState, UploadedFile};
+pub use upload::{Upload, UploadLayout, UploadState, UploadedFile};
 
 use crate::ServicesDeps;
 use audit_budget::AuditBudget;

@@ -49,6 +49,59 @@ pub enum UploadState {
     Cancelled,
 }
 
+/// How an upload's file is split into parts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "StoredLayout", into = "StoredLayout")]
+pub enum UploadLayout {
+    /// Parts of this many bytes, in any order. The last part may be shorter.
+    Fixed(u64),
+    /// Parts of any size, each starting where the previous part ended.
+    Sequential,
+    /// Numbered parts of any size, as sent by Nextcloud clients. [`Upload::metadata`] holds the name
+    /// under which the user looks up the upload.
+    Numbered,
+}
+
+impl UploadLayout {
+    /// Returns the fixed size of the parts, or 0 if they may have any size.
+    pub fn part_bytes(self) -> u64 {
+        match self {
+            Self::Fixed(bytes) => bytes,
+            Self::Sequential | Self::Numbered => 0,
+        }
+    }
+}
+
+/// The stored form of [`UploadLayout`].
+#[derive(Serialize, Deserialize)]
+struct StoredLayout {
+    #[serde(rename = "piece_bytes")]
+    part_bytes: u64,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    is_numbered: bool,
+}
+
+impl From<StoredLayout> for UploadLayout {
+    fn from(stored: StoredLayout) -> Self {
+        if stored.is_numbered {
+            Self::Numbered
+        } else if stored.part_bytes == 0 {
+            Self::Sequential
+        } else {
+            Self::Fixed(stored.part_bytes)
+        }
+    }
+}
+
+impl From<UploadLayout> for StoredLayout {
+    fn from(layout: UploadLayout) -> Self {
+        Self {
+            part_bytes: layout.part_bytes(),
+            is_numbered: layout == UploadLayout::Numbered,
+        }
+    }
+}
+
 /// A resumable upload.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Upload {
@@ -66,10 +119,9 @@ pub struct Upload {
     pub device: Option<String>,
     /// The size of the file.
     pub size_bytes: u64,
-    /// The size of every part except the last, for parts that may arrive in any order. 0 means that
-    /// parts may have any size but must arrive sequentially.
-    #[serde(rename = "piece_bytes")]
-    pub part_bytes: u64,
+    /// How the file is split into parts.
+    #[serde(flatten)]
+    pub layout: UploadLayout,
     /// The SHA-256 or BLAKE3 hash of the file, in 64 lower-case hexadecimal digits, if the client
     /// knows it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -95,11 +147,8 @@ pub struct Upload {
     pub expires_at: Timestamp,
     /// The state of the upload.
     pub state: UploadState,
-    /// True if the parts are numbered and may have any size, as sent by Nextcloud clients.
-    /// `metadata` then holds the name under which the user looks up the upload.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_numbered: bool,
-    /// True for a partial upload, which will be concatenated with others and is never published on
+    /// True for a partial upload, which will be concatenated with others and is never published
+    /// on
     /// its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "is_part")]
@@ -179,7 +228,7 @@ impl Upload {
     /// Returns `None` for sequential uploads, and if neither the file's hash nor its modification
     /// time is known, because the file may have changed in between.
     pub(crate) fn resume_key(&self) -> Option<Vec<u8>> {
-        if self.is_numbered {
+        if self.layout == UploadLayout::Numbered {
             if !self.is_open() {
                 return None;
             }
@@ -193,14 +242,15 @@ impl Upload {
             path,
             device,
             size_bytes,
-            part_bytes,
+            layout,
             hash,
             mtime,
             partial_ids,
             ..
         } = self;
         let is_concatenated = !partial_ids.is_empty() && self.state != UploadState::Cancelled;
-        let is_identifiable = *part_bytes > 0 && (hash.is_some() || mtime.is_some());
+        let is_identifiable =
+            matches!(layout, UploadLayout::Fixed(_)) && (hash.is_some() || mtime.is_some());
         let is_resumable = is_concatenated || (is_identifiable && self.is_open());
         if !is_resumable {
             return None;
@@ -215,7 +265,7 @@ impl Upload {
             path,
             device,
             size_bytes,
-            part_bytes,
+            layout.part_bytes(),
             hash,
             mtime,
             partial_ids,
@@ -392,6 +442,29 @@ impl Stored for UploadPart {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn layouts_keep_their_stored_fields() {
+        for (part_bytes, layout) in [
+            (5, UploadLayout::Fixed(5)),
+            (0, UploadLayout::Sequential),
+            (0, UploadLayout::Numbered),
+        ] {
+            let mut stored = json!({
+                "user": "ann", "project": 0, "path": "a", "size_bytes": 9, "secret": "s",
+                "piece_bytes": part_bytes, "used": 1, "until": 2, "state": "open", "later": true,
+            });
+            if layout == UploadLayout::Numbered {
+                stored["is_numbered"] = json!(true);
+            }
+
+            let upload = Upload::deserialize(&stored).expect("the record is valid");
+            assert_eq!(upload.layout, layout);
+            assert_eq!(upload.unknown_fields.len(), 1);
+            assert_eq!(json!(upload), stored);
+        }
+    }
 
     #[test]
     fn only_canonical_ids_map_to_keys() {

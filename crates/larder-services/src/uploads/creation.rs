@@ -12,7 +12,7 @@ use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
     GuardRecord, Precondition, Prepared, RecordChanges, ShareLink, UnknownFields, Upload,
-    UploadState, Versioned, random_hex, unknown_project,
+    UploadLayout, UploadState, Versioned, random_hex, unknown_project,
 };
 use larder_core::{
     DrivePath, Error, ErrorKind, MAX_FILE_BYTES, MINUTE_NS, Name, ProjectNumber, Result, Timestamp,
@@ -44,7 +44,7 @@ const OPEN_TO_ACTIVE_RATIO: u64 = 10;
 /// The length of the resume token before hex encoding.
 const RESUME_TOKEN_BYTES: usize = 16;
 
-/// How a file is split into parts for upload.
+/// How a client asks to split a file into parts. The result is an [`UploadLayout`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PartLayout {
     /// Parts of this size, in any order. The last part may be shorter. `None` uses the server's
@@ -292,7 +292,7 @@ impl Uploads {
             },
             device,
             size_bytes,
-            part_bytes: self.part_size(layout, size_bytes)?,
+            layout: self.resolve_layout(layout, size_bytes)?,
             hash: hash.as_deref().map(validate_hash).transpose()?,
             if_version,
             mtime,
@@ -301,7 +301,6 @@ impl Uploads {
             last_used_at: Timestamp::default(),
             expires_at: Timestamp::default(),
             state: UploadState::Open,
-            is_numbered: layout == PartLayout::Numbered,
             is_partial,
             partial_ids: Vec::new(),
             is_from_guest: caller.link().is_some(),
@@ -309,13 +308,16 @@ impl Uploads {
         }))
     }
 
-    /// Returns the fixed part size, or 0 if parts may have any size.
-    fn part_size(&self, layout: PartLayout, size_bytes: u64) -> Result<u64> {
+    /// Validates a requested layout, and fills in the default part size.
+    fn resolve_layout(&self, layout: PartLayout, size_bytes: u64) -> Result<UploadLayout> {
         let min_bytes = size_bytes.div_ceil(MAX_PARTS).max(1);
         match layout {
-            PartLayout::Sequential | PartLayout::Numbered => Ok(0),
-            PartLayout::Fixed(None) => Ok(self.settings.part_bytes.max(min_bytes)),
-            PartLayout::Fixed(Some(bytes)) if bytes >= min_bytes => Ok(bytes),
+            PartLayout::Sequential => Ok(UploadLayout::Sequential),
+            PartLayout::Numbered => Ok(UploadLayout::Numbered),
+            PartLayout::Fixed(None) => {
+                Ok(UploadLayout::Fixed(self.settings.part_bytes.max(min_bytes)))
+            }
+            PartLayout::Fixed(Some(bytes)) if bytes >= min_bytes => Ok(UploadLayout::Fixed(bytes)),
             PartLayout::Fixed(Some(_)) => Err(Error::invalid(format!(
                 "parts of this file must be at least {min_bytes} bytes"
             ))),

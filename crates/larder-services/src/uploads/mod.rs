@@ -30,8 +30,8 @@ use crate::access::{Access, ProjectAction};
 use crate::callers::{Caller, Callers};
 use crate::drives::Drives;
 use crate::records::{
-    Precondition, Receipt, RecordChanges, RecordPage, Records, Upload, UploadPart, UploadState,
-    UploadedFile, Versioned, unknown_project,
+    Precondition, Receipt, RecordChanges, RecordPage, Records, Upload, UploadLayout, UploadPart,
+    UploadState, UploadedFile, Versioned, unknown_project,
 };
 use crate::shares::ShareLinks;
 use crate::{SharedDeps, retry};
@@ -108,10 +108,9 @@ impl UploadStatus {
 
     fn parts_in(&self, bytes: u64) -> u64 {
         // Only the last part can be shorter.
-        if self.upload.part_bytes == 0 {
-            0
-        } else {
-            bytes.div_ceil(self.upload.part_bytes)
+        match self.upload.layout {
+            UploadLayout::Fixed(part_bytes) => bytes.div_ceil(part_bytes),
+            UploadLayout::Sequential | UploadLayout::Numbered => 0,
         }
     }
 
@@ -258,7 +257,10 @@ impl Uploads {
     /// `NotFound` for a purged project; store errors.
     pub fn missing_ranges(&self, upload: &Upload, limit: usize) -> Result<Vec<Range<u64>>> {
         let mut missing_ranges = Vec::new();
-        if !upload.is_open() || !upload.partial_ids.is_empty() || upload.is_numbered {
+        if !upload.is_open()
+            || !upload.partial_ids.is_empty()
+            || upload.layout == UploadLayout::Numbered
+        {
             return Ok(missing_ranges);
         }
 

@@ -6,7 +6,8 @@
 
 use super::{Uploads, reservation_guard_name};
 use crate::records::{
-    MemberRecord, Precondition, RecordChanges, ShareLink, Upload, Versioned, project_range,
+    MemberRecord, Precondition, RecordChanges, ShareLink, Upload, UploadLayout, Versioned,
+    project_range,
 };
 use larder_core::{Error, Result};
 use larder_drive::{Drive, QuotaExcess};
@@ -131,7 +132,7 @@ impl Uploads {
 /// Returns true for two partial uploads that their user may concatenate or publish in one batch.
 fn may_belong_together(one: &Upload, other: &Upload) -> bool {
     // A numbered upload always forms a file of its own.
-    let is_partial = |upload: &Upload| upload.is_partial && !upload.is_numbered;
+    let is_partial = |upload: &Upload| upload.is_partial && upload.layout != UploadLayout::Numbered;
     is_partial(one) && is_partial(other) && one.user == other.user
 }
 

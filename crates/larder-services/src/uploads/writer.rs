@@ -6,7 +6,7 @@
 
 use super::{MAX_PARTS, UploadSession, UploadStatus, Uploads};
 use crate::callers::Caller;
-use crate::records::{Precondition, RecordChanges, Upload, UploadPart, Versioned};
+use crate::records::{Precondition, RecordChanges, Upload, UploadLayout, UploadPart, Versioned};
 use crate::retry;
 use crate::shares::over_upload_limit;
 use larder_core::{Error, ErrorKind, MINUTE_NS, Result};
@@ -201,8 +201,7 @@ impl Uploads {
             upload,
             received_bytes,
         } = session.status();
-        let is_sequential = upload.part_bytes == 0 && !upload.is_numbered;
-        if is_sequential && offset != received_bytes {
+        if upload.layout == UploadLayout::Sequential && offset != received_bytes {
             return Err(
                 unexpected_offset(offset).with_hint(format!("resume at byte {received_bytes}"))
             );
@@ -213,7 +212,7 @@ impl Uploads {
             self.renew(caller, id, None)?;
         }
 
-        let is_exact = upload.part_bytes > 0;
+        let is_exact = matches!(upload.layout, UploadLayout::Fixed(_));
         let guard = WriteGuard::acquire(self.clone(), (upload.key, offset));
         let id = id.to_owned();
         Ok(PartWriter {
@@ -259,7 +258,7 @@ impl Uploads {
         }
 
         let mut after = receipt.record;
-        if upload.part_bytes == 0 && !upload.is_numbered && offset != after.received_bytes {
+        if upload.layout == UploadLayout::Sequential && offset != after.received_bytes {
             return Ok(None);
         }
         after.received_bytes += part.manifest_root.size_bytes;
@@ -275,7 +274,7 @@ impl Uploads {
             return Err(Error::new(ErrorKind::TooLarge, message));
         }
 
-        if upload.is_numbered {
+        if upload.layout == UploadLayout::Numbered {
             // Check the quota again, because several concurrent parts may each have fit when they
             // started, but not fit together.
             drive.quota().check_room(after.received_bytes)?;
@@ -295,24 +294,19 @@ impl Uploads {
 /// # Errors
 /// `Invalid` if no part starts there.
 fn max_part_size(upload: &Upload, offset: u64) -> Result<u64> {
-    let Upload {
-        size_bytes,
-        part_bytes,
-        ..
-    } = *upload;
-    if upload.is_numbered {
-        return Ok(MAX_NUMBERED_PART_BYTES);
+    let rest_bytes = upload.size_bytes.saturating_sub(offset);
+    match upload.layout {
+        UploadLayout::Numbered => Ok(MAX_NUMBERED_PART_BYTES),
+        UploadLayout::Sequential => Ok(rest_bytes),
+        UploadLayout::Fixed(part_bytes) => {
+            // An empty file has a single, empty part.
+            let is_within = offset == 0 || offset < upload.size_bytes;
+            if !is_within || !offset.is_multiple_of(part_bytes) {
+                return Err(Error::invalid(format!("no part starts at byte {offset}")));
+            }
+            Ok(rest_bytes.min(part_bytes))
+        }
     }
-    let rest_bytes = size_bytes.saturating_sub(offset);
-    if part_bytes == 0 {
-        return Ok(rest_bytes);
-    }
-    // An empty file has a single, empty part.
-    let is_within = offset == 0 || offset < size_bytes;
-    if is_within && offset.is_multiple_of(part_bytes) {
-        return Ok(rest_bytes.min(part_bytes));
-    }
-    Err(Error::invalid(format!("no part starts at byte {offset}")))
 }
 
 fn unexpected_offset(offset: u64) -> Error {

@@ -23,7 +23,7 @@ use larder_api_common::{Body, Failure};
 use larder_core::{Error, ErrorKind, MAX_FILE_BYTES, percent};
 use larder_http::{BodyWriter, UserQueue};
 use larder_rest_proto::time;
-use larder_services::{ProjectAction, UploadSpec, UploadStatus};
+use larder_services::{ProjectAction, UploadLayout, UploadSpec, UploadStatus};
 use request::{
     Checksum, CreationRequest, UPLOAD_CONCAT, UPLOAD_LENGTH, UPLOAD_METADATA, UPLOAD_OFFSET, number,
 };
@@ -396,7 +396,7 @@ async fn lock_upload(
         services.uploads().status(caller, shared_call.param("id"))
     })
     .await?;
-    if status.upload.part_bytes > 0 || status.upload.is_numbered {
+    if status.upload.layout != UploadLayout::Sequential {
         let message = "this upload has numbered chunks, which tus does not support";
         return Err(Failure::new(
             StatusCode::NOT_FOUND,

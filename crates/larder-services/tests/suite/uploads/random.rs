@@ -20,7 +20,7 @@ impl Client<'_> {
     /// Returns an offset for the next part: a random part boundary for fixed-size parts, otherwise
     /// the end of the received bytes.
     fn offset(&mut self, services: &Services) -> usize {
-        if self.upload.part_bytes > 0 {
+        if self.upload.layout.part_bytes() > 0 {
             let count = self.file.len().div_ceil(PART_BYTES);
             return PART_BYTES * self.random.below(count as u64) as usize;
         }
@@ -47,7 +47,7 @@ impl Client<'_> {
             return;
         }
         let mut length = rest.len().min(PART_BYTES);
-        if self.upload.part_bytes == 0 {
+        if self.upload.layout.part_bytes() == 0 {
             length = self.random.below(rest.len() as u64 + 1) as usize;
         }
         send(services, self.caller, &id, offset, &rest[..length]).expect("the part is stored");
