@@ -6,27 +6,30 @@ use http::{Method, Request, Uri};
 use larder_api_common::is_flag_set;
 use larder_core::{DrivePath, percent};
 use larder_dav::RequestedArchive;
-use larder_rest_api::{ArchiveSelection, Rest};
+use larder_rest_api::ArchiveSelection;
 
 /// The query parameter that requests a folder as an archive.
 const ZIP: &str = "zip";
 
 /// Rewrites a request for an archive of a folder or of selected files into a WebDAV request.
-/// Returns false for any other request.
-pub(crate) fn rewrite_request<B>(request: &mut Request<B>, rest: &Rest) -> bool {
-    let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-    let Some((url, archive)) =
-        parse_archive_request(request.uri(), |id| rest.archive(id)).filter(|_| is_read)
-    else {
+/// Returns false for any other request. `find` looks up the selected files by archive ID.
+pub(crate) fn rewrite_request<B>(
+    request: &mut Request<B>,
+    find: impl FnOnce(&str) -> Option<ArchiveSelection>,
+) -> bool {
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        return false;
+    }
+    let Some((url, archive)) = parse_archive_request(request.uri(), find) else {
         return false;
     };
+
     request.extensions_mut().insert(archive);
     *request.uri_mut() = url;
     true
 }
 
-/// Returns the WebDAV URL of the folder to archive, and the files to include. `find` looks up the
-/// selected files by archive ID.
+/// Returns the WebDAV URL of the folder to archive, and the files to include.
 fn parse_archive_request(
     uri: &Uri,
     find: impl FnOnce(&str) -> Option<ArchiveSelection>,

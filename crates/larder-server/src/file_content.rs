@@ -1,7 +1,6 @@
 //! Forwards REST API requests for file content to the WebDAV service, which supports ranges and
 //! preconditions and sets the headers that keep active content out of this server's origin.
-//! `router` tries this rewrite before any other route. File metadata is served under the same paths
-//! by `larder-rest-api`.
+//! File metadata is served under the same paths by `larder-rest-api`.
 
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};

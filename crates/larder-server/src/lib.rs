@@ -16,7 +16,7 @@
 //!
 //! # Requests
 //!
-//! - `router` dispatches requests to WebDAV, the device API and `pages`.
+//! - `route` classifies a request, and `router` passes it to WebDAV, one of the APIs or `pages`.
 //! - `proxy` determines the client behind a reverse proxy, and `request_guard` rejects cross-site
 //!   requests.
 //! - `auth` authenticates users and devices, and `openid` implements login through an identity
@@ -74,6 +74,7 @@ pub mod pages;
 pub mod proxy;
 mod request_body;
 pub mod request_guard;
+mod route;
 pub mod router;
 pub mod shares;
 mod stream;

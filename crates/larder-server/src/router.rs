@@ -1,7 +1,6 @@
-//! Authenticates each request and routes it to WebDAV, the REST or device API, share links, or the
-//! other pages.
+//! Checks each request, authenticates it as its `Route` requires, and passes it to WebDAV, the REST
+//! or device API, share links, or the other pages.
 
-use super::archives;
 use super::auth::basic::Auth;
 use super::auth::rate_limit::RateLimiter;
 use super::auth::rejection::{Rejection, rejection_response};
@@ -12,16 +11,17 @@ use super::counters::HttpCounters;
 use super::dav_projects::{DavHandler, DavProjects};
 use super::file_content;
 use super::lease_gate::LeaseGate;
-use super::nextcloud::direct::{self, DirectCaller, DirectUrls};
+use super::nextcloud::direct::{DirectCaller, DirectUrls};
 use super::nextcloud::uploads::ChunkedUploads;
-use super::nextcloud::urls::{FilesRoot, UrlTarget};
-use super::nextcloud::{auto_upload, previews, tus};
+use super::nextcloud::urls::{FilesRoot, UploadUrl};
+use super::nextcloud::{auto_upload, tus};
 use super::proxy::Client;
 use super::proxy::base_path::{BasePath, is_under};
 use super::proxy::request_client::{REQUEST_ID, describe_client, new_request_id};
 use super::request_body::RequestBody;
 use super::request_guard::{self, RequestGuard};
-use super::shares::{self, Shares};
+use super::route::Route;
+use super::shares::Shares;
 use axum::Router;
 use axum::body::{Body, Bytes, HttpBody};
 use axum::response::{IntoResponse, Response};
@@ -34,7 +34,7 @@ use larder_core::{Error, ErrorKind};
 use larder_device_api::DeviceApi;
 use larder_rest_api::{Rest, RoomToken, carries_files, takes_password};
 use larder_rooms::Participant;
-use larder_services::Caller;
+use larder_services::{Caller, ShareLink};
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -46,8 +46,6 @@ use tracing::{Instrument, Level, Span};
 /// The challenge sent to web pages, which handle login themselves. It uses a scheme that browsers
 /// do not know, because a known scheme would make them show their own password prompt.
 const PAGE_CHALLENGE: HeaderValue = HeaderValue::from_static("Session realm=\"Larder\"");
-/// The endpoint that takes credentials in its body.
-const LOGIN_PATH: &str = "/api/auth/login";
 
 /// Returns true if a response carries a file or an archive, and holds at most 3 MiB of memory.
 fn is_pausable_download(response: &Response) -> bool {
@@ -160,77 +158,82 @@ impl HttpService {
     ) -> Response {
         connection.access.begin_request(client.address);
         connection.allow_pause(None);
-        if archives::rewrite_request(&mut request, &self.rest)
-            || file_content::rewrite_request(&mut request)
-        {
-            return file_content::adapt_response(self.dav(request, client, connection, None).await);
-        }
-        if request.uri().path().starts_with(direct::PREFIX)
-            && !self
-                .direct_urls
-                .rewrite_request(&mut request, self.auth.services())
-        {
-            return match self.rate_limiter.count_anonymous(client) {
+
+        let route = Route::classify(
+            &mut request,
+            |id| self.rest.archive(id),
+            |request| {
+                self.direct_urls
+                    .rewrite_request(request, self.auth.services())
+            },
+        );
+
+        // The less common handlers are boxed, so that they do not enlarge every request's future.
+        match route {
+            Route::Dav => self.dav(request, client, connection, None).await,
+            Route::RestDownload => {
+                let response = self.dav(request, client, connection, None).await;
+                file_content::adapt_response(response)
+            }
+            Route::Login => Box::pin(self.log_in(request, None, client, connection)).await,
+            Route::Room(room) => Box::pin(self.room(request, &room, client, connection)).await,
+            Route::GuestApi => {
+                let base = BasePath::from_request(request.extensions()).to_owned();
+                let response = Box::pin(self.guest_api(request, client, connection)).await;
+                tus::with_location_prefix(response, &base)
+            }
+            Route::Api => {
+                let base = BasePath::from_request(request.extensions()).to_owned();
+                let response = self.api(request, client, connection).await;
+                tus::with_location_prefix(response, &base)
+            }
+            Route::Share => Box::pin(self.share(request, client, connection)).await,
+            Route::NextcloudDav(files) => {
+                files.normalize_destination(request.headers_mut());
+                Box::pin(self.dav(request, client, connection, Some(files))).await
+            }
+            Route::ChunkedUpload(target) => {
+                Box::pin(self.chunked_upload(request, target, client, connection)).await
+            }
+            Route::TusCreation(rest_url) => {
+                let server_url = self.guard.server_url(&request, client);
+                *request.uri_mut() = rest_url;
+                let response = Box::pin(self.api(request, client, connection)).await;
+                tus::with_location_prefix(response, &server_url)
+            }
+            Route::InvalidDirectUrl => match self.rate_limiter.count_anonymous(client) {
                 Ok(()) => StatusCode::NOT_FOUND.into_response(),
                 Err(rejection) => self.reject(&rejection, client.address),
-            };
-        }
-        if let Some(target) = previews::resolve_target(&mut request) {
-            // Boxed, so that it does not enlarge the futures of other requests.
-            return Box::pin(self.nextcloud(request, target, client, connection)).await;
-        }
-        let path = request.uri().path();
-        if path == LOGIN_PATH && request.method() == Method::POST {
-            Box::pin(self.log_in(request, None, client, connection)).await
-        } else if let Some(room) = rooms::room_id(path).map(str::to_owned) {
-            Box::pin(self.room(request, &room, client, connection)).await
-        } else if is_under(path, shares::API_PREFIX) {
-            let base = BasePath::from_request(request.extensions()).to_owned();
-            tus::with_location_prefix(
-                Box::pin(self.share(request, client, connection)).await,
-                &base,
-            )
-        } else if is_under(path, "/api") {
-            let base = BasePath::from_request(request.extensions()).to_owned();
-            tus::with_location_prefix(self.api(request, client, connection).await, &base)
-        } else if is_under(path, "/dav") || request.method().as_str() == "PROPFIND" {
-            // Explorer and Finder also send PROPFIND for the folders above `/dav/`.
-            self.dav(request, client, connection, None).await
-        } else if is_under(path, shares::PREFIX) {
-            Box::pin(self.share(request, client, connection)).await
-        } else if let Err(rejection) = self.rate_limiter.count_anonymous(client) {
-            self.reject(&rejection, client.address)
-        } else {
-            request.extensions_mut().insert(client);
-            request.extensions_mut().insert(connection.clone());
-            let Ok(response) = self.pages.clone().call(request).await;
-            response
+            },
+            Route::Page => self.page(request, client, connection).await,
         }
     }
 
-    /// Handles a request from a Nextcloud client.
-    async fn nextcloud(
+    /// Passes a request to the pages, which authenticate their users themselves if they need to.
+    async fn page(
         &self,
         mut request: Request<RequestBody>,
-        target: UrlTarget,
+        client: Client,
+        connection: &Arc<ConnectionAccount>,
+    ) -> Response {
+        if let Err(rejection) = self.rate_limiter.count_anonymous(client) {
+            return self.reject(&rejection, client.address);
+        }
+
+        request.extensions_mut().insert(client);
+        request.extensions_mut().insert(connection.clone());
+        let Ok(response) = self.pages.clone().call(request).await;
+        response
+    }
+
+    /// Handles a step of a Nextcloud client's chunked upload.
+    async fn chunked_upload(
+        &self,
+        request: Request<RequestBody>,
+        target: UploadUrl,
         client: Client,
         connection: &ConnectionAccount,
     ) -> Response {
-        let target = match target {
-            UrlTarget::Upload(target) => target,
-            UrlTarget::Files(files) => {
-                let Some(creation) = tus::creation_url(&request, &files) else {
-                    files.normalize_destination(request.headers_mut());
-                    return self.dav(request, client, connection, Some(files)).await;
-                };
-                let server = self.guard.server_url(&request, client);
-                *request.uri_mut() = creation;
-                return tus::with_location_prefix(
-                    self.api(request, client, connection).await,
-                    &server,
-                );
-            }
-        };
         let caller = sender::caller(&self.auth, request.headers(), client.address).await;
         let caller = match self
             .admit_to_files(caller, request.headers(), client, connection)
@@ -558,29 +561,48 @@ impl HttpService {
         connection: &ConnectionAccount,
     ) -> Response {
         let link = self.shares.link(request.uri().path());
-        let rate_check = match &link {
-            Ok(link) => self.rate_limiter.count_visitor(&link.id, client),
-            Err(_) => self.rate_limiter.count_anonymous(client),
-        };
-        let is_api = is_under(request.uri().path(), shares::API_PREFIX);
-        let response = match rate_check {
-            Err(rejection) if is_api => self.reject_call(&rejection, client.address),
-            Err(rejection) => self.reject(&rejection, client.address),
-            Ok(()) if is_api => {
-                self.shares
-                    .call_api(&self.rest, request, link, client, connection)
-                    .await
-            }
-            Ok(()) => {
-                self.shares
-                    .response(request, link, client, connection)
-                    .await
-            }
-        };
+        if let Err(rejection) = self.count_guest_request(link.as_ref().ok(), client) {
+            return self.reject(&rejection, client.address);
+        }
+
+        let response = self
+            .shares
+            .response(request, link, client, connection)
+            .await;
         if is_pausable_download(&response) {
             connection.allow_pause(Some(PauseKind::Guest));
         }
         response
+    }
+
+    /// Handles a REST call from a guest of a share link.
+    async fn guest_api(
+        &self,
+        request: Request<RequestBody>,
+        client: Client,
+        connection: &ConnectionAccount,
+    ) -> Response {
+        let link = self.shares.link(request.uri().path());
+        if let Err(rejection) = self.count_guest_request(link.as_ref().ok(), client) {
+            return self.reject_call(&rejection, client.address);
+        }
+
+        self.shares
+            .call_api(&self.rest, request, link, client, connection)
+            .await
+    }
+
+    /// Counts a request against the rate limit for the guests of `link`. Without a valid link, the
+    /// request counts as anonymous.
+    fn count_guest_request(
+        &self,
+        link: Option<&ShareLink>,
+        client: Client,
+    ) -> Result<(), Rejection> {
+        match link {
+            Some(link) => self.rate_limiter.count_visitor(&link.id, client),
+            None => self.rate_limiter.count_anonymous(client),
+        }
     }
 
     /// Admits a file request and returns its caller, without the client description filled in.
