@@ -16,16 +16,10 @@ use std::sync::Arc;
 
 const EMPTY_ROW: &str = "<tr><td>This folder is empty.</td></tr>\n";
 const PAGE_END: &str = "</tbody></table></main></body></html>\n";
-/// The file extensions for which every server can generate thumbnails.
-const THUMBNAIL_EXTENSIONS: [&str; 5] = [".jpg", ".jpeg", ".png", ".webp", ".gif"];
-/// The default orders of the web app's list and gallery.
+/// The default order of the web app's list.
 const BY_NAME: SortOrder = SortOrder {
     by: SortBy::Name,
     is_descending: false,
-};
-const NEWEST_FIRST: SortOrder = SortOrder {
-    by: SortBy::TakenAt,
-    is_descending: true,
 };
 
 /// Who is viewing a page.
@@ -35,8 +29,6 @@ pub(crate) enum PageAudience {
     Members,
     /// Visitors without an account.
     Visitors,
-    /// Visitors without an account, who see images as a thumbnail gallery.
-    Gallery,
 }
 
 /// Returns the page of `folder`, or of the list of projects for `None`.
@@ -107,25 +99,18 @@ pub(crate) fn entries(
     audience: PageAudience,
 ) -> Body {
     let drive = call.service.drive.clone();
-    let new_walk = || {
-        Walk::new(drive.clone(), folder.id, href(call, &call.url), false)
-            .confined_to(call.service.root)
-    };
-    let walk = if audience == PageAudience::Members {
-        new_walk()
-    } else {
-        new_walk().sorted(BY_NAME)
-    };
-    let gallery = Some(new_walk().sorted(NEWEST_FIRST));
-    let estimator = AvailabilityEstimator::default();
+    let mut walk = Walk::new(drive.clone(), folder.id, href(call, &call.url), false)
+        .confined_to(call.service.root);
+    if audience == PageAudience::Visitors {
+        walk = walk.sorted(BY_NAME);
+    }
+
     let page = Page {
         head: Some(head),
         is_empty: true,
-        has_photos: false,
         walk,
-        gallery,
         drive,
-        estimator,
+        estimator: AvailabilityEstimator::default(),
         audience,
     };
     Body::stream(call.request_line(), call.queue.clone(), page, None)
@@ -235,19 +220,6 @@ fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, details: [&str; 3]) {
     out.extend_from_slice(cells.as_bytes());
 }
 
-/// Writes a thumbnail that links to the percent-encoded `href`. The stylesheet arranges these rows
-/// side by side, after the other rows.
-fn write_thumbnail(out: &mut Vec<u8>, href: &[u8], name: &str, taken_at: Timestamp) {
-    let href = String::from_utf8_lossy(href);
-    let name = escape(name);
-    let image = format!("<img src=\"{href}?thumb=256\" alt=\"\" loading=\"lazy\">");
-    let time = time_element(taken_at);
-    let row = format!(
-        "<tr class=\"p\"><td><a href=\"{href}\">{image}{name}</a><br><small>{time}</small></td></tr>\n"
-    );
-    out.extend_from_slice(row.as_bytes());
-}
-
 /// Formats a time as an HTML `time` element, displayed to the minute.
 fn time_element(time: Timestamp) -> String {
     let mut text = Vec::with_capacity(20);
@@ -263,14 +235,31 @@ fn time_element(time: Timestamp) -> String {
 struct Page {
     head: Option<Vec<u8>>,
     is_empty: bool,
-    has_photos: bool,
     walk: Walk,
-    /// The second pass over the folder, which lists only the photos. `None` once it has replaced
-    /// `walk`.
-    gallery: Option<Walk>,
     drive: Arc<Drive>,
     estimator: AvailabilityEstimator,
     audience: PageAudience,
+}
+
+impl Page {
+    /// Writes the row of the entry that the walk has just returned.
+    fn write_entry(&self, out: &mut Vec<u8>, name: &Name, node: &Node) -> Result<()> {
+        let (slash, size) = if node.is_folder() {
+            ("/", String::new())
+        } else {
+            ("", ByteSize(node.size_bytes()).to_string())
+        };
+
+        let mut href = self.walk.href().to_vec();
+        percent::encode(name.as_bytes(), &mut href);
+        href.extend_from_slice(slash.as_bytes());
+
+        let name = format!("{}{slash}", name.to_string_lossy());
+        let residency = residency_text(&self.drive, &self.estimator, node, self.audience)?;
+        let changed = time_element(node.mtime);
+        write_row(out, &href, &name, [&residency, &size, &changed]);
+        Ok(())
+    }
 }
 
 impl BatchSource for Page {
@@ -284,50 +273,11 @@ impl BatchSource for Page {
             match self.walk.step()? {
                 WalkStep::Entry(name, _) if larder_drive::is_clutter(name.as_bytes()) => {}
                 WalkStep::Entry(name, node) => {
-                    let (slash, size) = if node.is_folder() {
-                        ("/", String::new())
-                    } else {
-                        ("", ByteSize(node.size_bytes()).to_string())
-                    };
-                    let mut href = self.walk.href().to_vec();
-                    percent::encode(name.as_bytes(), &mut href);
-                    href.extend_from_slice(slash.as_bytes());
-                    let name = format!("{}{slash}", name.to_string_lossy());
-                    let residency =
-                        residency_text(&self.drive, &self.estimator, &node, self.audience)?;
-                    // Files that exist only on host devices get no thumbnail.
-                    let has_thumbnail = self.audience == PageAudience::Gallery
-                        && node.is_file()
-                        && residency.is_empty();
-                    if has_thumbnail
-                        && THUMBNAIL_EXTENSIONS
-                            .iter()
-                            .any(|extension| name.to_ascii_lowercase().ends_with(extension))
-                    {
-                        self.has_photos = true;
-                        if self.gallery.is_none() {
-                            write_thumbnail(
-                                &mut out,
-                                &href,
-                                &name,
-                                self.drive.media().date(&node)?,
-                            );
-                        }
-                    } else if self.gallery.is_some() {
-                        write_row(
-                            &mut out,
-                            &href,
-                            &name,
-                            [&residency, &size, &time_element(node.mtime)],
-                        );
-                    }
+                    self.write_entry(&mut out, &name, &node)?;
                     self.is_empty = false;
                 }
                 WalkStep::Hidden => {}
-                WalkStep::End => match self.gallery.take() {
-                    Some(gallery) if self.has_photos => self.walk = gallery,
-                    _ => has_more = false,
-                },
+                WalkStep::End => has_more = false,
             }
         }
         if !has_more {

@@ -73,7 +73,6 @@ struct PageTexts {
     description: String,
     /// The HTML of the upload form, or an empty string.
     form: &'static str,
-    audience: PageAudience,
 }
 
 /// Serves the files and folders behind share links. Clones share all state.
@@ -146,16 +145,10 @@ impl ShareService {
         } else {
             ""
         };
-        let audience = if shared.has_download_limit {
-            PageAudience::Visitors
-        } else {
-            PageAudience::Gallery
-        };
         let texts = PageTexts {
             name: shared.name.clone(),
             description: shared.description.clone(),
             form,
-            audience,
         };
         let call = self.call(head, shared)?;
         if !matches!(call.method(), &Method::GET | &Method::HEAD) {
@@ -209,9 +202,9 @@ impl ShareService {
                 &description,
                 &commands,
             );
-            folder_page::entries(call, &found.node, head, texts.audience)
+            folder_page::entries(call, &found.node, head, PageAudience::Visitors)
         };
-        Ok(folder_page::response(call, PageKind::SharedFolder, page))
+        Ok(folder_page::response(call, PageKind::Shared, page))
     }
 
     /// Builds the `DavCall` for a request to `shared`.
@@ -332,7 +325,7 @@ async fn single_file(
                 .into_iter()
                 .filter(|text| !text.is_empty());
             let description = description.collect::<Vec<_>>().join(", ");
-            Ok(folder_page::response(call, PageKind::SharedFile, || {
+            Ok(folder_page::response(call, PageKind::Shared, || {
                 folder_page::single_file_page(call, &texts.name, &node, &description)
             }))
         }

@@ -508,24 +508,8 @@ fn archive_ranges_can_start_and_end_in_a_block_header() {
 #[test]
 fn page_lists_entries_in_the_order_of_the_web_app() {
     let server = server();
-    for (name, mtime) in [
-        ("a10", "1"),
-        ("a9", "1"),
-        ("._a9", "1"),
-        ("1.jpg", "1000"),
-        ("2.jpg", "2000"),
-    ] {
-        assert_eq!(
-            server
-                .send(
-                    "PUT",
-                    &format!("/dav/home/d/{name}"),
-                    &[("X-OC-Mtime", mtime)],
-                    "x"
-                )
-                .status,
-            201
-        );
+    for name in ["a10", "a9", "._a9", "b.jpg"] {
+        server.put(&format!("/dav/home/d/{name}"), "x");
     }
     let page = share(&server, &server.node("d")).get("/s/secret/").text();
     let links = page
@@ -534,15 +518,7 @@ fn page_lists_entries_in_the_order_of_the_web_app() {
         .filter_map(|rest| rest.split('"').next());
     assert_eq!(
         Vec::from_iter(links),
-        [
-            "sub/",
-            "%3Cb%3E.html",
-            "a9",
-            "a10",
-            "%C3%BC",
-            "2.jpg",
-            "1.jpg"
-        ]
+        ["sub/", "%3Cb%3E.html", "a9", "a10", "b.jpg", "%C3%BC"]
     );
 }
 

@@ -22,7 +22,7 @@ macro_rules! styled {
     ($rest:literal) => {
         concat!(
             "default-src 'none'; base-uri 'none'; frame-ancestors 'none'; ",
-            "style-src 'sha256-6sMalLKrHnsIvAZnUi9lQm+zVaTq/E/65o9UFlIqYGA='; ",
+            "style-src 'sha256-S6Tk4PlN9q4Zs8DxTTJat+Mou5Wi7BOa2U86YNiQsa8='; ",
             $rest
         )
     };
@@ -71,10 +71,8 @@ pub enum PageKind {
     /// A folder listing for members. It has an opaque origin, and some of its links start
     /// downloads.
     Folder,
-    /// A folder opened through a share link. It may show thumbnails.
-    SharedFolder,
-    /// A file opened through a share link.
-    SharedFile,
+    /// A file or folder opened through a share link.
+    Shared,
     /// A page of text and forms, such as a login, an invitation or a share link's password prompt.
     Form,
     /// The API reference.
@@ -92,12 +90,7 @@ impl PageKind {
                 NO_REFERRER,
                 NO_CACHE,
             ),
-            Self::SharedFolder => (
-                styled!("form-action 'self'; img-src 'self'"),
-                SAME_ORIGIN,
-                NO_CACHE,
-            ),
-            Self::SharedFile => (styled!("form-action 'self'"), SAME_ORIGIN, NO_CACHE),
+            Self::Shared => (styled!("form-action 'self'"), SAME_ORIGIN, NO_CACHE),
             Self::Form => (styled!("form-action 'self'"), SAME_ORIGIN, NO_STORE),
             Self::Reference => (REFERENCE_POLICY, NO_REFERRER, NO_STORE),
             Self::App => (APP_POLICY, SAME_ORIGIN, NO_CACHE),
@@ -250,12 +243,7 @@ mod tests {
     #[test]
     fn pages_may_use_their_own_style() {
         let hash = STANDARD.encode(Sha256::digest(STYLE));
-        for kind in [
-            PageKind::Folder,
-            PageKind::SharedFolder,
-            PageKind::SharedFile,
-            PageKind::Form,
-        ] {
+        for kind in [PageKind::Folder, PageKind::Shared, PageKind::Form] {
             let headers = HeaderMap::from_iter(kind.headers());
             let policy = headers[header::CONTENT_SECURITY_POLICY]
                 .to_str()
