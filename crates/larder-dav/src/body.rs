@@ -87,6 +87,7 @@ impl<B: BatchSource> StartedBody<B> {
             has_more: true,
             needs_worker: false,
         };
+
         while started.has_more && !has_enough(&started.batches) {
             match started.batches.try_next() {
                 NextBytes::Bytes(bytes) => started.ready.push_back(bytes),
@@ -216,9 +217,13 @@ impl Body {
         } else {
             StreamState::Done
         };
+
         // If the body is already complete, its length is known.
-        let remaining =
-            len.or_else(|| (!has_more).then(|| ready.iter().map(|bytes| bytes.len() as u64).sum()));
+        let remaining = match len {
+            None if !has_more => Some(ready.iter().map(|bytes| bytes.len() as u64).sum()),
+            len => len,
+        };
+
         Body(BodyContent::Streamed(Box::new(Streamed {
             request_line,
             queue,
@@ -306,6 +311,7 @@ impl Streamed {
                         return Poll::Ready(Some(Err(error)));
                     }
                 }
+
                 if let Some(remaining) = &mut self.remaining {
                     *remaining = remaining.saturating_sub(bytes.len() as u64);
                 }
@@ -315,6 +321,7 @@ impl Streamed {
                 };
                 return Poll::Ready(Some(Ok(bytes)));
             }
+
             let outcome = match &mut self.state {
                 StreamState::Producing(job) => ready!(Pin::new(job).poll(cx)).map(Some),
                 StreamState::Fetching(pending_fetch, _) => ready!(Pin::new(pending_fetch).poll(cx))
@@ -322,37 +329,25 @@ impl Streamed {
                     .map(|()| None),
                 StreamState::Idle(_) | StreamState::Done => return Poll::Ready(None),
             };
+
             let before = std::mem::replace(&mut self.state, StreamState::Done);
-            match (outcome, before) {
-                (
-                    Ok(Some(JobResult {
-                        batches,
-                        pending_fetch: Some(pending_fetch),
-                        ..
-                    })),
-                    _,
-                ) => {
-                    self.state = StreamState::Fetching(pending_fetch, batches);
+            match outcome {
+                Ok(Some(job)) => {
+                    if let Some(pending_fetch) = job.pending_fetch {
+                        self.state = StreamState::Fetching(pending_fetch, job.batches);
+                    } else {
+                        self.ready = job.batch;
+                        if job.has_more {
+                            self.state = StreamState::Idle(job.batches);
+                        }
+                    }
                 }
-                (
-                    Ok(Some(JobResult {
-                        batches,
-                        batch,
-                        has_more,
-                        ..
-                    })),
-                    _,
-                ) => {
-                    self.ready = batch;
-                    if has_more {
+                Ok(None) => {
+                    if let StreamState::Fetching(_, batches) = before {
                         self.state = StreamState::Idle(batches);
                     }
                 }
-                (Ok(None), StreamState::Fetching(_, batches)) => {
-                    self.state = StreamState::Idle(batches)
-                }
-                (Ok(None), _) => {}
-                (Err(error), _) => return Poll::Ready(Some(Err(error))),
+                Err(error) => return Poll::Ready(Some(Err(error))),
             }
         }
     }

@@ -60,12 +60,14 @@ impl DavCall {
         };
         let service = service.for_url(&url);
         let conditions = Conditions::parse(&head.method, &head.headers)?;
+
         if matches!(head.method.as_str(), "COPY" | "MOVE")
             && let Some(to) = head.headers.get_mut("destination")
             && let Some(encoded) = path::encode_url(to)
         {
             *to = encoded;
         }
+
         let queue = service.pool.queue(&user.name);
         Ok(Self {
             service,

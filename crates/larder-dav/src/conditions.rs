@@ -133,6 +133,7 @@ fn parse_tags(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tags>, Fai
         if rest == "*" {
             return Ok(Some(Tags::Any));
         }
+
         while !rest.is_empty() {
             let quoted = rest.strip_prefix("W/").unwrap_or(rest);
             let Some((opaque, after)) = quoted
@@ -149,6 +150,7 @@ fn parse_tags(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tags>, Fai
                 rest = after.trim_start();
                 continue;
             };
+
             list.push(original_tag(opaque));
             let after = after.trim_start();
             rest = match after.strip_prefix(',') {
@@ -158,6 +160,7 @@ fn parse_tags(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tags>, Fai
             };
         }
     }
+
     Ok(headers.contains_key(&name).then_some(Tags::List(list)))
 }
 

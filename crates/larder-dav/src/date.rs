@@ -80,6 +80,7 @@ pub(crate) fn parse_secs(text: &str) -> Option<i64> {
         [_, month, day, time_of_day, year] => (day, month, year, time_of_day),
         _ => return None,
     };
+
     if !DAYS
         .iter()
         .any(|name| parts[0].as_bytes().starts_with(&name[..]))
@@ -93,6 +94,7 @@ pub(crate) fn parse_secs(text: &str) -> Option<i64> {
         (2, year) => year + if year < 70 { 2000 } else { 1900 },
         (_, year) => year,
     };
+
     let mut time_of_day = time_of_day.split(':').map(parse_number);
     let hour = time_of_day.next()??;
     let minute = time_of_day.next()??;
@@ -105,18 +107,11 @@ pub(crate) fn parse_secs(text: &str) -> Option<i64> {
     {
         return None;
     }
-    let day = jiff::civil::Date::new(
-        year as i16,
-        month as i8 + 1,
-        parse_number(day)?.try_into().ok()?,
-    )
-    .ok()?;
-    Some(
-        day.duration_since(jiff::civil::date(1970, 1, 1)).as_secs()
-            + hour * 3600
-            + minute * 60
-            + second,
-    )
+
+    let day = parse_number(day)?.try_into().ok()?;
+    let date = jiff::civil::Date::new(year as i16, month as i8 + 1, day).ok()?;
+    let midnight = date.duration_since(jiff::civil::date(1970, 1, 1)).as_secs();
+    Some(midnight + hour * 3600 + minute * 60 + second)
 }
 
 /// Parses at most four digits.

@@ -26,15 +26,14 @@ pub(crate) async fn add_details(failure: Failure, call: &Arc<DavCall>) -> Failur
                 .first()
                 .unwrap_or(&call.url)
                 .href(&call.service.settings, false);
+
             let queue = call.queue.clone();
             let call = call.clone();
             // The request stays rejected even if the lock has been released in the meantime.
-            let lock_href = queue.call(move || find_lock(&call, &urls)).await;
-            let lock_href = lock_href
-                .ok()
-                .flatten()
-                .filter(|href| href.len() <= lock_xml::MAX_ROOT_HREF_BYTES);
-            failure.href(lock_href.unwrap_or(fallback_href))
+            match queue.call(move || find_lock(&call, &urls)).await {
+                Ok(Some(href)) if href.len() <= lock_xml::MAX_ROOT_HREF_BYTES => failure.href(href),
+                _ => failure.href(fallback_href),
+            }
         }
         _ => failure,
     }
@@ -65,6 +64,7 @@ struct ChangedNode {
 /// mount is using. Returns `None` if neither applies any longer.
 fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Failure> {
     call.lookup_budget.reset(false);
+
     let mut changed = Vec::new();
     let mut in_use = None;
     for url in urls {
@@ -81,42 +81,40 @@ fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Fail
                 if service.drive.files_in_use().is_busy(node.id) {
                     in_use = Some(href());
                 }
-                let href = (node.nlink > 1 && !node.is_folder()).then(href);
+
+                let is_hard_linked = node.nlink > 1 && !node.is_folder();
                 changed.push(ChangedNode {
+                    service: service.clone(),
+                    node: node.id,
                     is_recursive: true,
-                    href,
-                    ..folder(node.id)
+                    href: is_hard_linked.then(href),
                 });
-                changed.extend(entry.map(|(parent, _)| folder(parent)));
+                if let Some((parent, _)) = entry {
+                    changed.push(folder(parent));
+                }
             }
             Resolved::Vacant { parent, .. } => changed.push(folder(parent)),
             Resolved::ProjectList | Resolved::MissingParent => {}
         }
     }
+
     // Look for a lock that blocks the request despite its submitted tokens first, because a lock
     // whose token was submitted is unlikely to be the cause. Only then consider all locks.
-    for actor in [
-        call.actor(),
-        Actor {
-            lock_tokens: Vec::new(),
-            ..call.actor()
-        },
-    ] {
-        for ChangedNode {
-            service,
-            node,
-            is_recursive,
-            href,
-        } in &changed
-        {
-            let drive = &service.drive;
-            if let Some(root) = drive.locks().blocking_root(&actor, *node, *is_recursive)? {
-                return match href {
-                    Some(href) if root == *node => Ok(Some(href.clone())),
-                    _ => Ok(Some(lock_xml::root_href(service, root)?)),
+    let without_tokens = Actor {
+        lock_tokens: Vec::new(),
+        ..call.actor()
+    };
+    for actor in [call.actor(), without_tokens] {
+        for change in &changed {
+            let locks = change.service.drive.locks();
+            if let Some(root) = locks.blocking_root(&actor, change.node, change.is_recursive)? {
+                return match &change.href {
+                    Some(href) if root == change.node => Ok(Some(href.clone())),
+                    _ => Ok(Some(lock_xml::root_href(&change.service, root)?)),
                 };
             }
         }
     }
+
     Ok(in_use)
 }

@@ -22,6 +22,7 @@ impl Conditions {
         if !self.if_lists.is_empty() && !self.any_list_holds(call, resolved)? {
             return Err(precondition_failed("If"));
         }
+
         let node = match resolved {
             Resolved::Found(found) => Some(&found.node),
             Resolved::ProjectList | Resolved::Vacant { .. } | Resolved::MissingParent => None,
@@ -30,6 +31,7 @@ impl Conditions {
         // Computed lazily, because the tag is a hash and most requests have no preconditions.
         let tag = || node.and_then(|node| call.service.etag(node));
         let is_read = matches!(call.method(), &Method::GET | &Method::HEAD);
+
         if let Some(wanted) = &self.if_match {
             if !wanted.matches(exists, tag().as_deref()) {
                 return Err(precondition_failed("If-Match"));
@@ -39,6 +41,7 @@ impl Conditions {
         {
             return Err(precondition_failed("If-Unmodified-Since"));
         }
+
         if let Some(unwanted) = &self.if_none_match {
             let tag = tag();
             if unwanted.matches(exists, tag.as_deref()) {
@@ -48,11 +51,13 @@ impl Conditions {
                     precondition_failed("If-None-Match")
                 });
             }
-        } else if let (Some(since), Some(node), true) = (self.if_modified_since, node, is_read)
+        } else if is_read
+            && let (Some(since), Some(node)) = (self.if_modified_since, node)
             && node.mtime.secs() <= since.secs()
         {
             return Err(not_modified(tag()));
         }
+
         Ok(())
     }
 
@@ -89,32 +94,33 @@ impl Conditions {
                 .or_default()
                 .extend(named);
         }
+
         let mut states = HashMap::new();
         for list in &self.if_lists {
-            let tag = list.resource_url.as_deref();
-            let state = match states.entry(tag) {
+            let resource_url = list.resource_url.as_deref();
+            let state = match states.entry(resource_url) {
                 Entry::Occupied(state) => state.into_mut(),
                 Entry::Vacant(vacant) => {
-                    let tokens = tokens.remove(&tag).unwrap_or_default();
-                    vacant.insert(match tag {
+                    let tokens = tokens.remove(&resource_url).unwrap_or_default();
+                    let state = match resource_url {
                         None => Some(ResourceState::read(&call.service, request_target, &tokens)?),
-                        Some(url) => {
-                            let named = resolve_resource(call, url)?;
-                            named
-                                .map(|(service, found)| {
-                                    ResourceState::read(&service, &found, &tokens)
-                                })
-                                .transpose()?
-                        }
-                    })
+                        Some(url) => match resolve_resource(call, url)? {
+                            Some((service, found)) => {
+                                Some(ResourceState::read(&service, &found, &tokens)?)
+                            }
+                            None => None,
+                        },
+                    };
+                    vacant.insert(state)
                 }
             };
+
             let Some(state) = state else { continue };
-            if list
+            let holds = list
                 .conditions
                 .iter()
-                .all(|condition| state.matches(&condition.test) != condition.is_negated)
-            {
+                .all(|condition| state.matches(&condition.test) != condition.is_negated);
+            if holds {
                 return Ok(true);
             }
         }

@@ -114,16 +114,18 @@ impl Failure {
     /// failures.
     pub(crate) fn into_response(self, request_line: &RequestLine) -> Response<Body> {
         if self.status.is_server_error() && self.status != StatusCode::NOT_IMPLEMENTED {
+            let method = &request_line.method;
             let path = request_line.path();
             let status = self.status.as_u16();
             let message = self.cause.as_ref().unwrap_or(&self.message);
             if self.is_expected {
                 // Some clients retry twice a second while a host device is off or paused.
-                tracing::debug!(method = %request_line.method, path, status, what = message, "request failed");
+                tracing::debug!(%method, path, status, what = message, "request failed");
             } else {
-                tracing::warn!(method = %request_line.method, path, status, what = message, "request failed");
+                tracing::warn!(%method, path, status, what = message, "request failed");
             }
         }
+
         let mut response = Body::empty_response(self.status);
         if self.status == StatusCode::SERVICE_UNAVAILABLE {
             response
@@ -133,6 +135,7 @@ impl Failure {
         if let Some(code) = self.code {
             response.extensions_mut().insert(code);
         }
+
         let headers = response.headers_mut();
         headers.extend(
             self.headers
@@ -142,6 +145,7 @@ impl Failure {
         if self.status == StatusCode::NOT_MODIFIED {
             return response;
         }
+
         let (content_type, text) = match self.condition {
             Some(element) => {
                 let mut out = XmlWriter::document(128);
@@ -186,17 +190,21 @@ impl From<Error> for Failure {
             ErrorKind::Corrupt | ErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             ErrorKind::Unsupported => StatusCode::NOT_IMPLEMENTED,
         };
+
         // The hint is meant for the administrator, but the user can pass it on.
-        let hint = error
-            .hint()
-            .filter(|_| status == StatusCode::INTERNAL_SERVER_ERROR);
-        let hint = hint.map(|hint| format!(": {hint}")).unwrap_or_default();
-        let cause = status.is_server_error().then(|| format!("{error}{hint}"));
-        let message = if cause.is_some() {
-            format!("{}{hint}", error.message())
-        } else {
-            error.to_string()
+        let hint = match error.hint() {
+            Some(hint) if status == StatusCode::INTERNAL_SERVER_ERROR => format!(": {hint}"),
+            _ => String::new(),
         };
+        let (message, cause) = if status.is_server_error() {
+            (
+                format!("{}{hint}", error.message()),
+                Some(format!("{error}{hint}")),
+            )
+        } else {
+            (error.to_string(), None)
+        };
+
         let is_expected = error.is_hosted_elsewhere() || error.is_over_quota();
         let failure = Failure {
             code: Some(error.code()),
@@ -204,6 +212,7 @@ impl From<Error> for Failure {
             is_expected,
             ..Failure::new(status, message)
         };
+
         match status {
             StatusCode::PRECONDITION_FAILED => failure.concurrent_change(),
             StatusCode::LOCKED => failure.condition("D:lock-token-submitted"),

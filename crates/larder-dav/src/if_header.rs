@@ -51,6 +51,7 @@ pub(crate) fn parse(value: &[u8]) -> Result<Vec<List>, Failure> {
     // True until a list follows the most recent resource URL. A URL without a list is an error.
     let mut needs_list = true;
     let mut condition_count = 0;
+
     while !rest.is_empty() {
         if rest.starts_with('<') {
             // The grammar does not allow mixing lists with a resource URL (tagged lists) and lists
@@ -72,6 +73,7 @@ pub(crate) fn parse(value: &[u8]) -> Result<Vec<List>, Failure> {
         }
         rest = rest.trim_start();
     }
+
     if needs_list {
         Err(invalid())
     } else {
@@ -88,6 +90,7 @@ fn parse_list(rest: &mut &str, resource_url: Option<String>) -> Result<List, Fai
             *rest = after;
             break;
         }
+
         let is_negated = rest
             .get(..3)
             .is_some_and(|word| word.eq_ignore_ascii_case("not"));
@@ -99,11 +102,13 @@ fn parse_list(rest: &mut &str, resource_url: Option<String>) -> Result<List, Fai
             Some('[') => Test::EntityTag(entity_tag(rest)?),
             _ => return Err(invalid()),
         };
+
         if conditions.len() >= MAX_CONDITIONS {
             return Err(invalid());
         }
         conditions.push(Condition { is_negated, test });
     }
+
     if conditions.is_empty() {
         Err(invalid())
     } else {

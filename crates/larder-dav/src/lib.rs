@@ -341,6 +341,7 @@ async fn dispatch_with_reservation(
         }
         _ => 0,
     };
+
     let reservation = if bytes > 0 {
         Some(call.queue.reserve(bytes).await?)
     } else {
@@ -350,6 +351,7 @@ async fn dispatch_with_reservation(
     // Release the reservation before making another, because holding one while waiting for the next
     // can deadlock.
     drop(reservation);
+
     let mut response = match result {
         Ok(response) => response,
         Err(failure) => return Err(Box::pin(error_details::add_details(failure, &call)).await),

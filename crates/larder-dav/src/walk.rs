@@ -145,6 +145,7 @@ impl Walk {
         if let Some((folder, name)) = self.next_folder.take() {
             self.enter(folder, name);
         }
+
         loop {
             let Some(open) = self.open.last_mut() else {
                 return Ok(WalkStep::End);
@@ -156,16 +157,19 @@ impl Walk {
                     self.next_folder = Some((node.id, name.clone()));
                 }
                 let folder = open.folder;
-                return Ok(self
-                    .visible_node(folder, &name, node)?
-                    .map_or(WalkStep::Hidden, |node| WalkStep::Entry(name, node)));
+                return Ok(match self.visible_node(folder, &name, node)? {
+                    Some(node) => WalkStep::Entry(name, node),
+                    None => WalkStep::Hidden,
+                });
             }
+
             if open.is_exhausted {
                 self.open.pop();
                 self.href
                     .truncate(self.open.last().map_or(0, |open| open.href_len));
                 continue;
             }
+
             if let Some(order) = self.order {
                 let start = open
                     .cursor
@@ -176,9 +180,11 @@ impl Walk {
                     .listing()
                     .page(open.folder, order, start, open.page_size)?;
                 open.is_exhausted = page.next.is_none();
-                (open.page, open.cursor) = (page.items.into(), page.next);
+                open.page = page.items.into();
+                open.cursor = page.next;
                 continue;
             }
+
             open.page = self
                 .drive
                 .tree()

@@ -82,13 +82,22 @@ fn element(
         node.tag_name().namespace().unwrap_or_default(),
         node.tag_name().name(),
     );
-    let name = name
-        .filter(|_| is_qname(qname))
-        .ok_or_else(|| invalid("invalid element name"))?;
-    let own = node
+    let name = match name {
+        Some(name) if is_qname(qname) => name,
+        _ => return Err(invalid("invalid element name")),
+    };
+
+    let attributes = node
         .attributes()
-        .map(|own| (source[own.range_qname()].to_owned(), own.value().to_owned()));
-    let attributes = own.filter(|(name, _)| name != "xml:lang").collect();
+        .map(|attr| {
+            (
+                source[attr.range_qname()].to_owned(),
+                attr.value().to_owned(),
+            )
+        })
+        .filter(|(name, _)| name != "xml:lang")
+        .collect();
+
     let scope = match new_scope(node) {
         Some(scope) => {
             let bytes = scope
@@ -103,14 +112,18 @@ fn element(
     if *copied_bytes > MAX_NAMESPACE_BYTES {
         return Err(invalid("too many namespaces in the document"));
     }
+
     let mut content = Vec::new();
     for child in node.children() {
         if child.is_element() {
             content.push(Content::Element(element(child, &scope, copied_bytes)?));
-        } else if child.is_text() {
-            content.extend(child.text().map(|text| Content::Text(text.to_owned())));
+        } else if child.is_text()
+            && let Some(text) = child.text()
+        {
+            content.push(Content::Text(text.to_owned()));
         }
     }
+
     Ok(Element {
         name,
         qname: qname.to_owned(),

@@ -35,22 +35,23 @@ pub(crate) fn check(source: &str) -> Result<(), &'static str> {
     let mut elements = 0;
     let mut attributes = 0;
     let mut rest = source;
+
     while let Some((_, markup)) = rest.split_once('<') {
         rest = markup;
         if let Some((start, end)) = OPAQUE_MARKUP
             .iter()
             .find(|(start, _)| markup.starts_with(start))
         {
-            rest = markup[start.len()..]
+            (_, rest) = markup[start.len()..]
                 .split_once(end)
-                .ok_or("unclosed markup")?
-                .1;
+                .ok_or("unclosed markup")?;
             continue;
         }
         if markup.starts_with('/') {
             open_elements.pop();
             continue;
         }
+
         let tag = StartTag::read(markup)?;
         elements += 1;
         attributes += tag.attributes.len();
@@ -60,6 +61,7 @@ pub(crate) fn check(source: &str) -> Result<(), &'static str> {
         {
             return Err("too many elements or attributes, or nested too deeply");
         }
+
         let declared = tag.declared(open_elements.last().copied().unwrap_or_default())?;
         if !tag.is_empty {
             open_elements.push(declared);
@@ -122,12 +124,16 @@ impl<'a> StartTag<'a> {
             {
                 return Err("invalid attribute name or namespace");
             }
+
             let is_binding = prefix.is_some() || *name == "xmlns";
-            declared.bindings += usize::from(is_binding);
+            if is_binding {
+                declared.bindings += 1;
+            }
             if is_binding || *name == "xml:lang" {
                 declared.bytes += prefix.map_or(0, str::len) + value.len();
             }
         }
+
         if declared.bindings > MAX_BINDINGS || declared.bytes > MAX_SCOPE_BYTES {
             return Err("too many namespaces, or their names are too long");
         }

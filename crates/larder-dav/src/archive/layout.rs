@@ -80,6 +80,7 @@ impl LayoutBuilder {
         });
         let is_executable = node.mode & 0o100 != 0;
         let size_bytes = node.size_bytes();
+
         let zip = ZipEntry {
             path,
             size_bytes,
@@ -94,11 +95,13 @@ impl LayoutBuilder {
             node: Node { name: None, ..node },
             content_id,
         };
+
         self.memory_bytes += entry_memory_bytes(&entry);
         self.offset = entry.zip.end_offset();
         if self.offset == u64::MAX || self.memory_bytes > MAX_LAYOUT_BYTES {
             return Err(too_large());
         }
+
         let directory_record = entry.zip.directory_record();
         self.digest.update(&directory_record);
         self.digest.update(content_id.to_le_bytes());

@@ -88,24 +88,29 @@ pub(crate) async fn response(
         .queue
         .reserve(MAX_LAYOUT_BYTES + RESPONSE_BYTES)
         .await?;
+
     let drive = call.service.drive.clone();
     let pin = drive.commits().pin_snapshot();
     let checksums = call.service.settings.checksums.clone();
-    let call_clone = call.clone();
-    let folder = folder.clone();
-    let compute_layout = move || {
-        let mut layout = build_layout(&call_clone, &folder, selection.as_deref(), pin)?;
-        layout.fill_checksums(&call_clone.service.settings.checksums);
-        Ok(layout)
+    let compute_layout = {
+        let call = call.clone();
+        let folder = folder.clone();
+        move || {
+            let mut layout = build_layout(&call, &folder, selection.as_deref(), pin)?;
+            layout.fill_checksums(&call.service.settings.checksums);
+            Ok(layout)
+        }
     };
     let layout = call.queue.call::<_, Error>(compute_layout).await?;
     reservation.shrink(layout.memory_bytes + RESPONSE_BYTES);
     call.conditions.check_tag(&layout.etag)?;
+
     let size = layout.size_bytes();
     let mut response = Response::new(Body::empty());
     if layout.memory_bytes > LARGE_LAYOUT_BYTES {
         response.extensions_mut().insert(LargeArchive);
     }
+
     let part = match requested_range(call, &layout.etag, size) {
         RequestedRange::Unsatisfiable => return Err(Failure::out_of_range(size)),
         RequestedRange::Parts(mut parts) if parts.len() == 1 => parts.pop(),
@@ -119,6 +124,7 @@ pub(crate) async fn response(
             .headers_mut()
             .insert(header::CONTENT_RANGE, header_value(content_range)?);
     }
+
     let range = part.unwrap_or(0..size);
     let len = range.end - range.start;
     let headers = response.headers_mut();
@@ -133,6 +139,7 @@ pub(crate) async fn response(
     );
     headers.insert(header::ACCEPT_RANGES, HeaderValue::from_static("bytes"));
     headers.insert(header::ETAG, header_value(&layout.etag)?);
+
     if call.method() == Method::GET {
         let bytes = ArchiveStream::new(drive, layout, checksums, range);
         *response.body_mut() =
@@ -158,6 +165,7 @@ fn build_layout(
         builder.add_all(walk_folder(folder, Vec::new()))?;
         return builder.finish(pin);
     };
+
     for path in selection {
         let tree = Tree {
             drive: &service.drive,
@@ -169,11 +177,13 @@ fn build_layout(
         else {
             return Err(Error::not_found(path.to_string()));
         };
+
         let mut href = Vec::new();
         for parent in parent.names() {
             percent::encode(parent.as_bytes(), &mut href);
             href.push(b'/');
         }
+
         builder.add(&href, name, node.clone())?;
         if node.is_folder() {
             percent::encode(name.as_bytes(), &mut href);
@@ -181,6 +191,7 @@ fn build_layout(
             builder.add_all(walk_folder(&node, href))?;
         }
     }
+
     builder.finish(pin)
 }
 

@@ -110,8 +110,11 @@ impl ArchiveStream {
             .entries
             .partition_point(|entry| entry.zip.start <= range.start)
             .saturating_sub(1);
-        let first_start = layout.entries.get(first).map(|entry| entry.zip.start);
-        let part = first_start.map_or(ArchivePart::End, |_| ArchivePart::Header(first));
+        let (part, part_start) = match layout.entries.get(first) {
+            Some(entry) => (ArchivePart::Header(first), entry.zip.start),
+            None => (ArchivePart::End, 0),
+        };
+
         // If the range starts inside a file, the cached checksum may not cover the skipped bytes.
         let lacks_checksum = layout.entries.get(first).is_some_and(|entry| {
             let end = entry.zip.content_start() + entry.zip.encoded_bytes();
@@ -124,13 +127,14 @@ impl ArchiveStream {
         } else {
             first..first
         };
+
         Self {
             drive,
             layout,
             checksums,
             range,
             part,
-            part_start: first_start.unwrap_or_default(),
+            part_start,
             unsent: Bytes::new(),
             sending: None,
             skipped_entries,
@@ -302,6 +306,7 @@ impl BatchSource for ArchiveStream {
             };
             taken += bytes.len();
             self.range.start += bytes.len() as u64;
+
             if bytes.len() <= COALESCE_BYTES {
                 coalesced.extend_from_slice(&bytes);
                 continue;
@@ -314,6 +319,7 @@ impl BatchSource for ArchiveStream {
         if !coalesced.is_empty() {
             into.push_back(coalesced.into());
         }
+
         if self.range.is_empty() {
             return Ok(false);
         }

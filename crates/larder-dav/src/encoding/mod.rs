@@ -48,14 +48,16 @@ impl<B: BatchSource> BatchSource for Compressed<B> {
     fn next(&mut self, into: &mut VecDeque<Bytes>) -> Result<bool> {
         let mut batch = VecDeque::new();
         let has_more = self.source.next(&mut batch)?;
+
         if let CodingState::Undecided(coding) = self.state {
             let is_long =
                 has_more || batch.iter().map(Bytes::len).sum::<usize>() > MAX_UNCOMPRESSED_BYTES;
-            self.state = match coding.filter(|_| is_long) {
-                Some(coding) => CodingState::Compressing(coding, Encoder::new(coding)?),
-                None => CodingState::Plain,
+            self.state = match coding {
+                Some(coding) if is_long => CodingState::Compressing(coding, Encoder::new(coding)?),
+                _ => CodingState::Plain,
             };
         }
+
         let CodingState::Compressing(_, encoder) = &mut self.state else {
             into.append(&mut batch);
             return Ok(has_more);
@@ -66,7 +68,11 @@ impl<B: BatchSource> BatchSource for Compressed<B> {
         if !has_more {
             encoder.finish()?;
         }
-        into.extend(Some(Bytes::from(encoder.take())).filter(|bytes| !bytes.is_empty()));
+
+        let compressed = Bytes::from(encoder.take());
+        if !compressed.is_empty() {
+            into.push_back(compressed);
+        }
         Ok(has_more)
     }
 }

@@ -108,6 +108,7 @@ impl HistoryListing {
                     self.service = self.service.clone().for_url(&ParsedUrl::root(project));
                     responses.switch_project(self.service.clone(), self.service.role(&self.user));
                 }
+
                 let page = self
                     .service
                     .drive
@@ -122,9 +123,10 @@ impl HistoryListing {
                     project: next,
                     after: page.next,
                 };
-                page.entries
-                    .into_iter()
-                    .try_for_each(|entry| self.add(entry.node, entry.deletion.at))?;
+
+                for entry in page.entries {
+                    self.add(entry.node, entry.deletion.at)?;
+                }
             }
             PageSource::Children {
                 folder,
@@ -147,8 +149,10 @@ impl HistoryListing {
                         after: None,
                     },
                 };
-                page.into_iter()
-                    .try_for_each(|entry| self.add(entry.node, deleted_at))?;
+
+                for entry in page {
+                    self.add(entry.node, deleted_at)?;
+                }
             }
             PageSource::DeletedEarlier { folder, after } => {
                 let page = self.service.drive.history().deleted_in_folder(
@@ -162,9 +166,10 @@ impl HistoryListing {
                         after: page.next,
                     };
                 }
-                page.entries
-                    .into_iter()
-                    .try_for_each(|entry| self.add(entry.node, entry.deletion.at))?;
+
+                for entry in page.entries {
+                    self.add(entry.node, entry.deletion.at)?;
+                }
             }
             PageSource::Done => return Ok(false),
         }
@@ -200,13 +205,10 @@ fn display_path(service: &Service, node: &Node) -> Result<String> {
         names.push(name);
         ancestor = parent.parent;
     }
-    names.extend(
-        service
-            .settings
-            .projects
-            .get(service.project)
-            .map(|project| project.name.clone()),
-    );
+    if let Some(project) = service.settings.projects.get(service.project) {
+        names.push(project.name.clone());
+    }
+
     let names: Vec<String> = names
         .iter()
         .rev()

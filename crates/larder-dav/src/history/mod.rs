@@ -83,6 +83,7 @@ fn start_listing(
         page: VecDeque::new(),
         source: PageSource::Done,
     };
+
     match target {
         HistoryTarget::Deleted(id) => {
             let (node, deleted) = trash::find(&service.drive, service.node_from_file_id(id))?;
@@ -95,6 +96,7 @@ fn start_listing(
             } else {
                 entries.href.pop();
             }
+
             let deletion = entries.deletion(&node, deleted.at)?;
             responses.begin(&[&entries.href], node.name.clone(), node);
             responses.mark_as_deleted(deletion);
@@ -113,6 +115,7 @@ fn start_listing(
             }
         }
     }
+
     // The listing itself is not a node, so it is given the properties of a read-only folder.
     responses.begin(&[&entries.href], None, service.drive.node(NodeId::ROOT)?);
     responses.mark_as_list(ListKind::History);
@@ -175,12 +178,14 @@ async fn restore(call: Arc<DavCall>, target: HistoryTarget) -> Result<Response<B
         .header_text("destination")?
         .and_then(|destination| destination.parse::<Uri>().ok());
     if !destination.is_some_and(|destination| is_restore_destination(destination.path())) {
-        let message = "Destination: expected the `restore` folder, which returns files to their original locations";
+        let message = "Destination: expected the `restore` folder, which returns files to their \
+                       original locations";
         return Err(Failure::new(StatusCode::FORBIDDEN, message));
     }
     if call.role() == Role::Viewer {
         return Err(read_only_error(&call.service.drive));
     }
+
     let queue = call.queue.clone();
     let attempt = move || match target {
         HistoryTarget::Version(id, mtime_secs) => {

@@ -6,7 +6,7 @@ use crate::failure::Failure;
 use crate::methods::get;
 use crate::path::{FoundNode, ParsedUrl, Resolved};
 use http::Response;
-use larder_core::{DrivePath, Error};
+use larder_core::{DrivePath, Error, Node};
 use larder_drive::RestorePoint;
 use std::sync::Arc;
 
@@ -30,30 +30,28 @@ pub(crate) fn is_requested(call: &DavCall) -> bool {
 
 /// Responds with the earlier version's content, or ranges of it.
 pub(crate) async fn content(call: &Arc<DavCall>) -> Result<Response<Body>, Failure> {
-    let call_clone = call.clone();
-    let find = move || {
-        let (path, restore_point) =
-            requested_version(&call_clone).ok_or_else(|| Error::not_found("no file was named"))?;
-        let node = call_clone
-            .service
-            .drive
-            .history()
-            .state_to_restore(&path, restore_point)?
-            .node;
-        if !node.is_file() {
-            return Err(Failure::from(Error::not_found(format!(
-                "{path} was not a file at that time"
-            ))));
-        }
-        call_clone.conditions.check(
-            &call_clone,
-            &Resolved::Found(FoundNode {
-                node: node.clone(),
-                entry: None,
-            }),
-        )?;
-        Ok(node)
+    let find = {
+        let call = call.clone();
+        move || find_version(&call)
     };
     let node = call.queue.call(find).await?;
     get::file(call, &node, call.url.name(&call.service.settings.projects)).await
+}
+
+/// Looks up the requested version of the file, and checks the preconditions against it.
+fn find_version(call: &DavCall) -> Result<Node, Failure> {
+    let (path, restore_point) =
+        requested_version(call).ok_or_else(|| Error::not_found("no file was named"))?;
+    let history = call.service.drive.history();
+    let node = history.state_to_restore(&path, restore_point)?.node;
+    if !node.is_file() {
+        return Err(Error::not_found(format!("{path} was not a file at that time")).into());
+    }
+
+    let found = FoundNode {
+        node: node.clone(),
+        entry: None,
+    };
+    call.conditions.check(call, &Resolved::Found(found))?;
+    Ok(node)
 }

@@ -90,6 +90,7 @@ pub(super) fn purge_all(call: &DavCall) -> Result<(), Failure> {
             continue;
         }
         owns_any_project = true;
+
         let mut after = None;
         loop {
             // A large trash takes a long time, and the user may lose access in the meantime.
@@ -103,6 +104,7 @@ pub(super) fn purge_all(call: &DavCall) -> Result<(), Failure> {
             }
         }
     }
+
     if owns_any_project {
         Ok(())
     } else {

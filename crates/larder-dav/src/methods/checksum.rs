@@ -72,9 +72,10 @@ impl ChecksumVerifier {
                 }],
                 _ => return None,
             };
+
             let canonical = hashers
                 .iter()
-                .find(|sum| sum.algorithm.eq_ignore_ascii_case(algorithm))
+                .find(|hasher| hasher.algorithm.eq_ignore_ascii_case(algorithm))
                 .or(hashers.first())?
                 .algorithm;
             Some(Self {

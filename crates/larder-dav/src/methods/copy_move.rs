@@ -31,11 +31,12 @@ const MAX_MOVE_ATTEMPTS: u32 = 10;
 pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
     let is_move = call.method().as_str() == "MOVE";
     let parsed = destination(&call);
-    let service = parsed.as_ref().map_or_else(
-        |_| call.service.clone(),
-        |to| call.service.clone().for_url(to),
-    );
+    let service = match &parsed {
+        Ok(url) => call.service.clone().for_url(url),
+        Err(_) => call.service.clone(),
+    };
     let is_cross_project = !Arc::ptr_eq(&service.drive, &call.service.drive);
+
     // A copy modifies only the destination project.
     if is_move || !is_cross_project {
         call.check_writable()?;
@@ -48,6 +49,7 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
     if is_cross_project && service.role(&call.user) == Role::Viewer {
         return Err(read_only_error(&service.drive));
     }
+
     let url = parsed?;
     let replace = match call.header_text("overwrite")? {
         None | Some("T" | "t") => Replace::Tree,
@@ -63,6 +65,7 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
     } else {
         CopyDepth::Infinity
     };
+
     let queue = call.queue.clone();
     let to = Target {
         url,
@@ -70,6 +73,7 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
         service,
         is_cross_project,
     };
+
     // On a concurrent change, resolve both URLs and check the preconditions again, because clients
     // cannot handle such a conflict themselves.
     let work = move || {
@@ -85,6 +89,7 @@ pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Fail
             call.service.drive.copier(&actor)
         };
         let mut copier = copier.with_permission_check(&permission);
+
         let move_attempts_left = Cell::new(MAX_MOVE_ATTEMPTS);
         let may_retry =
             |failure: &Failure| failure.is_concurrent_change() && move_attempts_left.get() > 0;
@@ -127,6 +132,7 @@ fn destination(call: &DavCall) -> Result<ParsedUrl, Failure> {
     let uri: Uri = text
         .parse()
         .map_err(|_| Failure::bad_request("invalid Destination header: expected a URL"))?;
+
     let other_server =
         || Failure::new(StatusCode::BAD_GATEWAY, "Destination is not on this server");
     if uri
@@ -135,18 +141,12 @@ fn destination(call: &DavCall) -> Result<ParsedUrl, Failure> {
     {
         return Err(other_server());
     }
-    let url = path::parse(
-        &uri,
-        &call.service.settings.prefix,
-        &call.service.settings.projects,
-    );
-    let url = url.map_err(|failure| {
-        if failure.status() == StatusCode::NOT_FOUND {
-            other_server()
-        } else {
-            failure
-        }
-    })?;
+
+    let settings = &call.service.settings;
+    let url = match path::parse(&uri, &settings.prefix, &settings.projects) {
+        Err(failure) if failure.status() == StatusCode::NOT_FOUND => return Err(other_server()),
+        url => url?,
+    };
     if matches!(url, ParsedUrl::ServerRoot | ParsedUrl::ProjectList) {
         return Err(Failure::new(
             StatusCode::FORBIDDEN,
@@ -183,6 +183,7 @@ fn resolve_endpoints(
     let Resolved::Found(source) = resolved else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
+
     // Depth is ignored for files. Source: RFC 4918 § 9.8.3, § 9.9.2 and § 10.2.
     let is_shallow = matches!(
         (call.depth()?, call.method().as_str()),
@@ -193,6 +194,7 @@ fn resolve_endpoints(
             "invalid Depth header: expected infinity, or 0 for COPY",
         ));
     }
+
     let service = &call.service;
     let overlap_error = || {
         Failure::new(
@@ -200,38 +202,38 @@ fn resolve_endpoints(
             "source and destination are the same, or one contains the other",
         )
     };
-    let (location, replaces) =
-        match to
-            .url
-            .resolve(service, &call.lookup_budget, FinalSymlink::Keep)?
-        {
-            Resolved::Vacant { parent, name } => ((parent, name), false),
-            Resolved::Found(FoundNode {
-                entry: Some(entry),
-                node,
-            }) => {
-                if !to.is_cross_project
-                    && node.id == source.node.id
-                    && source.entry.as_ref() == Some(&entry)
-                {
-                    return Err(overlap_error());
-                }
-                (entry, true)
+    let destination = to
+        .url
+        .resolve(service, &call.lookup_budget, FinalSymlink::Keep)?;
+    let (location, replaces) = match destination {
+        Resolved::Vacant { parent, name } => ((parent, name), false),
+        Resolved::Found(FoundNode {
+            entry: Some(entry),
+            node,
+        }) => {
+            let is_source = !to.is_cross_project
+                && node.id == source.node.id
+                && source.entry.as_ref() == Some(&entry);
+            if is_source {
+                return Err(overlap_error());
             }
-            Resolved::Found(_) | Resolved::ProjectList if to.is_cross_project => {
-                return Err(Failure::new(
-                    StatusCode::FORBIDDEN,
-                    "a project cannot be replaced",
-                ));
-            }
-            Resolved::Found(_) | Resolved::ProjectList => return Err(overlap_error()),
-            Resolved::MissingParent => {
-                return Err(Failure::new(
-                    StatusCode::CONFLICT,
-                    "the parent folder of Destination does not exist",
-                ));
-            }
-        };
+            (entry, true)
+        }
+        Resolved::Found(_) | Resolved::ProjectList if to.is_cross_project => {
+            return Err(Failure::new(
+                StatusCode::FORBIDDEN,
+                "a project cannot be replaced",
+            ));
+        }
+        Resolved::Found(_) | Resolved::ProjectList => return Err(overlap_error()),
+        Resolved::MissingParent => {
+            return Err(Failure::new(
+                StatusCode::CONFLICT,
+                "the parent folder of Destination does not exist",
+            ));
+        }
+    };
+
     if replaces && to.replace == Replace::Nothing {
         return Err(Failure::new(
             StatusCode::PRECONDITION_FAILED,
@@ -311,13 +313,15 @@ fn move_across_projects(
     let Resolved::Found(FoundNode { node, entry }) = call.resolve(FinalSymlink::Keep)? else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
-    let entry =
+    let (parent, name) =
         entry.ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
+
     // Check the locks on the source and its parent first. Otherwise they would be noticed only
     // after the copy has been made.
-    drive.locks().check(&call.actor(), entry.0, false)?;
+    drive.locks().check(&call.actor(), parent, false)?;
     drive.locks().check(&call.actor(), node.id, true)?;
-    let source = NodeSnapshot::new(drive, node, entry)?;
+
+    let source = NodeSnapshot::new(drive, node, (parent, name))?;
     let (endpoints, copy) = make_copy(call, to, CopyDepth::Infinity, copier)?;
     let copy = NodeSnapshot::new(&to.service.drive, copy, endpoints.to);
     if let Err(error) = source.remove(&call.actor()) {
@@ -333,6 +337,7 @@ fn move_across_projects(
         }
         return Err(error.into());
     }
+
     response(
         call,
         &to.url,
@@ -347,6 +352,7 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         .source
         .entry
         .ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
+
     let drive = &call.service.drive;
     let target = if endpoints.replaces {
         Some(drive.lookup(endpoints.to.0, &endpoints.to.1)?.id)
@@ -354,14 +360,15 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         None
     };
     // Replacing a folder that contains the source would delete the source too.
-    if target.map_or(Ok(false), |target| {
-        is_within(drive.catalog(), from.0, target)
-    })? {
+    if let Some(target) = target
+        && is_within(drive.catalog(), from.0, target)?
+    {
         return Err(Failure::new(
             StatusCode::FORBIDDEN,
             "Destination contains the source",
         ));
     }
+
     let source = endpoints.source.node.id;
     let destination = Destination {
         to: endpoints.to,
@@ -369,11 +376,12 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         expect: endpoints.expect,
     };
     let renamed = if should_delete(drive, &call.actor(), &from, &destination.to, |_| true) {
+        let (parent, name) = from;
         let mut expect = destination.expect;
-        expect.push(Expect::Name(from.0, from.1.clone(), Some(source)));
+        expect.push(Expect::Name(parent, name.clone(), Some(source)));
         let unlink = Op::Unlink {
-            parent: from.0,
-            name: from.1,
+            parent,
+            name,
             mode: Unlink::Tree,
         };
         drive
@@ -385,6 +393,7 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         drive.rename_node(&call.actor(), source, from, destination)
     };
     renamed.map_err(|error| map_error(error, to.replace))?;
+
     response(
         call,
         &to.url,

@@ -29,6 +29,7 @@ fn remove(call: &DavCall) -> Result<(), Failure> {
     let resolved = call.resolve(FinalSymlink::Keep)?;
     call.conditions.check(call, &resolved)?;
     let mut expect = call.conditions.expectations(&resolved);
+
     let Resolved::Found(FoundNode { node, entry }) = resolved else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
@@ -44,6 +45,7 @@ fn remove(call: &DavCall) -> Result<(), Failure> {
             "invalid Depth header: DELETE accepts only infinity",
         ));
     }
+
     // Require the name to still refer to this node, so that a file that a mount creates under the
     // same name in the meantime is not deleted.
     expect.push(Expect::Name(parent, name.clone(), Some(node.id)));

@@ -150,19 +150,21 @@ pub(crate) fn residency_text(
     file: &Node,
     audience: PageAudience,
 ) -> Result<String> {
-    let hosted = drive
-        .hosted()
-        .record(file)?
-        .filter(|_| !drive.hosted().is_in_place());
-    let Some(root) = file.manifest_root().filter(|_| hosted.is_some()) else {
+    let is_on_devices = drive.hosted().record(file)?.is_some() && !drive.hosted().is_in_place();
+    if !is_on_devices {
+        return Ok(String::new());
+    }
+    let Some(root) = file.manifest_root() else {
         return Ok(String::new());
     };
+
     let residency = match estimator.estimate(drive.chunks(), root)? {
         LocalState::OnlineOnly => "Online-only",
         LocalState::Partial => "Partly on the server",
         _ if audience != PageAudience::Members => "",
         _ => "On the server",
     };
+
     let devices = if audience == PageAudience::Members {
         drive.host_names(file)?
     } else {
@@ -280,9 +282,11 @@ impl BatchSource for Page {
                 WalkStep::End => has_more = false,
             }
         }
+
         if !has_more {
-            let empty = if self.is_empty { EMPTY_ROW } else { "" };
-            out.extend_from_slice(empty.as_bytes());
+            if self.is_empty {
+                out.extend_from_slice(EMPTY_ROW.as_bytes());
+            }
             out.extend_from_slice(PAGE_END.as_bytes());
         }
         if !out.is_empty() {

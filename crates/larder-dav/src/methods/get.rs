@@ -96,6 +96,7 @@ pub(crate) async fn file(
         media_type(&name.to_string_lossy())
     });
     let sent = SentFile { node, content_type };
+
     let mut response = Response::new(Body::empty());
     response.headers_mut().reserve(HEADER_CAPACITY);
     add_validators(call, response.headers_mut(), node)?;
@@ -103,6 +104,7 @@ pub(crate) async fn file(
         return Box::pin(thumbnails::response(call, node, thumbnail_size, response)).await;
     }
     larder_http::pages::force_download_if_active(response.headers_mut(), content_type);
+
     let range = call
         .headers()
         .get(header::RANGE)
@@ -125,6 +127,7 @@ pub(crate) async fn file(
         RequestedRange::Unsatisfiable => return Err(Failure::out_of_range(size)),
         RequestedRange::Parts(parts) => parts,
     };
+
     *response.status_mut() = StatusCode::PARTIAL_CONTENT;
     if let [part] = &parts[..] {
         let content_range = format!("bytes {}-{}/{size}", part.start, part.end - 1);
@@ -182,6 +185,7 @@ async fn send(
     if call.method() == Method::HEAD || len == 0 {
         return Ok(());
     }
+
     let drive = &call.service.drive;
     if len <= MAX_INLINE_BYTES
         && len == node.size_bytes()
@@ -190,6 +194,7 @@ async fn send(
         *response.body_mut() = Body::whole(bytes);
         return Ok(());
     }
+
     if call.service.drive.hosted().is_enabled() {
         Box::pin(check_reachable(call, node)).await?;
     }
@@ -201,13 +206,10 @@ async fn send(
         *response.body_mut() = Body::whole(bytes);
         return Ok(());
     }
+
     // Boxed, so that the requests for short files do not copy this future.
-    let body = Box::pin(body(
-        call,
-        reader,
-        VecDeque::from([BodyPart::Bytes(range)]),
-        len,
-    ));
+    let parts = VecDeque::from([BodyPart::Bytes(range)]);
+    let body = Box::pin(body(call, reader, parts, len));
     *response.body_mut() = Box::pin(while_reachable(call, node, body)).await?;
     Ok(())
 }
@@ -256,6 +258,7 @@ async fn body(
     } else {
         None
     };
+
     let bytes = FileStream::new(call, reader, parts);
     let started = StartedBody::new(&queue, bytes, |bytes| bytes.has_read).await;
     let mut body = Body::resume(
@@ -290,12 +293,14 @@ async fn send_parts(
     let mut random = [0; 16];
     (call.service.settings.random)(&mut random);
     let boundary = hex::encode(&random);
+
     let size = node.size_bytes();
     let mut parts = VecDeque::new();
     let mut len = 0;
     for part in ranges {
         let head = format!(
-            "\r\n--{boundary}\r\nContent-Type: {content_type}\r\nContent-Range: bytes {}-{}/{size}\r\n\r\n",
+            "\r\n--{boundary}\r\nContent-Type: {content_type}\r\n\
+             Content-Range: bytes {}-{}/{size}\r\n\r\n",
             part.start,
             part.end - 1
         );
@@ -306,12 +311,14 @@ async fn send_parts(
     let tail = format!("\r\n--{boundary}--\r\n");
     len += tail.len() as u64;
     parts.push_back(BodyPart::Text(tail.into()));
+
     let headers = response.headers_mut();
     headers.insert(
         header::CONTENT_TYPE,
         header_value(format!("multipart/byteranges; boundary={boundary}"))?,
     );
     headers.insert(header::CONTENT_LENGTH, HeaderValue::from(len));
+
     if call.service.drive.hosted().is_enabled() {
         Box::pin(check_reachable(call, node)).await?;
     }

@@ -72,24 +72,22 @@ impl LockDiscovery {
         let drive = &self.service.drive;
         let own = drive.locks().on_node(node.id, &self.user, MAX_SHOWN_LOCKS);
         let mut locks: Vec<Arc<VisibleLock>> = own.into_iter().map(VisibleLock::new).collect();
+
         if node.id != NodeId::ROOT {
-            if self
-                .folder
-                .as_ref()
-                .is_none_or(|folder| folder.id != node.parent)
-            {
+            let cached_folder = self.folder.as_ref().map(|folder| folder.id);
+            if cached_folder != Some(node.parent) {
                 let inherited =
                     drive
                         .locks()
                         .inherited_from(node.parent, &self.user, MAX_SHOWN_LOCKS)?;
                 self.folder = Some(LockedFolder::new(&self.service, node.parent, inherited)?);
             }
-            locks.extend(
-                self.folder
-                    .iter()
-                    .flat_map(|folder| folder.locks.iter().cloned()),
-            );
+            if let Some(folder) = &self.folder {
+                locks.extend(folder.locks.iter().cloned());
+            }
         }
+
+        // The user's own locks are the last to be left out.
         if locks.len() > MAX_SHOWN_LOCKS {
             locks.sort_by_key(|visible| visible.lock.user != self.user);
             locks.truncate(MAX_SHOWN_LOCKS);
@@ -176,6 +174,7 @@ impl VisibleLock {
         } else {
             &[]
         };
+
         out.open("D:activelock");
         out.open("D:lockscope");
         out.empty(if self.lock.shared {
@@ -187,11 +186,13 @@ impl VisibleLock {
         out.open("D:locktype");
         out.empty("D:write");
         out.close();
+
         out.element("D:depth", if self.lock.deep { "infinity" } else { "0" });
         if let Some(owner) = &self.owner {
             out.canonical(owner);
         }
         out.element("D:timeout", &format!("Second-{remaining_s}"));
+
         out.open("D:locktoken");
         out.element("D:href", &self.lock.token);
         out.close();

@@ -41,6 +41,7 @@ pub(crate) async fn lock(call: Arc<DavCall>, body: Incoming) -> Result<Response<
         Some(LockInfo::parse(call.depth()?, &body)?)
     };
     let timeout_s = timeout_s(&call)?;
+
     let queue = call.queue.clone();
     // If another writer interferes, the URL is resolved and the preconditions are checked again.
     let attempt = move || {
@@ -85,6 +86,7 @@ impl LockInfo {
                 ));
             }
         };
+
         let scope = root.dav_child("lockscope");
         let has_scope = |name| scope.is_some_and(|scope| scope.dav_child(name).is_some());
         let is_write_lock = root
@@ -104,6 +106,7 @@ impl LockInfo {
                 "invalid XML: expected lockinfo with the locktype write",
             ));
         }
+
         let owner = root.dav_child("owner").map(Element::standalone);
         let owner_xml = owner
             .map(|owner| owner.as_str().to_owned())
@@ -113,6 +116,7 @@ impl LockInfo {
                 "lock owner exceeds {MAX_LOCK_OWNER_BYTES} bytes"
             )));
         }
+
         Ok(Self {
             is_shared,
             is_deep,
@@ -161,6 +165,7 @@ fn acquire(
             ));
         }
     };
+
     let drive = &call.service.drive;
     let request = LockRequest {
         root: found.node.id,
@@ -170,26 +175,28 @@ fn acquire(
         owner_xml: wanted.owner_xml.clone(),
         timeout_s,
     };
-    let lock = drive
-        .locks()
-        .acquire(&call.actor(), request)
-        .map_err(|error| {
+    let lock = match drive.locks().acquire(&call.actor(), request) {
+        Ok(lock) => lock,
+        Err(error) => {
             if created {
                 undo_creation(call, &found);
             }
-            match error.kind() {
+            return Err(match error.kind() {
                 ErrorKind::Locked => Failure::from(error).condition("D:no-conflicting-lock"),
                 // Another client has removed the resource in the meantime.
                 ErrorKind::NotFound => Failure::from(error).concurrent_change(),
                 _ => error.into(),
-            }
-        })?;
+            });
+        }
+    };
+
     if !is_in_tree(drive.catalog(), found.node.id)? {
         // Another client deleted the resource just before the lock was taken. Retry, now that the
         // URL is unmapped.
         drive.locks().release(&call.actor(), &lock.token)?;
         return Err(Failure::from(Error::not_found(call.head.uri.path())).concurrent_change());
     }
+
     let mut response = response(call, &found, &lock)?;
     response
         .headers_mut()
@@ -230,6 +237,7 @@ fn release(call: &DavCall, token: &str) -> Result<(), Failure> {
     call.lookup_budget.reset(false);
     let resolved = call.resolve(FinalSymlink::Follow)?;
     call.conditions.check(call, &resolved)?;
+
     let drive = &call.service.drive;
     let no_lock = || {
         token_mismatch(
@@ -240,10 +248,10 @@ fn release(call: &DavCall, token: &str) -> Result<(), Failure> {
     let Resolved::Found(found) = resolved else {
         return Err(no_lock());
     };
-    drive
-        .locks()
-        .find(token, found.node.id)?
-        .ok_or_else(no_lock)?;
+    if drive.locks().find(token, found.node.id)?.is_none() {
+        return Err(no_lock());
+    }
+
     // The user may have taken the lock with different credentials, so check that the current
     // credentials allow writing.
     call.check_writable()?;
@@ -302,22 +310,19 @@ fn undo_creation(call: &DavCall, found: &FoundNode) {
     else {
         return;
     };
+
     let expect = vec![Expect::Version(node.id, node.version)];
     let op = Op::Unlink {
         parent: *parent,
         name: name.clone(),
         mode: Unlink::File,
     };
-    match call
-        .service
-        .drive
-        .commit(&call.actor(), expect, vec![op], Durability::Power)
+    let drive = &call.service.drive;
+    if let Err(error) = drive.commit(&call.actor(), expect, vec![op], Durability::Power)
+        && !matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Locked)
     {
-        Err(error) if !matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Locked) => {
-            let path = call.head.uri.path();
-            tracing::warn!(path, %error, "failed LOCK left an empty file");
-        }
-        _ => {}
+        let path = call.head.uri.path();
+        tracing::warn!(path, %error, "failed LOCK left an empty file");
     }
 }
 

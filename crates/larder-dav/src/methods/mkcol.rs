@@ -64,6 +64,7 @@ fn create(call: &DavCall, mtime: Option<RequestedTime>) -> Result<Response<Body>
     let resolved = call.resolve(FinalSymlink::Follow)?;
     call.conditions.check(call, &resolved)?;
     let expect = call.conditions.expectations(&resolved);
+
     let no_parent = |message: String| Failure::new(StatusCode::CONFLICT, message);
     let (parent, name) = match resolved {
         Resolved::Vacant { parent, name } => (parent, name),
@@ -72,6 +73,7 @@ fn create(call: &DavCall, mtime: Option<RequestedTime>) -> Result<Response<Body>
         }
         Resolved::Found(_) | Resolved::ProjectList => return Err(options::not_allowed(call)),
     };
+
     let target = WriteTarget {
         parent,
         name,
@@ -87,6 +89,7 @@ fn create(call: &DavCall, mtime: Option<RequestedTime>) -> Result<Response<Body>
             ErrorKind::NotFound => no_parent(error.to_string()),
             _ => error.into(),
         })?;
+
     let mut response = Body::empty_response(StatusCode::CREATED);
     call.service.add_id_headers(response.headers_mut(), folder);
     if let Some(mtime) = mtime {

@@ -31,6 +31,7 @@ pub(crate) async fn propfind(
 ) -> Result<Response<Body>, Failure> {
     let depth = call.depth()?.unwrap_or(Depth::Infinity);
     let requested = read_request(&call, body).await?;
+
     let lookup = |call: &DavCall| {
         let resolved = call.resolve(FinalSymlink::Follow)?;
         if let Resolved::Found(found) = &resolved
@@ -51,21 +52,19 @@ pub(crate) async fn propfind(
         Resolved::Found(FoundNode { node, .. }) if path::is_visible(node.kind) => node,
         _ => return Err(Error::not_found(call.head.uri.path()).into()),
     };
+
     let settings = &call.service.settings;
     let href = call.url.href(settings, node.is_folder());
-    let walk = (node.is_folder() && depth != Depth::Zero).then(|| {
-        Walk::new(
-            call.service.drive.clone(),
-            node.id,
-            href.clone(),
-            depth == Depth::Infinity,
-        )
-    });
-    let walk = if call.service.is_nextcloud() {
-        walk.map(Walk::without_linked_folders)
-    } else {
-        walk
-    };
+    let mut walk = None;
+    if node.is_folder() && depth != Depth::Zero {
+        let drive = call.service.drive.clone();
+        let is_recursive = depth == Depth::Infinity;
+        walk = Some(Walk::new(drive, node.id, href.clone(), is_recursive));
+    }
+    if call.service.is_nextcloud() {
+        walk = walk.map(Walk::without_linked_folders);
+    }
+
     let name = call.url.name(&settings.projects);
     let leading = LeadingEntry {
         href,
@@ -83,34 +82,26 @@ async fn respond_with_entries(
     leading_entries: VecDeque<LeadingEntry>,
     walk: Option<Walk>,
 ) -> Result<Response<Body>, Failure> {
-    if walk.is_none()
-        && leading_entries.len() == 1
-        && leading_entries
-            .iter()
-            .all(|leading_entries| leading_entries.node.is_folder())
-    {
+    let is_single_folder =
+        walk.is_none() && leading_entries.len() == 1 && leading_entries[0].node.is_folder();
+    if is_single_folder {
         requested.add_quota();
     }
+
     // Some properties are slow: a folder's entity tag may require reading many changes from the
     // catalog, and a file's residency requires reading part of its manifest.
     let is_slow =
         |live: LiveProp| live.is_quota() || matches!(live, LiveProp::Residency | LiveProp::HeldBy);
     let is_quick = !call.service.is_nextcloud() && !requested.live().any(is_slow);
     let is_inline = walk.is_none() && call.lookup_budget.is_inline() && is_quick;
+
     let responses = ResponseWriter::new(call, requested, walk.is_some());
-    stream_multistatus(
-        call,
-        MultistatusBody {
-            responses,
-            entries: Files {
-                leading_entries,
-                walk,
-                encoded_name: Vec::new(),
-            },
-        },
-        is_inline,
-    )
-    .await
+    let entries = Files {
+        leading_entries,
+        walk,
+        encoded_name: Vec::new(),
+    };
+    stream_multistatus(call, MultistatusBody { responses, entries }, is_inline).await
 }
 
 /// Streams `body` as the response. If `is_inline` is true, the first batch is produced on the
@@ -139,13 +130,10 @@ pub(crate) async fn stream_multistatus<E: Entries>(
     } else {
         StartedBody::new(&call.queue, body, Compressed::has_started).await?
     };
+
     let coding = started.batches.coding();
-    let mut response = multistatus::response(Body::resume(
-        call.request_line(),
-        call.queue.clone(),
-        started,
-        None,
-    ));
+    let body = Body::resume(call.request_line(), call.queue.clone(), started, None);
+    let mut response = multistatus::response(body);
     let headers = response.headers_mut();
     headers.insert(header::VARY, HeaderValue::from_static("accept-encoding"));
     if let Some(coding) = coding {
@@ -185,6 +173,7 @@ fn top_level_entry(call: &DavCall, url: &ParsedUrl) -> Result<LeadingEntry, Fail
     let settings = &call.service.settings;
     let service = call.service.clone().for_url(url);
     let node = service.drive.node(NodeId::ROOT)?;
+
     let (name, kind) = match url {
         ParsedUrl::ServerRoot => (None, EntryKind::Virtual),
         ParsedUrl::ProjectList => (
@@ -234,12 +223,14 @@ fn parse(body: &[u8], is_windows: bool) -> Result<RequestedProps, Failure> {
     if body.iter().all(u8::is_ascii_whitespace) {
         return Ok(requested);
     }
+
     let source = std::str::from_utf8(body)
         .map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(source)?;
     if !root.is_dav("propfind") {
         return Err(Failure::bad_request("invalid XML: expected propfind"));
     }
+
     let child = |name: &str| root.dav_child(name);
     match (child("prop"), child("allprop"), child("propname")) {
         (Some(prop), None, None) => {
@@ -321,23 +312,18 @@ struct Files {
 
 impl Entries for Files {
     fn begin_next(&mut self, responses: &mut ResponseWriter) -> Result<bool> {
-        if let Some(LeadingEntry {
-            href,
-            name,
-            node,
-            kind,
-        }) = self.leading_entries.pop_front()
-        {
-            let is_virtual = matches!(kind, EntryKind::Virtual);
-            if let EntryKind::Project(service, role) = kind {
+        if let Some(entry) = self.leading_entries.pop_front() {
+            let is_virtual = matches!(entry.kind, EntryKind::Virtual);
+            if let EntryKind::Project(service, role) = entry.kind {
                 responses.switch_project(service, role);
             }
-            responses.begin(&[&href], name, node);
+            responses.begin(&[&entry.href], entry.name, entry.node);
             if is_virtual {
                 responses.mark_as_list(ListKind::Projects);
             }
             return Ok(true);
         }
+
         let Some(walk) = &mut self.walk else {
             return Ok(false);
         };

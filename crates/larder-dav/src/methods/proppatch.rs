@@ -111,6 +111,7 @@ fn changes(
         if !is_set && !instruction.is_dav("remove") {
             continue;
         }
+
         let props = instruction.children().filter(|child| child.is_dav("prop"));
         for property in props.flat_map(Element::children) {
             let tag = names.add(&property.name)?;
@@ -138,6 +139,7 @@ fn set_action(property: &Element, own_name: Option<&Name>) -> Action {
         Some(secs) => Action::Attrs(set(Timestamp::new(secs, 0))),
         None => INVALID_VALUE,
     };
+
     match LiveProp::find(name) {
         Some(LiveProp::DisplayName) => {
             let value = display_name::attribute(own_name, text);
@@ -213,23 +215,28 @@ fn apply(call: &DavCall, names: &PropNames, changes: &[Change]) -> Result<Bytes,
     let Resolved::Found(found) = &resolved else {
         return Err(Error::not_found(call.head.uri.path()).into());
     };
+
     let drive = &call.service.drive;
     let (ops, fits) = ops(call, &found.node, changes)?;
     let mut actions: Vec<Action> = changes.iter().map(|change| change.action.clone()).collect();
     if !fits {
-        actions
-            .iter_mut()
-            .filter(|action| matches!(action, Action::Dead(Some(_))))
-            .for_each(|action| *action = TOO_LARGE);
+        for action in &mut actions {
+            if matches!(action, Action::Dead(Some(_))) {
+                *action = TOO_LARGE;
+            }
+        }
     }
+
+    // Either all changes are applied, or none. Source: RFC 4918 § 9.2.
     let is_rejected = actions
         .iter()
         .any(|action| matches!(action, Action::Rejected(..)));
     if is_rejected {
-        let others = actions
-            .iter_mut()
-            .filter(|action| !matches!(action, Action::Rejected(..)));
-        others.for_each(|action| *action = FAILED_DEPENDENCY);
+        for action in &mut actions {
+            if !matches!(action, Action::Rejected(..)) {
+                *action = FAILED_DEPENDENCY;
+            }
+        }
     } else if !ops.is_empty() {
         let mut expect = call.conditions.expectations(&resolved);
         // The size limit was checked against this version of the node, so require it to be
@@ -237,6 +244,7 @@ fn apply(call: &DavCall, names: &PropNames, changes: &[Change]) -> Result<Bytes,
         expect.push(Expect::Version(found.node.id, found.node.version));
         drive.commit(&call.actor(), expect, ops, Durability::Power)?;
     }
+
     Ok(multistatus_body(
         call,
         &found.node,
@@ -278,17 +286,18 @@ fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool
             }
             Action::Dead(value) => {
                 let name = dead_properties::key(&change.name);
-                let old_and_new_bytes = match sizes.get(&name) {
-                    Some(old_and_new_bytes) => *old_and_new_bytes,
+                let (stored_bytes, current_bytes) = match sizes.get(&name) {
+                    Some(known) => *known,
                     None => {
-                        let old = dead_properties::get_raw(drive, node.id, &change.name)?;
-                        let old = old.map(|old| name.len() + old.len());
-                        (old, old)
+                        let stored = dead_properties::get_raw(drive, node.id, &change.name)?;
+                        let bytes = stored.map(|stored| name.len() + stored.len());
+                        (bytes, bytes)
                     }
                 };
-                let new = value.as_ref().map(|value| name.len() + value.len());
-                sizes.insert(name.clone(), (old_and_new_bytes.0, new));
-                if old_and_new_bytes.1.is_some() || value.is_some() {
+                let new_bytes = value.as_ref().map(|value| name.len() + value.len());
+                sizes.insert(name.clone(), (stored_bytes, new_bytes));
+
+                if current_bytes.is_some() || value.is_some() {
                     let value = value.clone().map(String::into_bytes);
                     ops.push(Op::SetXattr {
                         node: node.id,
@@ -302,6 +311,7 @@ fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool
             Action::NoOp | Action::Rejected(..) => {}
         }
     }
+
     if let Some(is_enabled) = favorite {
         // Call `set_ops` only once, because it compares against the stored state and may read a
         // thousand other favorites.
@@ -311,14 +321,9 @@ fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool
                 .set_ops(&call.user.name, node.id, is_enabled)?,
         );
     }
-    let old: usize = sizes
-        .values()
-        .filter_map(|old_and_new_bytes| old_and_new_bytes.0)
-        .sum();
-    let new: usize = sizes
-        .values()
-        .filter_map(|old_and_new_bytes| old_and_new_bytes.1)
-        .sum();
+
+    let old: usize = sizes.values().filter_map(|(old, _)| *old).sum();
+    let new: usize = sizes.values().filter_map(|(_, new)| *new).sum();
     // A node that is already over the limit may still shrink.
     let fits = new <= old
         || dead_properties::total_bytes(drive, node.id)?.saturating_sub(old) + new
@@ -337,6 +342,7 @@ fn multistatus_body<'a>(
     out.open("D:href");
     out.bytes(&call.url.href(&call.service.settings, node.is_folder()));
     out.close();
+
     for (change, action) in changes {
         let (status, condition) = match action {
             Action::Rejected(status, condition) => (*status, *condition),
@@ -346,6 +352,7 @@ fn multistatus_body<'a>(
         out.open("D:prop");
         out.empty_tag(&change.tag);
         out.close();
+
         let reason = status.canonical_reason().unwrap_or_default();
         out.element(
             "D:status",
@@ -358,6 +365,7 @@ fn multistatus_body<'a>(
         }
         out.close();
     }
+
     out.close();
     out.end_line();
     out.finish()

@@ -237,6 +237,7 @@ impl<'a> PropContext<'a> {
             live if live.is_nextcloud_only() => return None,
             _ => None,
         };
+
         let usage = self.usage.unwrap_or_default();
         let tag = if live == LiveProp::Etag {
             self.service.etag(node)
@@ -279,25 +280,27 @@ impl PropValue<'_> {
                 None => out.bytes(self.name.map_or(&[], Name::as_bytes)),
             },
             LiveProp::ResourceType if node.is_folder() => out.empty("D:collection"),
+            // These are empty, or their values are written elsewhere.
             LiveProp::ResourceType
             | LiveProp::LockDiscovery
             | LiveProp::Residency
-            | LiveProp::HeldBy => {}
-            LiveProp::Favorite | LiveProp::HasPreview => {}
-            LiveProp::InstanceId
+            | LiveProp::HeldBy
+            | LiveProp::Favorite
+            | LiveProp::HasPreview
+            | LiveProp::InstanceId
             | LiveProp::FileId
             | LiveProp::Size
             | LiveProp::ShareTypes
-            | LiveProp::DataFingerprint => {}
-            LiveProp::Lock
+            | LiveProp::DataFingerprint
+            | LiveProp::Lock
             | LiveProp::LockOwner
             | LiveProp::LockOwnerName
-            | LiveProp::LockOwnerType => {}
-            LiveProp::LockTime
+            | LiveProp::LockOwnerType
+            | LiveProp::LockTime
             | LiveProp::LockTimeout
             | LiveProp::LockToken
-            | LiveProp::VersionLabel => {}
-            LiveProp::DeletedName
+            | LiveProp::VersionLabel
+            | LiveProp::DeletedName
             | LiveProp::DeletedPlace
             | LiveProp::DeletedTitle
             | LiveProp::DeletedAt => {}
@@ -347,18 +350,20 @@ impl ResidencyWriter {
         file: &Node,
         out: &mut XmlWriter,
     ) -> Result<()> {
-        let hosted = drive
-            .hosted()
-            .record(file)?
-            .filter(|_| !drive.hosted().is_in_place());
+        let mut hosted = drive.hosted().record(file)?;
+        if drive.hosted().is_in_place() {
+            hosted = None;
+        }
+
         if live == LiveProp::Residency {
-            let state = match file.manifest_root().filter(|_| hosted.is_some()) {
-                Some(root) => self.estimator.estimate(drive.chunks(), root)?,
-                None => LocalState::Available,
+            let state = match file.manifest_root() {
+                Some(root) if hosted.is_some() => self.estimator.estimate(drive.chunks(), root)?,
+                _ => LocalState::Available,
             };
             out.element(live.tag(), state.label());
             return Ok(());
         }
+
         let hosts = hosted.map(|hosted| hosted.hosts).unwrap_or_default();
         let devices: BTreeSet<String> = hosts.into_iter().map(|host| host.device).collect();
         out.open(live.tag());

@@ -182,6 +182,7 @@ async fn store(
     let plan = call
         .run_lookup(move |call| plan(call, declared_len, update_range))
         .await?;
+
     let drive = call.service.drive.clone();
     let growth_bytes = plan.growth_bytes();
     if growth_bytes > 0 && drive.quota().may_limit() {
@@ -190,6 +191,7 @@ async fn store(
             .call::<_, Error>(move || drive.quota().check_room(growth_bytes))
             .await?;
     }
+
     let verifier = call
         .header_text("oc-checksum")?
         .and_then(ChecksumVerifier::parse);
@@ -200,6 +202,8 @@ async fn store(
         ..UploadState::new(&call)
     };
     let queue = call.queue.clone();
+
+    // A partial update copies the old content before and after the bytes in the request.
     let old_content = match (&plan.old, plan.update_range) {
         (Some(old), Some(_)) => Some(Arc::new(drive.reader(old)?)),
         _ => None,
@@ -207,19 +211,15 @@ async fn store(
     if let Some(reader) = &old_content {
         state = copy_old_range(&queue, state, reader, 0..plan.start).await?;
     }
-    let received_body = receive(
-        &queue,
-        body,
-        state,
-        MAX_FILE_BYTES.saturating_sub(plan.start),
-        &|_| true,
-    )
-    .await?;
+
+    let max_bytes = MAX_FILE_BYTES.saturating_sub(plan.start);
+    let received_body = receive(&queue, body, state, max_bytes, &|_| true).await?;
     let Some(reader) = old_content else {
         return queue
             .call(move || finish(&call, plan, received_body.into_sink()?))
             .await;
     };
+
     let mut state = queue
         .call::<_, Error>(move || received_body.into_sink())
         .await?;
@@ -248,6 +248,7 @@ pub(crate) async fn receive_new(
             .call::<_, Error>(move || drive.quota().check_room(len_bytes))
             .await?;
     }
+
     receive(
         &call.queue,
         body,
@@ -293,14 +294,15 @@ fn plan(
             "PUT cannot create a folder: remove the slash at the end of the URL",
         ));
     }
+
     let resolved = call.resolve(FinalSymlink::Follow)?;
-    if let (Resolved::Vacant { .. } | Resolved::MissingParent, "PATCH") =
-        (&resolved, call.method().as_str())
-    {
+    let is_missing = matches!(resolved, Resolved::Vacant { .. } | Resolved::MissingParent);
+    if is_missing && call.method().as_str() == "PATCH" {
         return Err(Error::not_found(call.head.uri.path()).into());
     }
     call.conditions.check(call, &resolved)?;
     let mut expect = call.conditions.expectations(&resolved);
+
     let actor = call.actor();
     let drive = &call.service.drive;
     let (parent, name, old) = match resolved {
@@ -328,27 +330,28 @@ fn plan(
             ));
         }
     };
+
     let size = old.as_ref().map_or(0, Node::size_bytes);
-    let start = update_range.map_or(Ok(0), |update_range| update_range.start(size))?;
+    let start = match update_range {
+        Some(update_range) => update_range.start(size)?,
+        None => 0,
+    };
     if old.is_some() && update_range.is_some() {
         // The bytes that are copied from the old content are correct only if that content is still
         // current at commit time.
         expect.extend(expect_unchanged((parent, name.clone()), old.as_ref()));
     }
+
     let expected_entity_len = call
         .header_text("x-expected-entity-length")?
         .map(expected_length)
         .transpose()?;
     // The expected length comes before Content-Length, because some proxies drop the body that
     // Finder streams.
-    let len = [
-        update_range.and_then(UpdateRange::len),
-        expected_entity_len,
-        declared_len,
-    ]
-    .into_iter()
-    .flatten()
-    .next();
+    let len = update_range
+        .and_then(UpdateRange::len)
+        .or(expected_entity_len)
+        .or(declared_len);
     if let (Some(expected), Some(declared_len)) = (len, declared_len)
         && expected != declared_len
     {
@@ -359,6 +362,7 @@ fn plan(
     if start.saturating_add(len.unwrap_or(0)) > MAX_FILE_BYTES {
         return Err(too_large());
     }
+
     let mtime = RequestedTime::from_call(call)?;
     Ok(UploadPlan {
         parent,
@@ -474,15 +478,18 @@ fn finish(
             state.received_bytes
         )));
     }
-    let checksum = state
-        .verifier
-        .take()
-        .map(ChecksumVerifier::verify)
-        .transpose()?;
-    let finalized = state.finalize()?;
+
+    let mut checksum = match state.verifier.take() {
+        Some(verifier) => Some(verifier.verify()?),
+        None => None,
+    };
     // The checksum covers only the request body. For a partial update that is not the whole file,
     // so the checksum is not stored.
-    let checksum = checksum.filter(|_| plan.update_range.is_none());
+    if plan.update_range.is_some() {
+        checksum = None;
+    }
+
+    let finalized = state.finalize()?;
     publish_finalized(call, plan, finalized, checksum)
 }
 
@@ -500,13 +507,15 @@ fn publish_finalized(
         mtime: plan.mtime.map(RequestedTime::to_timestamp),
         mode: FILE_MODE,
     };
+
     // The user or the device may have been removed during the upload.
     call.queue.check_account()?;
-    let xattrs = checksum
-        .map(|checksums| checksum::attribute(finalized.root(), &checksums))
-        .into_iter()
-        .collect();
+    let xattrs = match checksum {
+        Some(checksums) => vec![checksum::attribute(finalized.root(), &checksums)],
+        None => Vec::new(),
+    };
     let published = finalized.publish(&call.actor(), target, xattrs)?;
+
     let status = if published.created {
         StatusCode::CREATED
     } else {

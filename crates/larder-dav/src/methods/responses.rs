@@ -150,32 +150,24 @@ impl ResponseWriter {
     /// Creates a writer for the response to `call`. `has_many_resources` is true if it may cover
     /// more than one resource.
     pub(crate) fn new(call: &DavCall, requested: RequestedProps, has_many_resources: bool) -> Self {
-        let out = requested.names.begin(
-            &call.service,
-            if has_many_resources {
-                BATCH_CAPACITY_BYTES
-            } else {
-                SINGLE_RESPONSE_BYTES
-            },
-        );
-        let requested = Arc::new(requested);
-        let service = call.service.clone();
-        let locks = LockDiscovery::new(service.clone(), call.user.name.clone());
-        let may_write = call.role() != Role::Viewer;
-        let residency = ResidencyWriter::default();
-        let is_for_desktop = call.is_from_desktop();
-        let href = Vec::new();
+        let capacity = if has_many_resources {
+            BATCH_CAPACITY_BYTES
+        } else {
+            SINGLE_RESPONSE_BYTES
+        };
+        let out = requested.names.begin(&call.service, capacity);
+
         Self {
-            service,
-            requested,
-            may_write,
-            is_for_desktop,
+            service: call.service.clone(),
+            requested: Arc::new(requested),
+            may_write: call.role() != Role::Viewer,
+            is_for_desktop: call.is_from_desktop(),
             usage: None,
             out,
             entry: None,
-            href,
-            locks,
-            residency,
+            href: Vec::new(),
+            locks: LockDiscovery::new(call.service.clone(), call.user.name.clone()),
+            residency: ResidencyWriter::default(),
         }
     }
 
@@ -280,23 +272,30 @@ impl ResponseWriter {
             }
             PendingProperties::Dead(names) => {
                 match names.next() {
-                    Some(name) => drop(self.write_dead(requested, entry, &name)?),
+                    Some(name) => {
+                        self.write_dead(requested, entry, &name)?;
+                    }
                     None => entry.pending = PendingProperties::Nothing,
                 }
                 return Ok(true);
             }
             PendingProperties::Nothing => {}
         }
+
         if let Some(item) = requested.items.get(entry.next_item) {
             let number = entry.next_item;
             entry.next_item += 1;
-            if (entry.omits(item) || !self.write_item(requested, entry, item)?)
-                && requested.lists_missing
-            {
+            let is_written = if entry.omits(item) {
+                false
+            } else {
+                self.write_item(requested, entry, item)?
+            };
+            if !is_written && requested.lists_missing {
                 entry.missing.push(number);
             }
             return Ok(true);
         }
+
         Ok(self.write_missing(requested, entry))
     }
 
@@ -356,26 +355,21 @@ impl ResponseWriter {
                 Ok(true)
             }
             PropItem::Live(live) => {
-                let text = if requested.names_only {
-                    None
-                } else {
-                    nextcloud::text(&self.service, *live, &entry.listed())?
-                };
-                if let Some(text) = text {
+                if !requested.names_only
+                    && let Some(text) = nextcloud::text(&self.service, *live, &entry.listed())?
+                {
                     self.open_ok_propstat(entry);
                     self.out.element(live.tag(), &text);
                     return Ok(true);
                 }
-                if live.is_quota()
-                    && entry.has_quota
-                    && entry.node.is_folder()
-                    && self.usage.is_none()
-                {
+
+                let needs_usage = live.is_quota() && entry.has_quota && entry.node.is_folder();
+                if needs_usage && self.usage.is_none() {
                     let project = self.service.settings.projects.get(self.service.project);
                     let seen_by = project.map_or(Audience::Member, |project| project.audience);
                     self.usage = Some(self.service.drive.quota().usage_for(seen_by)?);
                 }
-                let usage = self.usage.filter(|_| entry.has_quota);
+                let usage = if entry.has_quota { self.usage } else { None };
                 let values = PropContext {
                     service: &self.service,
                     usage,
@@ -384,6 +378,7 @@ impl ResponseWriter {
                 let Some(value) = values.get(*live, &entry.node, entry.name.as_ref()) else {
                     return Ok(false);
                 };
+
                 open_propstat_once(&mut self.out, &mut entry.has_ok_propstat);
                 if requested.names_only {
                     self.out.empty(live.tag())
@@ -429,6 +424,7 @@ impl ResponseWriter {
                 end_propstat(&mut self.out, "HTTP/1.1 200 OK");
             }
         }
+
         let missing_written = entry.missing_written.unwrap_or_default();
         let Some(number) = entry.missing.get(missing_written) else {
             if missing_written > 0 {
@@ -438,6 +434,7 @@ impl ResponseWriter {
             self.out.end_line();
             return false;
         };
+
         if missing_written == 0 {
             begin_propstat(&mut self.out);
         }

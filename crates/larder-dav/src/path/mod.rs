@@ -130,6 +130,7 @@ pub(crate) fn parse(
     if uri.path() == "/" && !prefix.is_empty() {
         return Ok(ParsedUrl::ServerRoot);
     }
+
     let rest =
         strip_prefix(uri, prefix).ok_or_else(|| Failure::from(Error::not_found(uri.path())))?;
     let mut names = Vec::new();
@@ -139,6 +140,7 @@ pub(crate) fn parse(
     if names.is_empty() {
         return Ok(ParsedUrl::ProjectList);
     }
+
     let first = names.remove(0);
     let project = projects.iter().position(|project| project.name == first);
     let project = project.ok_or_else(|| {
@@ -149,6 +151,7 @@ pub(crate) fn parse(
             "path has more than {MAX_PATH_DEPTH} components"
         )));
     }
+
     Ok(ParsedUrl::InProject {
         project,
         path: names.into(),
@@ -279,27 +282,29 @@ impl Tree<'_> {
         let mut entry = None;
         let mut links = 0;
         let mut link_names = 0;
+
         while let Some(step) = pending.pop() {
             self.budget.spend()?;
             stop::check()?;
+
             let (name, is_from_symlink) = match step {
                 Step::Root => {
-                    (current, entry) = (self.root, None);
+                    current = self.root;
+                    entry = None;
                     continue;
                 }
                 Step::Up => {
                     // No link leads above the root.
-                    current = if current == self.root {
-                        current
-                    } else {
-                        catalog.node(current)?.parent
-                    };
+                    if current != self.root {
+                        current = catalog.node(current)?.parent;
+                    }
                     entry = None;
                     continue;
                 }
                 Step::UrlName(name) => (name, false),
                 Step::SymlinkName(name) => (name, true),
             };
+
             let (name, node) = match catalog.lookup(current, &name) {
                 Ok(node) if !node.draft => (name, node),
                 Err(error) if error.kind() == ErrorKind::NotFound && !is_from_symlink => {
@@ -317,6 +322,7 @@ impl Tree<'_> {
                 }
                 Err(error) => return Err(error),
             };
+
             let is_last = pending.is_empty();
             match &node.content {
                 NodeContent::Target(target)
@@ -324,11 +330,12 @@ impl Tree<'_> {
                 {
                     let before = pending.len();
                     push_symlink_target(target, &mut pending)?;
-                    (links, link_names) = (links + 1, link_names + pending.len() - before);
+                    links += 1;
+                    link_names += pending.len() - before;
                     if links > MAX_SYMLINKS || link_names > MAX_SYMLINK_COMPONENTS {
                         let limits = format!(
-                            "{MAX_SYMLINKS} symbolic links, or {MAX_SYMLINK_COMPONENTS} path components \
-                             in their targets"
+                            "{MAX_SYMLINKS} symbolic links, or {MAX_SYMLINK_COMPONENTS} path \
+                             components in their targets"
                         );
                         return Err(Error::not_found(format!("{name}: more than {limits}")));
                     }
@@ -346,6 +353,7 @@ impl Tree<'_> {
                 _ => return Ok(Resolved::MissingParent),
             }
         }
+
         let node = catalog.node(current)?;
         if current == self.root {
             return Ok(Resolved::Found(FoundNode { node, entry: None }));

@@ -43,11 +43,10 @@ impl<'a> RequestedProjects<'a> {
             RequestScope::List if is_change || method == "OPTIONS" => RequestScope::Nothing,
             scope => scope,
         };
-        let has_target = matches!(method, "COPY" | "MOVE");
-        let destination = if has_target {
-            request.headers().get("destination")
-        } else {
-            None
+
+        let destination = match method {
+            "COPY" | "MOVE" => request.headers().get("destination"),
+            _ => None,
         };
         let target = destination.and_then(|destination| {
             let destination = encode_url(destination).unwrap_or_else(|| destination.clone());
@@ -57,6 +56,7 @@ impl<'a> RequestedProjects<'a> {
                 RequestScope::List | RequestScope::Nothing => None,
             }
         });
+
         Self {
             scope,
             target,

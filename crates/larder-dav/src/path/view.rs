@@ -38,23 +38,21 @@ impl DavService {
             .first()
             .cloned()
             .unwrap_or_else(|| empty_like(drive, settings.random));
-        let project = |ProjectView {
-                           name,
-                           role,
-                           id_offset,
-                           audience,
-                           ..
-                       }| DavProject {
-            name,
-            role,
-            id_offset,
-            audience,
-        };
-        let projects = views.into_iter().map(project).collect();
+
+        let projects = views
+            .into_iter()
+            .map(|view| DavProject {
+                name: view.name,
+                role: view.role,
+                id_offset: view.id_offset,
+                audience: view.audience,
+            })
+            .collect();
         let settings = Arc::new(DavSettings {
             projects,
             ..DavSettings::clone(settings)
         });
+
         let pool = pool.clone();
         Self(Arc::new(Service {
             drive,

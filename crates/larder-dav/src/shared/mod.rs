@@ -129,16 +129,16 @@ impl ShareService {
         shared: SharedNode,
     ) -> Result<Response<Body>, Failure> {
         let archive = requested_archive(head.uri.query().unwrap_or_default())?;
-        if shared.has_download_limit
-            && archive
-                .as_ref()
-                .is_some_and(|archive| archive.selection.is_some())
-        {
+        let is_selection = archive
+            .as_ref()
+            .is_some_and(|archive| archive.selection.is_some());
+        if shared.has_download_limit && is_selection {
             return Err(Error::denied(
                 "this link has a download limit: download one file or the whole folder",
             )
             .into());
         }
+
         let node = shared.node.clone();
         let form = if shared.upload_bytes_left > 0 {
             UPLOAD_FORM
@@ -150,11 +150,13 @@ impl ShareService {
             description: shared.description.clone(),
             form,
         };
+
         let call = self.call(head, shared)?;
         if !matches!(call.method(), &Method::GET | &Method::HEAD) {
             let allowed = HeaderValue::from_static("GET, HEAD");
             return Err(options::not_allowed(&call).header(header::ALLOW, allowed));
         }
+
         let mut response = if node.is_file() {
             single_file(&call, &texts, node).await?
         } else {
@@ -174,19 +176,21 @@ impl ShareService {
         texts: &PageTexts,
         archive: Option<RequestedArchive>,
     ) -> Result<Response<Body>, Failure> {
-        let found = match call
+        let resolved = call
             .run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?))
-            .await?
-        {
+            .await?;
+        let found = match resolved {
             Resolved::Found(found) if found.node.is_file() => return content(call, found).await,
             Resolved::Found(found) if found.node.is_folder() => found,
             _ => return Err(not_found(call)),
         };
+
         let names = path_names(call);
         let name = names.last().unwrap_or(&texts.name);
         if let Some(RequestedArchive { selection }) = archive {
             return archive::response(call, &found.node, name, selection).await;
         }
+
         // Uploads always go into the shared folder itself, so subfolders get no form.
         let (parent_link, form) = if names.is_empty() {
             (String::new(), texts.form)
@@ -223,6 +227,8 @@ impl ShareService {
             account_check,
             ..
         } = shared;
+
+        // The link acts as a read-only project, whose name is the secret.
         let projects = vec![DavProject {
             name: secret,
             role: Role::Viewer,
@@ -244,6 +250,7 @@ impl ShareService {
             settings,
             pool,
         };
+
         let user = User {
             name: link_user_name(&id),
             role: Role::Viewer,
@@ -287,7 +294,9 @@ fn redact_secret(uri: &Uri, shared: &SharedNode) -> Uri {
     let mut url = uri
         .path()
         .replacen(&*shared.secret.to_string_lossy(), &shared.id, 1);
-    if let Some(query) = uri.query().filter(|_| !shared.has_download_limit) {
+    if !shared.has_download_limit
+        && let Some(query) = uri.query()
+    {
         url = format!("{url}?{query}");
     }
     url.parse().unwrap_or_default()
@@ -321,6 +330,7 @@ async fn single_file(
                 folder_page::residency_text(&drive, &estimator, &file, PageAudience::Visitors)
             };
             let residency = call.queue.call(residency).await?;
+
             let description = [residency.as_str(), &texts.description]
                 .into_iter()
                 .filter(|text| !text.is_empty());

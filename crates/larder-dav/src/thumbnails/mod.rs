@@ -68,19 +68,19 @@ pub(crate) async fn response(
     let project = call.service.settings.projects[call.service.project].id_offset;
     let user = call.user.name.clone();
     let generate = move || match thumbnails {
-        Some(thumbnails) if may_generate(&drive, &file, size)? => thumbnails.get(
-            &FileContent {
+        Some(thumbnails) if may_generate(&drive, &file, size)? => {
+            let content = FileContent {
                 reader: drive.reader(&file)?,
                 drive,
                 project,
                 file,
-            },
-            size,
-            &user,
-        ),
+            };
+            thumbnails.get(&content, size, &user)
+        }
         _ => Ok(None),
     };
     let generated = call.queue.call(generate).await?;
+
     let Some(thumbnail) = generated else {
         let is_nextcloud = call.service.is_nextcloud();
         *response.status_mut() = if is_nextcloud {
@@ -95,22 +95,19 @@ pub(crate) async fn response(
             .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         return Ok(response);
     };
+
+    let headers = response.headers_mut();
     if parameter(call, "v").is_some() {
-        response
-            .headers_mut()
-            .insert(header::CACHE_CONTROL, CACHE_FOREVER);
+        headers.insert(header::CACHE_CONTROL, CACHE_FOREVER);
     }
     let media = if thumbnail.starts_with(PNG_SIGNATURE) {
         "image/png"
     } else {
         "image/jpeg"
     };
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_LENGTH, HeaderValue::from(thumbnail.len()));
+    headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(media));
+    headers.insert(header::CONTENT_LENGTH, HeaderValue::from(thumbnail.len()));
+
     if call.method() != Method::HEAD {
         *response.body_mut() = Body::whole(thumbnail.into());
     }
@@ -122,10 +119,11 @@ pub(crate) async fn response(
 /// thumbnail means that someone is viewing the file.
 fn may_generate(drive: &Arc<Drive>, file: &Node, size: ThumbnailSize) -> Result<bool> {
     let has_hosts = drive.hosted().is_enabled() && !drive.hosted().is_in_place();
-    let Some(root) = file
-        .manifest_root()
-        .filter(|_| size < ThumbnailSize::Preview && has_hosts)
-    else {
+    if !has_hosts || size >= ThumbnailSize::Preview {
+        return Ok(true);
+    }
+
+    let Some(root) = file.manifest_root() else {
         return Ok(true);
     };
     Ok(AvailabilityEstimator::default().estimate(drive.chunks(), root)? == LocalState::Available)

@@ -64,11 +64,16 @@ pub(crate) fn text(
     let Some(fingerprint) = service.fingerprint() else {
         return Ok(None);
     };
-    let special =
-        deletion.and_then(|deletion| deleted_property_text(service, live, node, deletion));
-    if let Some(text) = special.or_else(|| user_lock::text(service, live, node)) {
+
+    if let Some(deletion) = deletion
+        && let Some(text) = deleted_property_text(service, live, node, deletion)
+    {
         return Ok(Some(text));
     }
+    if let Some(text) = user_lock::text(service, live, node) {
+        return Ok(Some(text));
+    }
+
     // Virtual collections get the ID 0, which no node has.
     let file_id = || {
         if list_kind.is_some() {

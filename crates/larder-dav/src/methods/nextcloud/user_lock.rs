@@ -80,16 +80,16 @@ fn lock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
     };
     let lock = match result {
         Ok(lock) => lock,
-        Err(error) => {
-            let other =
-                current_lock(&call.service, file).filter(|_| error.kind() == ErrorKind::Locked);
-            // If the file has no lock of its own, an ancestor folder is locked or a mount is using
-            // the file.
-            return other.map_or(Err(error.into()), |other| {
-                Ok(properties_response(StatusCode::LOCKED, Some(&other)))
-            });
+        Err(error) if error.kind() == ErrorKind::Locked => {
+            return match current_lock(&call.service, file) {
+                Some(other) => Ok(properties_response(StatusCode::LOCKED, Some(&other))),
+                // An ancestor folder is locked, or a mount is using the file.
+                None => Err(error.into()),
+            };
         }
+        Err(error) => return Err(error.into()),
     };
+
     if !is_in_tree(drive.catalog(), file.id)? {
         // Another client deleted the file just before the lock was taken.
         drive.locks().release(&actor, &lock.token)?;

@@ -73,6 +73,7 @@ impl Condition {
         // Match on the local name only, because clients use different namespaces.
         let property = element.dav_child("prop")?.children().next()?.name.local();
         let literal = element.dav_child("literal")?.text();
+
         Some(match (property, operator) {
             ("displayname", "like") => Self::Name(literal.trim_matches('%').to_lowercase()),
             ("getcontenttype", "like" | "eq") => {
@@ -107,6 +108,7 @@ impl Condition {
             is_favorite,
             search_query,
         } = *candidate;
+
         match self {
             Self::All(conditions) => conditions
                 .iter()

@@ -30,10 +30,11 @@ use std::sync::Arc;
 pub(crate) async fn report(call: &Arc<DavCall>, body: Incoming) -> Result<Response<Body>, Failure> {
     let settings = &call.service.settings;
     let requested = parse(&read_xml_body(body).await?)?;
-    let folder = match call
+
+    let resolved = call
         .run_lookup(|call| Ok(call.resolve(FinalSymlink::Follow)?))
-        .await?
-    {
+        .await?;
+    let folder = match resolved {
         Resolved::ProjectList => NodeId::ROOT,
         Resolved::Found(FoundNode { node, .. }) => node.id,
         Resolved::Vacant { .. } | Resolved::MissingParent => {
@@ -44,6 +45,7 @@ pub(crate) async fn report(call: &Arc<DavCall>, body: Incoming) -> Result<Respon
         ParsedUrl::InProject { project, .. } => *project..*project + 1,
         ParsedUrl::ServerRoot | ParsedUrl::ProjectList => 0..settings.projects.len(),
     };
+
     let entries = Favorites {
         service: call.service.clone(),
         user: call.user.clone(),
@@ -62,6 +64,7 @@ fn parse(body: &[u8]) -> Result<RequestedProps, Failure> {
     let source = std::str::from_utf8(body)
         .map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(source)?;
+
     let rules = root
         .children()
         .filter(|child| is_owncloud_element(child, "filter-rules"));
@@ -77,6 +80,7 @@ fn parse(body: &[u8]) -> Result<RequestedProps, Failure> {
             "only the favorites report is supported",
         ));
     }
+
     let mut requested = RequestedProps {
         lists_missing: true,
         ..RequestedProps::default()
@@ -131,11 +135,13 @@ impl Entries for Favorites {
     fn begin_next(&mut self, responses: &mut ResponseWriter) -> Result<bool> {
         stop::check()?;
         let Some(id) = self.pending.next() else {
+            // This project has no more favorites, so load those of the next one.
             let Some(project) = self.projects.next() else {
                 return Ok(false);
             };
             self.service = self.service.clone().for_url(&ParsedUrl::root(project));
             responses.switch_project(self.service.clone(), self.service.role(&self.user));
+
             let Some(path) = existing(self.service.drive.path_of(self.folder))? else {
                 return Ok(true);
             };
@@ -154,12 +160,14 @@ impl Entries for Favorites {
                 .into_iter();
             return Ok(true);
         };
+
         let Some(node) = existing(self.service.drive.node(id))? else {
             return Ok(true);
         };
         if !self.may_be_inside(&node)? {
             return Ok(true);
         }
+
         let Service {
             drive,
             project,
@@ -170,6 +178,7 @@ impl Entries for Favorites {
         let Some(path) = existing(drive.path_of(id))? else {
             return Ok(true);
         };
+
         let url = ParsedUrl::InProject {
             project: *project,
             path,

@@ -81,6 +81,7 @@ fn parse(body: &[u8]) -> Result<(RequestedProps, Search), Failure> {
             .fold(search, |parent, name| parent?.dav_child(name))
     };
     let missing = |name: &str| Failure::bad_request(format!("expected a basicsearch with {name}"));
+
     let mut requested = RequestedProps {
         lists_missing: true,
         ..RequestedProps::default()
@@ -89,6 +90,7 @@ fn parse(body: &[u8]) -> Result<(RequestedProps, Search), Failure> {
         &mut requested,
         element_at(&["select", "prop"]).ok_or_else(|| missing("select"))?,
     )?;
+
     let href = element_at(&["from", "scope", "href"])
         .ok_or_else(|| missing("a scope"))?
         .text();
@@ -98,6 +100,7 @@ fn parse(body: &[u8]) -> Result<(RequestedProps, Search), Failure> {
         .ok_or_else(|| missing("a scope below /files/"))?;
     // Some clients percent-encode the scope, and others do not.
     let scope = percent::decoded(scope.as_bytes()).unwrap_or(Cow::Borrowed(scope.as_bytes()));
+
     let limit = element_at(&["limit", "nresults"])
         .map(Element::text)
         .and_then(|text| text.trim().parse().ok());
@@ -115,15 +118,15 @@ impl Search {
     /// Returns the newest matches of all projects in the scope.
     fn matches(&self, call: &DavCall) -> Result<BTreeSet<Match>> {
         let mut matches = BTreeSet::new();
+        // The scope is a path of the form `user/project/folder`.
+        let only_project = self.scope.get(1);
         let folder = self.scope.get(2..).unwrap_or_default();
+
         for (project, project_settings) in call.service.settings.projects.iter().enumerate() {
-            if self
-                .scope
-                .get(1)
-                .is_some_and(|name| *name != project_settings.name)
-            {
+            if only_project.is_some_and(|name| *name != project_settings.name) {
                 continue;
             }
+
             let service = call.service.clone().for_url(&ParsedUrl::root(project));
             let favorites: HashSet<NodeId> = service
                 .drive
@@ -131,39 +134,37 @@ impl Search {
                 .list(&call.user.name)?
                 .into_iter()
                 .collect();
-            self.scan(
-                &service,
-                &favorites,
-                &mut |SearchHit { path, node }, search_query| {
-                    let name = path
-                        .names()
-                        .last()
-                        .unwrap_or(&project_settings.name)
-                        .to_string_lossy();
-                    let is_favorite = favorites.contains(&node.id);
-                    let id = service.file_id(node.id);
-                    let candidate = Candidate {
-                        node: &node,
-                        name: &name,
-                        id,
-                        is_favorite,
-                        search_query,
-                    };
-                    if path.names().starts_with(folder)
-                        && is_visible(node.kind)
-                        && self.condition.matches(&candidate)
-                    {
-                        matches.insert(Match {
-                            mtime: node.mtime,
-                            project,
-                            node: node.id,
-                        });
-                    }
-                    if matches.len() > self.limit {
-                        matches.pop_first();
-                    }
-                },
-            )?;
+            self.scan(&service, &favorites, &mut |hit, search_query| {
+                let SearchHit { path, node } = hit;
+                let name = path
+                    .names()
+                    .last()
+                    .unwrap_or(&project_settings.name)
+                    .to_string_lossy();
+                let is_favorite = favorites.contains(&node.id);
+                let id = service.file_id(node.id);
+                let candidate = Candidate {
+                    node: &node,
+                    name: &name,
+                    id,
+                    is_favorite,
+                    search_query,
+                };
+
+                if path.names().starts_with(folder)
+                    && is_visible(node.kind)
+                    && self.condition.matches(&candidate)
+                {
+                    matches.insert(Match {
+                        mtime: node.mtime,
+                        project,
+                        node: node.id,
+                    });
+                }
+                if matches.len() > self.limit {
+                    matches.pop_first();
+                }
+            })?;
         }
         Ok(matches)
     }
@@ -178,6 +179,7 @@ impl Search {
     ) -> Result<()> {
         let drive = &service.drive;
         let required = self.condition.required();
+
         let candidate_ids = required.iter().find_map(|condition| match condition {
             Condition::Favorite => Some(favorites.iter().copied().collect()),
             Condition::Id(id) => Some(vec![service.node_from_file_id(*id)]),
@@ -185,23 +187,23 @@ impl Search {
         });
         if let Some(candidate_ids) = candidate_ids {
             for id in candidate_ids {
-                existing(look_up_hit(service, id))?
-                    .into_iter()
-                    .for_each(|found| visit(found, None));
+                if let Some(hit) = existing(look_up_hit(service, id))? {
+                    visit(hit, None);
+                }
             }
             return Ok(());
         }
-        if required
+
+        let is_by_time_only = required
             .iter()
-            .all(|condition| matches!(condition, Condition::Modified(_)))
-        {
-            drive
-                .search()
-                .recent(MAX_MATCHES)?
-                .into_iter()
-                .for_each(|found| visit(found, None));
+            .all(|condition| matches!(condition, Condition::Modified(_)));
+        if is_by_time_only {
+            for hit in drive.search().recent(MAX_MATCHES)? {
+                visit(hit, None);
+            }
             return Ok(());
         }
+
         let name = required.iter().find_map(|condition| match condition {
             Condition::Name(text) => Some(text.as_str()),
             _ => None,
@@ -212,9 +214,9 @@ impl Search {
                 drive
                     .search()
                     .by_name(name.unwrap_or_default(), after.as_ref(), NAMES_PER_PAGE)?;
-            page.entries
-                .into_iter()
-                .for_each(|found| visit(found, name));
+            for hit in page.entries {
+                visit(hit, name);
+            }
             after = page.next;
             if after.is_none() {
                 break;
