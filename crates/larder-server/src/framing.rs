@@ -25,12 +25,16 @@ enum MessagePart {
     Head,
     /// In a body, with this many bytes remaining.
     Body(u64),
-    /// In the line that starts a chunk: the size so far, and whether its digits have ended.
-    ChunkSize(u64, bool),
+    /// In the hexadecimal digits that start a chunk, with the size so far.
+    ChunkSize(u64),
+    /// In the rest of the line that starts a chunk of this size.
+    AfterChunkSize(u64),
     /// In a chunk, with this many bytes remaining, including the CRLF that ends it.
     Chunk(u64),
-    /// In the trailer: whether the current line has any content.
-    Trailer(bool),
+    /// In a line of the trailer that is empty so far. An empty line ends the message.
+    TrailerLineStart,
+    /// In a field of the trailer.
+    TrailerField,
 }
 
 impl Framing {
@@ -52,58 +56,54 @@ impl Framing {
     pub(crate) fn feed(&mut self, bytes: &[u8]) -> Result<(), usize> {
         let mut at = 0;
         while at < bytes.len() {
-            match self.state {
-                MessagePart::Head => {
-                    at += self
-                        .feed_head_line(&bytes[at..])
-                        .map_err(|accepted| at + accepted)?
-                }
+            let rest = &bytes[at..];
+            let consumed = match self.state {
+                MessagePart::Head => self
+                    .feed_head_line(rest)
+                    .map_err(|accepted| at + accepted)?,
                 MessagePart::Body(remaining) => {
-                    at += skip(remaining, bytes.len() - at, |remaining| {
-                        self.state = body_state(remaining)
-                    })
+                    let taken = remaining.min(rest.len() as u64);
+                    self.state = body_state(remaining - taken);
+                    taken as usize
                 }
                 MessagePart::Chunk(remaining) => {
-                    at += skip(remaining, bytes.len() - at, |remaining| {
-                        self.state = chunk_state(remaining)
-                    })
+                    let taken = remaining.min(rest.len() as u64);
+                    self.state = chunk_state(remaining - taken);
+                    taken as usize
                 }
                 _ => {
-                    self.state = self.step(bytes[at]).ok_or(at)?;
-                    at += 1;
+                    self.state = self.step(rest[0]).ok_or(at)?;
+                    1
                 }
-            }
+            };
+            at += consumed;
         }
         Ok(())
     }
 
     /// Returns the state after `byte`, or `None` if the message must be rejected.
-    fn step(&mut self, byte: u8) -> Option<MessagePart> {
-        match (self.state, byte) {
-            (MessagePart::ChunkSize(0, true), b'\n') => Some(MessagePart::Trailer(false)),
-            // The chunk size does not include the two bytes of the CRLF that ends the chunk.
-            (MessagePart::ChunkSize(size, true), b'\n') => {
-                Some(MessagePart::Chunk(size.checked_add(2)?))
-            }
-            (MessagePart::ChunkSize(size, true), _) => Some(MessagePart::ChunkSize(size, true)),
-            (MessagePart::ChunkSize(size, false), b'\r' | b';' | b' ' | b'\t') => {
-                Some(MessagePart::ChunkSize(size, true))
-            }
-            (MessagePart::ChunkSize(size, false), digit) => {
+    fn step(&self, byte: u8) -> Option<MessagePart> {
+        use MessagePart::*;
+
+        let next = match (self.state, byte) {
+            (ChunkSize(size), b'\r' | b';' | b' ' | b'\t') => AfterChunkSize(size),
+            (ChunkSize(size), digit) => {
                 let digit = char::from(digit).to_digit(16)?;
-                Some(MessagePart::ChunkSize(
-                    size.checked_mul(16)?.checked_add(u64::from(digit))?,
-                    false,
-                ))
+                ChunkSize(size.checked_mul(16)?.checked_add(u64::from(digit))?)
             }
-            (MessagePart::Trailer(false), b'\n') => Some(MessagePart::Head),
-            (MessagePart::Trailer(_), b'\n') => Some(MessagePart::Trailer(false)),
-            (MessagePart::Trailer(has_content), b'\r') => Some(MessagePart::Trailer(has_content)),
-            (MessagePart::Trailer(_), _) => Some(MessagePart::Trailer(true)),
-            (MessagePart::Head | MessagePart::Body(_) | MessagePart::Chunk(_), _) => {
-                unreachable!("feed handles these states in bulk")
-            }
-        }
+
+            (AfterChunkSize(0), b'\n') => TrailerLineStart,
+            // The chunk size does not include the two bytes of the CRLF that ends the chunk.
+            (AfterChunkSize(size), b'\n') => Chunk(size.checked_add(2)?),
+            (AfterChunkSize(size), _) => AfterChunkSize(size),
+
+            (TrailerLineStart, b'\n') => Head,
+            (TrailerLineStart, b'\r') | (TrailerField, b'\n') => TrailerLineStart,
+            (TrailerLineStart | TrailerField, _) => TrailerField,
+
+            (Head | Body(_) | Chunk(_), _) => unreachable!("feed handles these states in bulk"),
+        };
+        Some(next)
     }
 
     /// Processes the bytes of a request head up to the next line ending, and returns how many were
@@ -115,25 +115,21 @@ impl Framing {
         if self.head.is_empty() && matches!(bytes[0], b'\r' | b'\n') {
             return Ok(1);
         }
+
         let line_end = memchr(b'\n', bytes);
         let len = line_end.map_or(bytes.len(), |last| last + 1);
         let room = MAX_HEAD_BYTES - self.head.len();
         if len > room {
             return Err(room);
         }
+
         self.head.extend_from_slice(&bytes[..len]);
         if line_end.is_some() && (self.head.ends_with(b"\n\r\n") || self.head.ends_with(b"\n\n")) {
-            self.state = value(&self.head).ok_or(len - 1)?;
+            self.state = state_after_head(&self.head).ok_or(len - 1)?;
             self.head.clear();
         }
         Ok(len)
     }
-}
-
-fn skip(remaining: u64, available: usize, mut set_remaining: impl FnMut(u64)) -> usize {
-    let taken = remaining.min(available as u64);
-    set_remaining(remaining - taken);
-    taken as usize
 }
 
 fn body_state(remaining: u64) -> MessagePart {
@@ -146,7 +142,7 @@ fn body_state(remaining: u64) -> MessagePart {
 
 fn chunk_state(remaining: u64) -> MessagePart {
     if remaining == 0 {
-        MessagePart::ChunkSize(0, false)
+        MessagePart::ChunkSize(0)
     } else {
         MessagePart::Chunk(remaining)
     }
@@ -163,7 +159,7 @@ fn lines(head: &[u8]) -> impl Iterator<Item = &[u8]> {
 }
 
 /// Returns the state after this head, or `None` if the message must be rejected.
-fn value(head: &[u8]) -> Option<MessagePart> {
+fn state_after_head(head: &[u8]) -> Option<MessagePart> {
     let mut lines = lines(head);
     let request_line = lines.next().unwrap_or_default();
     // hyper removes a fragment from the target before a service sees it, so DELETE /d/#x would
@@ -171,6 +167,7 @@ fn value(head: &[u8]) -> Option<MessagePart> {
     if request_line.contains(&b'#') {
         return None;
     }
+
     let mut lengths = Vec::new();
     let mut codings = Vec::new();
     let mut hosts = 0;
@@ -188,18 +185,20 @@ fn value(head: &[u8]) -> Option<MessagePart> {
             hosts += 1;
         }
     }
+
     // An HTTP/1.1 request must have a Host header, and no request may have more than one. Source:
     // RFC 9112 § 3.2.
     if hosts > 1 || (hosts == 0 && request_line.trim_ascii_end().ends_with(b" HTTP/1.1")) {
         return None;
     }
+
     match (&lengths[..], &codings[..]) {
         ([], []) => Some(MessagePart::Head),
         ([value], []) if !value.is_empty() && value.iter().all(u8::is_ascii_digit) => {
             Some(body_state(std::str::from_utf8(value).ok()?.parse().ok()?))
         }
         ([], [coding]) if coding.eq_ignore_ascii_case(b"chunked") => {
-            Some(MessagePart::ChunkSize(0, false))
+            Some(MessagePart::ChunkSize(0))
         }
         _ => None,
     }
@@ -219,9 +218,10 @@ mod tests {
 
     #[test]
     fn accepts_valid_messages_however_they_are_split() {
-        let text = "\r\nPUT /a HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhelloPUT /b HTTP/1.1\r\n\
-                    Host: h\r\ntransfer-encoding: Chunked\r\n\r\n\
-                    5;x=\"y\"\r\nhello\r\n0\r\nETag: \"1\"\r\n\r\nGET /c HTTP/1.0\n\n";
+        let text = "\r\nPUT /a HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhello\
+                    PUT /b HTTP/1.1\r\nHost: h\r\ntransfer-encoding: Chunked\r\n\r\n\
+                    5;x=\"y\"\r\nhello\r\n0\r\nETag: \"1\"\r\n\r\n\
+                    GET /c HTTP/1.0\n\n";
         assert_eq!(feed_all(text), Ok(false));
         let mut framing = Framing::default();
         for byte in text.as_bytes() {
