@@ -195,11 +195,11 @@ impl Service {
             hash.update(project.id_offset.to_be_bytes());
             hash.update([u8::from(project.role != Role::Viewer)]);
             hash.update(rules_version(drive).to_be_bytes());
-            let change_tokens = drive.change_tokens(&[NodeId::ROOT])?;
-            change_tokens
-                .iter()
-                .for_each(|token| hash.update(token.to_be_bytes()));
+            for token in drive.change_tokens(&[NodeId::ROOT])? {
+                hash.update(token.to_be_bytes());
+            }
         }
+
         Ok(format!(
             "\"{}\"",
             hex::encode(&hash.finalize()[..LIST_TAG_BYTES])

@@ -41,13 +41,16 @@ pub(crate) async fn add_details(failure: Failure, call: &Arc<DavCall>) -> Failur
 
 /// Returns the URLs of the resources that the request modifies. COPY does not modify its source.
 fn changed_urls(call: &DavCall) -> Vec<ParsedUrl> {
-    let destination = call
-        .header_text("destination")
-        .ok()
-        .flatten()
-        .and_then(|url| call.parse_own_url(url));
-    let source = (call.method().as_str() != "COPY").then(|| call.url.clone());
-    source.into_iter().chain(destination).collect()
+    let mut urls = Vec::new();
+    if call.method().as_str() != "COPY" {
+        urls.push(call.url.clone());
+    }
+    if let Ok(Some(text)) = call.header_text("destination")
+        && let Some(destination) = call.parse_own_url(text)
+    {
+        urls.push(destination);
+    }
+    urls
 }
 
 /// A node that a rejected request would have modified.

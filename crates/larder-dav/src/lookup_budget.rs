@@ -58,8 +58,8 @@ impl LookupBudget {
             return Ok(());
         }
         Err(Error::invalid(format!(
-            "the paths in this request resolve through more than {MAX_STEPS} names: use fewer conditions \
-             in If, shorter paths, or shorter symbolic links"
+            "the paths in this request resolve through more than {MAX_STEPS} names: use fewer \
+             conditions in If, shorter paths, or shorter symbolic links"
         )))
     }
 

@@ -81,9 +81,11 @@ impl OpenFolder {
 
     /// Drops the unread entries. They are read again when the walk returns to this folder.
     fn drop_unread(&mut self) {
-        if let (Some(current_child), false) = (self.current_child.take(), self.page.is_empty()) {
-            (self.after, self.page, self.is_exhausted) =
-                (Some(current_child), VecDeque::new(), false);
+        let current_child = self.current_child.take();
+        if current_child.is_some() && !self.page.is_empty() {
+            self.after = current_child;
+            self.page = VecDeque::new();
+            self.is_exhausted = false;
             self.page_size = SHORT_PAGE_SIZE;
         }
     }

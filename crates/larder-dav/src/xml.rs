@@ -341,8 +341,8 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_and_round_trips() {
-        let source = "<?xml version='1.0'?>\n<p:a xmlns:p='urn:x' b='&lt;' p:b=\"\">1 &amp; <b xmlns='DAV:' \
-                      xml:lang='de'/><![CDATA[<2>]]>&#x41;<!-- c --><?pi d?></p:a>\n";
+        let source = "<?xml version='1.0'?>\n<p:a xmlns:p='urn:x' b='&lt;' p:b=\"\">1 &amp; \
+                      <b xmlns='DAV:' xml:lang='de'/><![CDATA[<2>]]>&#x41;<!-- c --><?pi d?></p:a>\n";
         fuzz_text(&[source], |source| {
             let Ok(root) = parse(source) else { return };
             let canonical = root.standalone();

@@ -90,8 +90,8 @@ mod tests {
 
     #[test]
     fn a_standalone_element_declares_its_namespaces() {
-        let source = "<D:set xmlns:D='DAV:' xmlns:Z='urn:z' xml:lang='de'><D:prop><Z:p a='\"'>x<i/>\r\n\
-                      <![CDATA[<]]>&gt;<!----></Z:p></D:prop></D:set>";
+        let source = "<D:set xmlns:D='DAV:' xmlns:Z='urn:z' xml:lang='de'><D:prop>\
+                      <Z:p a='\"'>x<i/>\r\n<![CDATA[<]]>&gt;<!----></Z:p></D:prop></D:set>";
         let root = parse(source).expect("the document is well-formed");
         let prop = root.dav_child("prop").expect("there is a prop element");
         let text = prop

@@ -105,6 +105,7 @@ impl<'a> StartTag<'a> {
                     is_empty: before.ends_with('/'),
                 });
             }
+
             let name = before
                 .split_ascii_whitespace()
                 .rfind(|word| *word != "=")

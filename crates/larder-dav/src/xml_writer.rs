@@ -317,9 +317,8 @@ mod tests {
         let text = String::from_utf8(writer.finish().to_vec()).expect("the document is UTF-8");
         let (_, inner) = text.split_once('\n').expect("there are two lines");
         let want = "<D:a xmlns:D=\"DAV:\" xmlns:n0=\"&quot;'&lt;&amp;&gt;&#10;\u{fffd}\">\
-                    <D:b>]]&gt; &lt;x/&gt; &amp; \
-                    \u{fffd}\u{fffd}&#13;\"\u{fffd}\u{fffd}<_ y=\"a&#9;b\"><x:y xmlns:x=\"urn:&quot;x\"/></_>\
-                    </D:b></D:a>";
+                    <D:b>]]&gt; &lt;x/&gt; &amp; \u{fffd}\u{fffd}&#13;\"\u{fffd}\u{fffd}\
+                    <_ y=\"a&#9;b\"><x:y xmlns:x=\"urn:&quot;x\"/></_></D:b></D:a>";
         assert_eq!(inner, want);
     }
 

@@ -177,6 +177,7 @@ impl ArchiveStream {
             self.part = self.next_part();
             length = self.part_length();
         }
+
         let from = self.range.start - self.part_start;
         let to = length.min(self.range.end - self.part_start);
         let entries = &self.layout.entries;
@@ -266,10 +267,13 @@ impl ArchiveStream {
             let Some(mut file) = self.next_file_to_reread()? else {
                 return Ok(());
             };
+
             let size = self.layout.entries[file.index].zip.size_bytes;
             if file.offset < size {
-                remaining = remaining.saturating_sub(file.read(size)?.len());
+                let bytes = file.read(size)?;
+                remaining = remaining.saturating_sub(bytes.len());
             }
+
             self.cache_checksum(&file);
             self.reread = (file.offset < size).then_some(file);
         }
@@ -282,13 +286,14 @@ impl ArchiveStream {
         if let Some(file) = self.reread.take() {
             return Ok(Some(file));
         }
+
         let entries = &self.layout.entries;
-        let mut indices = self
-            .needed_checksum
-            .take()
-            .into_iter()
-            .chain(self.skipped_entries.by_ref().rev());
-        let index = indices.find(|index| entries[*index].zip.crc.is_none());
+        let lacks_checksum = |index: &usize| entries[*index].zip.crc.is_none();
+        let needed = self.needed_checksum.take();
+        let index = match needed {
+            Some(index) if lacks_checksum(&index) => Some(index),
+            _ => self.skipped_entries.rfind(lacks_checksum),
+        };
         index.map(|index| self.open(index)).transpose()
     }
 }

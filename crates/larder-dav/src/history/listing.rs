@@ -72,6 +72,7 @@ impl Entries for HistoryListing {
         else {
             return self.read_page(responses);
         };
+
         let deletion = deleted_at.map(|at| self.deletion(&node, at)).transpose()?;
         let slash = if node.is_folder() { "/" } else { "" };
         responses.begin(

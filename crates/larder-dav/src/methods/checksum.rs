@@ -93,9 +93,9 @@ impl ChecksumVerifier {
     }
 
     pub(crate) fn update(&mut self, bytes: &[u8]) {
-        self.hashers
-            .iter_mut()
-            .for_each(|sum| sum.state.update(bytes));
+        for hasher in &mut self.hashers {
+            hasher.state.update(bytes);
+        }
     }
 
     /// Verifies the client's checksum and returns all computed ones, in the format of the header.

@@ -66,8 +66,8 @@ pub(crate) fn head(title: &str, above: &str, below: &str, actions: &str) -> Vec<
     let start = page_start(title, "");
     let title = escape(&name_text::sanitize_for_display(title));
     format!(
-        "{start}<div class=\"bar\"><div>{above}<h1>{title}</h1>{below}</div>{actions}</div>\n<table>\
-         <thead><tr><th>Name</th><th>Size</th><th>Changed (UTC)</th></tr></thead><tbody>\n"
+        "{start}<div class=\"bar\"><div>{above}<h1>{title}</h1>{below}</div>{actions}</div>\n\
+         <table><thead><tr><th>Name</th><th>Size</th><th>Changed (UTC)</th></tr></thead><tbody>\n"
     )
     .into_bytes()
 }
@@ -130,6 +130,7 @@ pub(crate) fn single_file_page(
         "<a class=\"cta\" href=\"{}\">Download</a>",
         String::from_utf8_lossy(&href)
     );
+
     let mut page = head(&title, "", "", &download);
     let size = ByteSize(file.size_bytes()).to_string();
     write_row(
@@ -211,6 +212,7 @@ fn write_row(out: &mut Vec<u8>, href: &[u8], name: &str, details: [&str; 3]) {
     out.extend_from_slice(icon.as_bytes());
     out.extend_from_slice(b"<a href=\"");
     out.extend_from_slice(href);
+
     let [location, size, changed] = details;
     let name = escape(&name_text::sanitize_for_display(name));
     let location = if location.is_empty() {

@@ -207,8 +207,8 @@ async fn send(
         return Ok(());
     }
 
-    // Boxed, so that the requests for short files do not copy this future.
     let parts = VecDeque::from([BodyPart::Bytes(range)]);
+    // Boxed, so that the requests for short files do not copy this future.
     let body = Box::pin(body(call, reader, parts, len));
     *response.body_mut() = Box::pin(while_reachable(call, node, body)).await?;
     Ok(())
@@ -237,7 +237,9 @@ async fn while_reachable(
     loop {
         tokio::select! {
             started = &mut body => return started,
-            () = tokio::time::sleep(REACHABILITY_CHECK_INTERVAL) => check_reachable(call, node).await?,
+            () = tokio::time::sleep(REACHABILITY_CHECK_INTERVAL) => {
+                check_reachable(call, node).await?;
+            }
         }
     }
 }

@@ -134,6 +134,7 @@ impl LockedFolder {
         let settings = &service.settings;
         self.href.extend_from_slice(settings.base_path.as_bytes());
         self.href.extend_from_slice(settings.prefix.as_bytes());
+
         let project_root = settings
             .projects
             .get(service.project)
@@ -214,9 +215,12 @@ pub(crate) fn root_href(service: &Service, root: NodeId) -> Result<Vec<u8>> {
     } else {
         node.parent
     };
+
     let mut folder = LockedFolder::new(service, parent, Vec::new())?;
     folder.compute_href(service)?;
-    if let (false, Some(name)) = (node.is_folder(), &node.name) {
+    if !node.is_folder()
+        && let Some(name) = &node.name
+    {
         encode(name.as_bytes(), &mut folder.href);
     }
     Ok(folder.href)

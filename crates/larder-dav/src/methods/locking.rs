@@ -128,24 +128,26 @@ impl LockInfo {
 /// Returns the requested lock timeout, using the first value that can be parsed. See RFC 4918
 /// § 10.7.
 fn timeout_s(call: &DavCall) -> Result<u64, Failure> {
-    let limit = crate::MAX_LOCK_TIMEOUT_S;
-    let wanted = call
-        .header_text("timeout")?
-        .unwrap_or_default()
-        .split(',')
-        .find_map(|value| {
-            let value = value.trim();
-            if value.eq_ignore_ascii_case("infinite") {
-                return Some(limit);
-            }
-            let secs = value
-                .get(..7)
-                .filter(|word| word.eq_ignore_ascii_case("second-"))
-                .map(|_| &value[7..])?;
-            let is_number = !secs.is_empty() && secs.bytes().all(|byte| byte.is_ascii_digit());
-            is_number.then(|| secs.parse().unwrap_or(u64::MAX))
-        });
-    Ok(wanted.unwrap_or(DEFAULT_LOCK_TIMEOUT_S).clamp(1, limit))
+    let header = call.header_text("timeout")?.unwrap_or_default();
+    let wanted = header.split(',').find_map(parse_timeout_s);
+    Ok(wanted
+        .unwrap_or(DEFAULT_LOCK_TIMEOUT_S)
+        .clamp(1, crate::MAX_LOCK_TIMEOUT_S))
+}
+
+/// Parses one value of a Timeout header, such as `Second-3600` or `Infinite`.
+fn parse_timeout_s(value: &str) -> Option<u64> {
+    let value = value.trim();
+    if value.eq_ignore_ascii_case("infinite") {
+        return Some(u64::MAX);
+    }
+
+    let (unit, secs) = value.split_once('-')?;
+    let is_number = !secs.is_empty() && secs.bytes().all(|byte| byte.is_ascii_digit());
+    if !unit.eq_ignore_ascii_case("second") || !is_number {
+        return None;
+    }
+    Some(secs.parse().unwrap_or(u64::MAX))
 }
 
 /// Locks the resource, creating an empty file if the URL is unmapped. See RFC 4918 § 7.3.
@@ -333,9 +335,9 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        let body = "<?xml version='1.0'?><D:lockinfo xmlns:D='DAV:'><D:lockscope><D:exclusive/></D:lockscope>\
-                    <D:locktype><D:write/></D:locktype><D:owner><D:href>mailto:ann</D:href></D:owner>\
-                    </D:lockinfo>";
+        let body = "<?xml version='1.0'?><D:lockinfo xmlns:D='DAV:'><D:lockscope><D:exclusive/>\
+                    </D:lockscope><D:locktype><D:write/></D:locktype><D:owner>\
+                    <D:href>mailto:ann</D:href></D:owner></D:lockinfo>";
         fuzz(&[body], |body| LockInfo::parse(None, body));
     }
 }

@@ -32,6 +32,7 @@ pub(crate) async fn proppatch(
     if !(only_stars && call.may_star()) {
         call.check_writable()?;
     }
+
     let (names, changes) = request?;
     let queue = call.queue.clone();
     // `retry_on_conflict` repeats the attempt if a concurrent commit changed the node.
@@ -51,6 +52,7 @@ async fn read_changes(call: &DavCall, body: Incoming) -> Result<(PropNames, Vec<
     if !root.is_dav("propertyupdate") {
         return Err(Failure::bad_request("invalid XML: expected propertyupdate"));
     }
+
     let mut names = PropNames::default();
     let name = call.url.name(&call.service.settings.projects);
     let changes = changes(&root, &mut names, name.as_ref())?;
@@ -378,9 +380,11 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        let body = "<D:propertyupdate xmlns:D='DAV:' xmlns:M='urn:schemas-microsoft-com:'><D:set><D:prop>\
-                    <M:Win32LastModifiedTime>Sun, 06 Nov 1994 08:49:37 GMT</M:Win32LastModifiedTime>\
-                    <D:lastmodified>1700000000</D:lastmodified><x xmlns='urn:x'>a<b/></x></D:prop></D:set>\
+        let body = "<D:propertyupdate xmlns:D='DAV:' xmlns:M='urn:schemas-microsoft-com:'>\
+                    <D:set><D:prop>\
+                    <M:Win32LastModifiedTime>Sun, 06 Nov 1994 08:49:37 GMT\
+                    </M:Win32LastModifiedTime><D:lastmodified>1700000000</D:lastmodified>\
+                    <x xmlns='urn:x'>a<b/></x></D:prop></D:set>\
                     <D:remove><D:prop><D:displayname/></D:prop></D:remove></D:propertyupdate>";
         fuzz_text(&[body], |body| {
             let Ok(root) = xml::parse(body) else { return };

@@ -57,6 +57,7 @@ pub(crate) async fn put(call: Arc<DavCall>, body: Incoming) -> Result<Response<B
             "OC-Chunked is not supported: send the whole file, or use Nextcloud's chunked upload";
         return Err(Failure::bad_request(message));
     }
+
     let update_range = call
         .header_text("content-range")?
         .map(UpdateRange::from_content_range)
@@ -71,6 +72,7 @@ pub(crate) async fn patch(call: Arc<DavCall>, body: Incoming) -> Result<Response
     if call.headers().contains_key(RECALCULATE_HEADER) {
         return confirm_checksums(&call).await;
     }
+
     let media = call.header_text("content-type")?.unwrap_or_default();
     if !media.eq_ignore_ascii_case("application/x-sabredav-partialupdate") {
         let failure = Failure::new(
@@ -80,6 +82,7 @@ pub(crate) async fn patch(call: Arc<DavCall>, body: Incoming) -> Result<Response
         let accepted = HeaderValue::from_static("application/x-sabredav-partialupdate");
         return Err(failure.header(header::HeaderName::from_static("accept-patch"), accepted));
     }
+
     let range = call
         .header_text("x-update-range")?
         .ok_or_else(|| Failure::bad_request("missing X-Update-Range header"))?;
@@ -112,6 +115,7 @@ pub(crate) async fn publish(
     let verifier = call
         .header_text("oc-checksum")?
         .and_then(ChecksumVerifier::parse);
+
     let queue = call.queue.clone();
     let work = move || {
         let drive = &call.service.drive;
@@ -454,6 +458,7 @@ async fn receive(
         let Ok(data) = frame.into_data() else {
             continue;
         };
+
         remaining = remaining
             .checked_sub(data.len() as u64)
             .ok_or_else(too_large)?;

@@ -191,10 +191,12 @@ impl ResponseWriter {
         self.out.open("D:response");
         self.out.open("D:href");
         self.href.clear();
-        href.iter()
-            .for_each(|part| self.href.extend_from_slice(part));
+        for part in href {
+            self.href.extend_from_slice(part);
+        }
         self.out.bytes(&self.href);
         self.out.close();
+
         let is_locked = user_lock::is_locked_by_other(&self.service, &node, self.locks.user());
         self.entry = Some(Entry {
             name,

@@ -36,8 +36,9 @@ const UNAVAILABLE_MESSAGE: &str = "this file is temporarily unavailable: try aga
 /// The query that asks for a folder as an archive. `zip=a/b` selects only its entries `a` and `b`.
 const ARCHIVE_QUERY: &str = "zip";
 /// The form with which visitors upload files to a folder that they can browse.
-const UPLOAD_FORM: &str = "<form class=\"add\" method=\"post\" enctype=\"multipart/form-data\"><label>Add files \
-    <input name=\"file\" type=\"file\" multiple required></label><button>Send</button></form>";
+const UPLOAD_FORM: &str = "<form class=\"add\" method=\"post\" enctype=\"multipart/form-data\">\
+    <label>Add files <input name=\"file\" type=\"file\" multiple required></label>\
+    <button>Send</button></form>";
 
 /// The file or folder that a share link opens.
 pub struct SharedNode {

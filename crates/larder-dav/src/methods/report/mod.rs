@@ -199,9 +199,9 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        let body = "<o:filter-files xmlns:d='DAV:' xmlns:o='http://owncloud.org/ns'><d:prop><d:getetag/>\
-                    <o:favorite/></d:prop><o:filter-rules><o:favorite>1</o:favorite></o:filter-rules>\
-                    </o:filter-files>";
+        let body = "<o:filter-files xmlns:d='DAV:' xmlns:o='http://owncloud.org/ns'><d:prop>\
+                    <d:getetag/><o:favorite/></d:prop><o:filter-rules><o:favorite>1</o:favorite>\
+                    </o:filter-rules></o:filter-files>";
         assert!(parse(body.as_bytes()).is_ok());
         fuzz(&[body], parse);
     }

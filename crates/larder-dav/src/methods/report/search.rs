@@ -53,8 +53,10 @@ pub(crate) async fn search(call: &Arc<DavCall>, body: Incoming) -> Result<Respon
     if search.scope.first().map(Name::as_bytes) != Some(call.user.name.as_bytes()) {
         return Err(Error::not_found("the search scope does not exist").into());
     }
+
     let call_clone = call.clone();
     let found = call.queue.call(move || search.matches(&call_clone)).await?;
+
     let prefix = format!("{FILES_PREFIX}/{}", percent::encoded(&call.user.name));
     let settings = DavSettings {
         prefix,
@@ -257,6 +259,7 @@ impl Entries for Matches {
         let Some(SearchHit { path, node }) = existing(look_up_hit(&service, node))? else {
             return Ok(true);
         };
+
         let url = ParsedUrl::InProject {
             project,
             path,
@@ -276,10 +279,11 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        let body = "<searchrequest xmlns='DAV:'><basicsearch><select><prop><getetag/></prop></select><from>\
-                    <scope><href>/files/a%20b/c</href></scope></from><where><and><not><is-collection/></not>\
-                    <gt><prop><getlastmodified/></prop><literal>2026-01-02T03:04:05+01:00</literal></gt>\
-                    </and></where><limit><nresults>7</nresults></limit></basicsearch></searchrequest>";
+        let body = "<searchrequest xmlns='DAV:'><basicsearch><select><prop><getetag/></prop>\
+                    </select><from><scope><href>/files/a%20b/c</href></scope></from><where><and>\
+                    <not><is-collection/></not><gt><prop><getlastmodified/></prop>\
+                    <literal>2026-01-02T03:04:05+01:00</literal></gt></and></where><limit>\
+                    <nresults>7</nresults></limit></basicsearch></searchrequest>";
         assert!(parse(body.as_bytes()).is_ok_and(|(_, search)| search.limit == 7));
         fuzz(&[body], parse);
     }
