@@ -88,6 +88,7 @@ impl<S: Sink> BodyWriter<S> {
         if self.batch_bytes < BATCH_BYTES && self.batch.len() < MAX_FRAGMENTS {
             return Ok(());
         }
+
         let mut sink = self.sink().await?;
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;

@@ -18,7 +18,10 @@ pub enum RequestedRange {
 /// `tag`. See RFC 9110 § 13.1.5.
 pub fn header_for<'a>(headers: &'a HeaderMap, tag: &str) -> Option<&'a str> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    text(header::RANGE).filter(|_| text(header::IF_RANGE).is_none_or(|wanted| wanted.trim() == tag))
+    match text(header::IF_RANGE) {
+        Some(wanted) if wanted.trim() != tag => None,
+        _ => text(header::RANGE),
+    }
 }
 
 /// Parses `header` for a file of `size` bytes. A header with more than `max_ranges` ranges is
@@ -38,6 +41,7 @@ pub fn parse(header: &str, size: u64, max_ranges: usize) -> RequestedRange {
     if range_set.bytes().filter(|byte| *byte == b',').count() >= max_ranges {
         return RequestedRange::Unsatisfiable;
     }
+
     let mut parts = Vec::new();
     let mut has_spec = false;
     for spec in range_set
@@ -52,18 +56,19 @@ pub fn parse(header: &str, size: u64, max_ranges: usize) -> RequestedRange {
             None => return RequestedRange::Whole,
         }
     }
+
     if !has_spec {
         return RequestedRange::Whole;
     }
     if parts.is_empty() {
         return RequestedRange::Unsatisfiable;
     }
-    if parts
+
+    let total_bytes = parts
         .iter()
         .map(|part| part.end - part.start)
-        .try_fold(0u64, u64::checked_add)
-        .is_none_or(|sum| sum > size)
-    {
+        .try_fold(0u64, u64::checked_add);
+    if total_bytes.is_none_or(|total| total > size) {
         return RequestedRange::Whole;
     }
     RequestedRange::Parts(parts)
@@ -79,6 +84,7 @@ fn parse_range(spec: &str, size: u64) -> Option<Range<u64>> {
         let suffix = parse_number(last)?;
         return Some(size - suffix.min(size)..size);
     }
+
     let start = parse_number(first)?;
     let end = if last.is_empty() {
         size

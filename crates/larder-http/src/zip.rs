@@ -126,20 +126,20 @@ impl ZipEntry {
 
     /// Returns the entry's record in the central directory.
     pub fn directory_record(&self) -> Vec<u8> {
-        let mut zip64_field = if self.is_large() {
-            vec![self.size_bytes, self.encoded_bytes()]
-        } else {
-            Vec::new()
-        };
-        if to_u32_field(self.start) == ZIP64_U32 {
-            zip64_field.push(self.start);
+        let mut large_values = Vec::new();
+        if self.is_large() {
+            large_values.extend([self.size_bytes, self.encoded_bytes()]);
         }
-        let zip64_field = if zip64_field.is_empty() {
+        if to_u32_field(self.start) == ZIP64_U32 {
+            large_values.push(self.start);
+        }
+        let zip64_field = if large_values.is_empty() {
             Vec::new()
         } else {
-            zip64(&zip64_field)
+            zip64(&large_values)
         };
         let extra = [self.time_field(), zip64_field].concat();
+
         [
             &b"PK\x01\x02"[..],
             &MADE_BY.to_le_bytes(),
@@ -182,6 +182,7 @@ impl ZipEntry {
         };
         let [time, date] = dos_time(self.mtime);
         let lengths = [self.path.len() as u16, extra.len() as u16];
+
         let u16_fields = [VERSION, flags, method, time, date]
             .map(u16::to_le_bytes)
             .concat();
@@ -222,6 +223,7 @@ pub fn end_records(count: usize, directory: &Range<u64>) -> Vec<u8> {
     let size = directory.end - directory.start;
     let short_count = u16::try_from(count).unwrap_or(ZIP64_U16);
     let count = count as u64;
+
     let needs_zip64 = short_count == ZIP64_U16
         || to_u32_field(size) == ZIP64_U32
         || to_u32_field(directory.start) == ZIP64_U32;
@@ -250,6 +252,7 @@ pub fn end_records(count: usize, directory: &Range<u64>) -> Vec<u8> {
     } else {
         Vec::new()
     };
+
     let counts = [short_count, short_count].map(u16::to_le_bytes).concat();
     let offsets = [to_u32_field(size), to_u32_field(directory.start)]
         .map(u32::to_le_bytes)

@@ -54,6 +54,7 @@ impl Confinement {
                 self.service
             )));
         }
+
         let default_port = if is_plain { 80 } else { 443 };
         let mut resolved = resolve(authority, default_port).await?;
         if !bare_host(authority).eq_ignore_ascii_case(bare_host(&self.service)) {
@@ -67,6 +68,7 @@ impl Confinement {
                 scope == AddressScope::Public || service_scopes.contains(&scope)
             });
         }
+
         if resolved.is_empty() {
             return Err(Error::denied(format!(
                 "{} refers to a host in another network: {authority}",

@@ -133,14 +133,14 @@ impl HttpClient {
             .entry(header::USER_AGENT)
             .or_insert(USER_AGENT);
         let host = request.uri().host().unwrap_or("the server").to_owned();
+
         let response = self.send(request.map(|body| RequestBody::new(Full::new(body))));
         let exchange = async move {
             let (head, body) = response.await?.into_parts();
-            Ok::<_, TransportError>(Response::from_parts(
-                head,
-                body.read_to_end(MAX_FETCH_BYTES).await?,
-            ))
+            let body = body.read_to_end(MAX_FETCH_BYTES).await?;
+            Ok::<_, TransportError>(Response::from_parts(head, body))
         };
+
         Box::pin(async move {
             match tokio::time::timeout(timeout, exchange).await {
                 Ok(Ok(response)) => Ok(response),

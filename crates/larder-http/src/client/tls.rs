@@ -213,6 +213,7 @@ impl Trusted {
         if self.pinned.iter().any(|pinned| pinned.matches(presented)) {
             return None;
         }
+
         let reason_without_webpki = if self.pinned.is_empty() {
             UNKNOWN_ISSUER
         } else {
@@ -221,15 +222,17 @@ impl Trusted {
         let Some(webpki) = &self.webpki else {
             return Some(reason_without_webpki);
         };
-        let rejected = webpki
-            .verify_server_cert(
-                presented,
-                context.chain,
-                context.name,
-                context.ocsp,
-                context.now,
-            )
-            .err()?;
+        let verified = webpki.verify_server_cert(
+            presented,
+            context.chain,
+            context.name,
+            context.ocsp,
+            context.now,
+        );
+        let Err(rejected) = verified else {
+            return None;
+        };
+
         // WebPKI rejects a server that presents a CA certificate, even one that the system trusts.
         // It does so after checking the validity period, but before checking the name.
         let is_ca = matches!(
@@ -246,8 +249,9 @@ impl Trusted {
             let has_name = parsed
                 .and_then(|parsed| verify_server_name(&parsed, context.name))
                 .is_ok();
-            return (!has_name).then_some(WRONG_NAME);
+            return if has_name { None } else { Some(WRONG_NAME) };
         }
+
         Some(match rejected {
             rustls::Error::InvalidCertificate(
                 CertificateError::Expired | CertificateError::ExpiredContext { .. },
@@ -347,12 +351,14 @@ impl ServerCertVerifier for Verifier {
         let Some(reason) = trusted.rejection_reason(presented, &context) else {
             return Ok(ServerCertVerified::assertion());
         };
+
         if let Some(reloaded) = self.reload(&trusted)
             && reloaded.rejection_reason(presented, &context).is_none()
         {
             *self.trusted.write() = Arc::new(reloaded);
             return Ok(ServerCertVerified::assertion());
         }
+
         let untrusted = UntrustedCertificate {
             fingerprint: Sha256::digest(presented).into(),
             reason,

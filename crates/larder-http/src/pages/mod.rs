@@ -41,10 +41,10 @@ const REFERENCE_POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; b
 /// The policy for the web app. It allows only resources from this server, and no inline code.
 /// Solid, the UI framework, creates its templates from HTML strings, which the `default` policy in
 /// `web/src/trusted-types.ts` permits.
-const APP_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' blob:; \
-    media-src 'self' blob:; font-src 'self'; connect-src 'self'; worker-src 'self'; manifest-src 'self'; \
-    form-action 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'; \
-    trusted-types default";
+const APP_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self' blob:; media-src 'self' blob:; font-src 'self'; connect-src 'self'; \
+    worker-src 'self'; manifest-src 'self'; form-action 'self'; base-uri 'none'; \
+    frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types default";
 /// The policy for the PDF worker. It uses WebAssembly to decode scanned images, and has no network
 /// access.
 const PDF_WORKER_POLICY: &str = "default-src 'none'; script-src 'wasm-unsafe-eval'";
