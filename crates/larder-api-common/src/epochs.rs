@@ -65,31 +65,31 @@ impl Epochs {
     ) -> Result<Self> {
         let catalog = drive.catalog();
         let record = catalog.record(RawTable::Settings, settings::EPOCHS)?;
-        let stored = record
-            .map(|json| serde_json::from_slice::<Vec<Epoch>>(&json))
-            .transpose();
-        let mut epochs = stored
-            .map_err(|e| Error::corrupt("damaged change feed epoch record").with_source(e))?
-            .unwrap_or_default();
+        let mut epochs: Vec<Epoch> = match record {
+            Some(json) => serde_json::from_slice(&json)
+                .map_err(|e| Error::corrupt("damaged change feed epoch record").with_source(e))?,
+            None => Vec::new(),
+        };
+
         // Storing an epoch makes the log longer, so the epochs of earlier server starts all began
         // before `start`. An epoch that did not must belong to the current run.
         if epochs.last().is_some_and(|last| last.began >= start.0) {
             return Ok(Self(epochs));
         }
-        let next_start = epochs.last().and_then(|last| {
-            known_starts
-                .iter()
-                .find(|known_starts| known_starts.0 > last.began)
-        });
-        if let Some(missed_start) = next_start.filter(|next_start| next_start.0 < start.0) {
+
+        if let Some(last) = epochs.last()
+            && let Some(next_start) = known_starts.iter().find(|known| known.0 > last.began)
+            && next_start.0 < start.0
+        {
             // The server started at least once without this project storing an epoch. It may have
             // been restored before that start, so end the last epoch there, with a placeholder
             // whose number no cursor has.
             epochs.push(Epoch {
                 number: [0; NUMBER_BYTES],
-                began: missed_start.0.clone(),
+                began: next_start.0.clone(),
             });
         }
+
         epochs.drain(..epochs.len().saturating_sub(MAX_EPOCHS - 1));
         let mut number = [0; NUMBER_BYTES];
         random(&mut number);
@@ -97,25 +97,23 @@ impl Epochs {
             number,
             began: start.0.clone(),
         });
+
         let value = Some(serde_json::to_vec(&epochs).expect("epochs always serialize"));
         let ops = vec![Op::SetRecord {
             table: RawTable::Settings,
             key: settings::EPOCHS.to_vec(),
             value,
         }];
+        let actor = Actor::new(Frontend::Api, 0, 0, "");
         // The number is handed to devices in cursors, so it must survive a power failure.
-        match drive.commit(
-            &Actor::new(Frontend::Api, 0, 0, ""),
-            Vec::new(),
-            ops,
-            Durability::Power,
-        ) {
+        match drive.commit(&actor, Vec::new(), ops, Durability::Power) {
+            Ok(_) => {}
             // A full disk must not prevent reading and deleting. This epoch's cursors become
             // invalid at the next start, and devices that hold one reconcile once.
             Err(error) if error.kind().is_full() => {
                 tracing::warn!(%error, "failed to store the change feed epoch");
             }
-            outcome => drop(outcome?),
+            Err(error) => return Err(error),
         }
         Ok(Self(epochs))
     }

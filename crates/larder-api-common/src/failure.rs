@@ -68,6 +68,7 @@ impl Failure {
         let retry_later = |status, kind, message, wait_s: u64| {
             Self::new(status, kind, message).header(header::RETRY_AFTER, wait_s.into())
         };
+
         match rejection {
             AuthError::RateLimited(wait_s) => {
                 let message = "too many requests or failed logins";
@@ -92,8 +93,8 @@ impl Failure {
                     .hint("`GET /api/me` returns its value")
             }
             AuthError::NeedsCode => {
-                let hint = "pass a code from your authenticator app with --code or in the Larder-Code header; \
-                     other applications should use an app password";
+                let hint = "pass a code from your authenticator app with --code or in the \
+                            Larder-Code header; other applications should use an app password";
                 let message =
                     "this user needs a two-factor code in addition to the password".to_owned();
                 Self {
@@ -113,8 +114,9 @@ impl Failure {
                         &[BEARER, BASIC],
                     ),
                 };
-                let hint = "check the user name, the password and, if enabled, the two-factor code; a device \
-                     that was removed has to log in again";
+                let hint = "check the user name, the password and, if enabled, the two-factor \
+                            code; a device that was removed has to log in again";
+
                 let mut failure = Self::new(StatusCode::UNAUTHORIZED, ErrorKind::Denied, message)
                     .code(ErrorCode::InvalidCredentials)
                     .hint(hint);
@@ -221,12 +223,14 @@ impl Failure {
         let problem = self.into_problem();
         let bytes =
             Bytes::from(serde_json::to_vec(&problem).expect("plain values always serialize"));
+
         let mut response = Response::new(
             Full::new(bytes)
                 .map_err(|never| match never {})
                 .boxed_unsync(),
         );
         *response.status_mut() = status;
+
         let headers = response.headers_mut();
         headers.insert(
             header::CONTENT_TYPE,
@@ -261,12 +265,14 @@ impl From<Error> for Failure {
             ErrorKind::Corrupt | ErrorKind::Internal => StatusCode::INTERNAL_SERVER_ERROR,
             ErrorKind::Unsupported => StatusCode::NOT_IMPLEMENTED,
         };
+
         let mut failure = Failure::new(status, error.kind(), error.message()).code(error.code());
         failure.params = error.params().cloned().map(Box::new);
         failure.hint = error.hint().map(str::to_owned);
         failure.is_hosted_elsewhere = error.is_hosted_elsewhere();
         let is_server_fault = status.is_server_error() && !error.is_over_quota();
         failure.cause = is_server_fault.then(|| error.to_string());
+
         match status {
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
                 let wait_s = error

@@ -246,6 +246,7 @@ impl Api {
             .pool
             .queue(&caller.user)
             .with_account_check(account_check);
+
         let drive = if handle.drive.past_time().is_some() {
             &handle.drive
         } else {

@@ -125,13 +125,10 @@ impl<'a> Query<'a> {
         let Some(text) = self.text(field)? else {
             return Ok(None);
         };
-        let number = text
-            .parse()
-            .ok()
-            .filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()));
-        number
-            .map(Some)
-            .ok_or_else(|| Failure::invalid(field, "expected a number"))
+        match text.parse() {
+            Ok(number) if text.bytes().all(|byte| byte.is_ascii_digit()) => Ok(Some(number)),
+            _ => Err(Failure::invalid(field, "expected a number")),
+        }
     }
 
     /// Returns the name in `after`, where the previous page ended.
@@ -197,10 +194,10 @@ impl<'a> Query<'a> {
         let text = self
             .text("after")?
             .ok_or_else(|| Failure::invalid("after", "missing"))?;
-        let cursor = parse_cursor(&text)
-            .ok()
-            .filter(|_| text.len() <= MAX_CURSOR_BYTES);
-        cursor.ok_or_else(|| Failure::invalid_cursor("after"))
+        match parse_cursor(&text) {
+            Ok(cursor) if text.len() <= MAX_CURSOR_BYTES => Ok(cursor),
+            _ => Err(Failure::invalid_cursor("after")),
+        }
     }
 }
 

@@ -170,18 +170,10 @@ impl BodyReader {
         media_type: &'static str,
         limit: usize,
     ) -> Result<Self, Failure> {
-        let content_type = headers
+        let sent_type = headers
             .get(header::CONTENT_TYPE)
-            .map(|header_value| header_value.to_str().unwrap_or_default());
-        let is_expected = |content_type: &str| {
-            content_type
-                .split(';')
-                .next()
-                .unwrap_or_default()
-                .trim()
-                .eq_ignore_ascii_case(media_type)
-        };
-        if !content_type.is_some_and(is_expected) {
+            .and_then(|value| value.to_str().ok()?.split(';').next());
+        if !sent_type.is_some_and(|sent| sent.trim().eq_ignore_ascii_case(media_type)) {
             let message = format!("Content-Type: expected {media_type}");
             return Err(Failure::new(
                 StatusCode::UNSUPPORTED_MEDIA_TYPE,
@@ -189,6 +181,7 @@ impl BodyReader {
                 message,
             ));
         }
+
         Ok(Self {
             body,
             remaining: limit,

@@ -60,16 +60,19 @@ pub fn set(
         version: expected_version,
     } = update;
     Rules::parse_checked(&text)?;
+
     let stored = drive
         .catalog()
         .record(RawTable::Rules, device.id.as_bytes())?;
     let current_version = RulesRecord::decode(stored.as_deref())?.version;
     if current_version != expected_version {
         return Err(Error::conflict(format!(
-            "the rules of {} were changed: expected version {expected_version}, found {current_version}",
+            "the rules of {} were changed: expected version {expected_version}, found \
+             {current_version}",
             device.name
         )));
     }
+
     let record = RulesRecord {
         version: expected_version + 1,
         text,
@@ -83,6 +86,7 @@ pub fn set(
             "rules: more than {MAX_RECORD_BYTES} bytes"
         )));
     }
+
     let table = RawTable::Rules;
     let key = device.id.clone().into_bytes();
     let expect = vec![Expect::Record(table, key.clone(), stored)];
@@ -97,6 +101,7 @@ pub fn set(
         ops,
         Durability::Power,
     )?;
+
     drive.subscribers().notify_records();
     Ok(record)
 }

@@ -187,6 +187,7 @@ impl Listener {
                 }
                 self.needs_access_check = false;
             }
+
             let wakeup = tokio::select! {
                 biased;
                 _ = self.shutdown.wait_for(|shutdown| *shutdown) => Wakeup::Shutdown,
@@ -197,9 +198,12 @@ impl Listener {
                     Ok(()) => Wakeup::Commit,
                     Err(_) => Wakeup::Shutdown,
                 },
-                () = report_requested(self.device_stream.as_ref()), if !self.may_have_events => Wakeup::Commit,
+                () = report_requested(self.device_stream.as_ref()), if !self.may_have_events => {
+                    Wakeup::Commit
+                }
                 () = sleep_until(self.next_heartbeat) => Wakeup::Heartbeat,
             };
+
             match wakeup {
                 Wakeup::Shutdown => return Ok(None),
                 Wakeup::Access => self.needs_access_check = true,
@@ -227,35 +231,41 @@ impl Listener {
         // Mark the current commit count as seen before reading the feed. A commit in between then
         // causes an extra event rather than a missing one.
         self.commits.borrow_and_update();
+
         let drive = self.project.drive.clone();
         let last_sent_cursor = self.last_sent_cursor.clone();
-        let device = self
-            .device_id()
-            .filter(|_| self.rules.is_some())
-            .map(str::to_owned);
-        let check = move || {
-            let version = device
-                .map(|device| rules::read(&drive, &device))
-                .transpose()?;
-            check_feed(&drive, last_sent_cursor.as_ref())
-                .map(|feed_state| (feed_state, version.map(|rules| rules.version)))
+        let device = if self.rules.is_some() {
+            self.device_id().map(str::to_owned)
+        } else {
+            None
         };
-        let ((feed_end, has_changes), rules) = self.project.queue.call(check).await?;
+        let check = move || -> Result<_> {
+            let rules_version = match device {
+                Some(device) => Some(rules::read(&drive, &device)?.version),
+                None => None,
+            };
+            let (feed_end, has_changes) = check_feed(&drive, last_sent_cursor.as_ref())?;
+            Ok((feed_end, has_changes, rules_version))
+        };
+        let (feed_end, has_changes, rules_version) = self.project.queue.call(check).await?;
         self.may_have_events = false;
+
         let mut event = WireNotification::default();
         if has_changes {
             event.notifications = Some(self.project.encode_cursor(&feed_end)?);
         }
         self.last_sent_cursor = Some(feed_end);
-        event.rules = rules.filter(|_| rules != self.rules);
-        event.report = self
-            .device_stream
-            .as_ref()
-            .and_then(DeviceStream::take_request);
+        if rules_version != self.rules {
+            event.rules = rules_version;
+        }
+        if let Some(stream) = &self.device_stream {
+            event.report = stream.take_request();
+        }
         if event == WireNotification::default() {
             return Ok(None);
         }
-        self.rules = rules;
+
+        self.rules = rules_version;
         self.next = Instant::now() + MIN_EVENT_INTERVAL;
         Ok(Some(event))
     }

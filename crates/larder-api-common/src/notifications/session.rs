@@ -49,6 +49,7 @@ impl<S: EventSource> Session<S> {
                     }
                 }
             };
+
             match action.map_err(|error| self.listener.close_on_error(&error))? {
                 // The socket sends its own heartbeats.
                 Some(StreamAction::Heartbeat) => {}

@@ -52,6 +52,7 @@ impl Upgrade {
         if !is_requested || head.version != Version::HTTP_11 {
             return Ok(None);
         }
+
         if !header_contains(&head.headers, header::CONNECTION, "upgrade") {
             return Err(Failure::invalid("Connection", "expected Upgrade"));
         }
@@ -64,16 +65,18 @@ impl Upgrade {
             )
             .header(header::SEC_WEBSOCKET_VERSION, VERSION));
         }
+
         let key = head
             .headers
             .get(header::SEC_WEBSOCKET_KEY)
             .map_or(&[][..], HeaderValue::as_bytes);
-        if STANDARD.decode(key).map_or(0, |nonce| nonce.len()) != 16 {
+        if !STANDARD.decode(key).is_ok_and(|nonce| nonce.len() == 16) {
             return Err(Failure::invalid(
                 "Sec-WebSocket-Key",
                 "expected 16 bytes in base64",
             ));
         }
+
         let accept =
             HeaderValue::try_from(derive_accept_key(key)).expect("base64 is a valid header value");
         Ok(Some(Self {
@@ -99,13 +102,15 @@ impl Upgrade {
         let session = async move {
             match on_upgrade.await {
                 Ok(connection) => {
-                    serve(Socket::new(connection, max_message_bytes, heartbeat, shutdown).await)
-                        .await;
+                    let socket =
+                        Socket::new(connection, max_message_bytes, heartbeat, shutdown).await;
+                    serve(socket).await;
                 }
                 Err(error) => tracing::debug!(%error, "websocket upgrade failed"),
             }
         };
         tokio::spawn(session.in_current_span());
+
         let mut response = response::empty(StatusCode::SWITCHING_PROTOCOLS);
         let headers = response.headers_mut();
         headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
@@ -207,10 +212,13 @@ impl Socket {
     pub async fn receive(&mut self) -> Result<Received, CloseReason> {
         loop {
             let message = tokio::select! {
-                _ = self.shutdown.wait_for(|shutdown| *shutdown) => return Err(CloseReason::Close(CloseCode::Away)),
+                _ = self.shutdown.wait_for(|shutdown| *shutdown) => {
+                    return Err(CloseReason::Close(CloseCode::Away));
+                }
                 () = sleep_until(self.next_heartbeat) => break,
                 message = self.stream.next() => message,
             };
+
             self.missed_heartbeats = 0;
             match message {
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => {}
@@ -224,14 +232,14 @@ impl Socket {
                 _ => return Err(CloseReason::Disconnected),
             }
         }
+
         self.next_heartbeat = Instant::now() + self.heartbeat;
         self.missed_heartbeats += 1;
         if self.missed_heartbeats >= MAX_MISSED_HEARTBEATS {
             return Err(CloseReason::Disconnected);
         }
-        self.send(Message::Ping(Bytes::new()))
-            .await
-            .map(|()| Received::Heartbeat)
+        self.send(Message::Ping(Bytes::new())).await?;
+        Ok(Received::Heartbeat)
     }
 
     /// Sends heartbeats without reading, which applies back pressure to the client. Returns when

@@ -71,6 +71,7 @@ impl TransferNotice {
         let remaining_bytes = file.total_bytes() - file.done_bytes();
         let percent = percent_of(file.done_bytes(), file.total_bytes());
         let eta_seconds = remaining_bytes.checked_div(*speed_bytes_per_s);
+
         let data = TransferNoticeData {
             transfer_id: transfer.id(),
             file_path: format!("/{}", transfer.path),
@@ -87,6 +88,7 @@ impl TransferNotice {
             }),
             error_message: file.reason().map(str::to_owned),
         };
+
         Self {
             kind: match notification.event {
                 None => "download_requested",
