@@ -47,14 +47,15 @@ fn changes_after(
             .catalog()
             .changes(&after, limit)
             .map_err(feed_failure)?;
-        let more = changes.len() >= limit;
+        let count = changes.len();
+        let more = count >= limit;
+
         // A single entry is returned regardless of its size, so that the client makes progress.
         let budget = if limit == 1 {
             usize::MAX
         } else {
             RESPONSE_BUDGET_BYTES
         };
-        limit = changes.len().min(limit).div_ceil(2).max(1);
         if let Some(changes) = current_states(drive, merge_changes(changes), budget)? {
             let cursor = service.encode_cursor(&cursor)?;
             return Ok(WireChanges {
@@ -64,6 +65,8 @@ fn changes_after(
                 space: space(service)?,
             });
         }
+
+        limit = count.min(limit).div_ceil(2).max(1);
     }
 }
 
@@ -145,6 +148,7 @@ fn merge_changes(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
             CatalogChange::Record { .. } | CatalogChange::Lock(_) => {}
         }
     }
+
     let last_positions: HashMap<&Subject, usize> = subjects
         .iter()
         .enumerate()
@@ -152,6 +156,7 @@ fn merge_changes(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
         .collect();
     let mut positions: Vec<usize> = last_positions.into_values().collect();
     positions.sort_unstable();
+
     let was_removed = |subject: &Subject| match subject {
         Subject::Name(parent, name) => removed.contains(&(*parent, name.clone())),
         Subject::Node(_) => false,
@@ -167,48 +172,56 @@ fn merge_changes(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
 fn current_states(
     drive: &Drive,
     subjects: Vec<(Subject, bool)>,
-    mut budget: usize,
+    budget: usize,
 ) -> Result<Option<Vec<WireChange>>> {
     let mut names = HashMap::new();
     let mut included = HashSet::new();
-    let mut fits = |node: &WireNode| match budget.checked_sub(json_bytes(node)) {
-        Some(remaining) => {
-            budget = remaining;
-            true
-        }
-        None => false,
-    };
+    let mut bytes = 0;
+
+    // Names come first, to find out which nodes their changes include.
     for (subject, was_removed) in &subjects {
         stop::check()?;
         let Subject::Name(parent, name) = subject else {
             continue;
         };
-        let change = name_state(drive, *parent, name, *was_removed)?;
-        if let Some(WireChange::Name {
+
+        let Some(change) = name_state(drive, *parent, name, *was_removed)? else {
+            continue;
+        };
+        if let WireChange::Name {
             node: Some(node), ..
-        }) = &change
+        } = &change
         {
-            if !fits(node) {
+            bytes += json_bytes(node);
+            if bytes > budget {
                 return Ok(None);
             }
             included.insert(node.id.clone());
         }
         names.insert(subject.clone(), change);
     }
+
     let mut changes = Vec::with_capacity(subjects.len());
     for (subject, _) in &subjects {
         stop::check()?;
         match subject {
-            Subject::Name(..) => changes.extend(names.remove(subject).flatten()),
+            Subject::Name(..) => {
+                if let Some(change) = names.remove(subject) {
+                    changes.push(change);
+                }
+            }
             Subject::Node(id) if included.contains(&id.to_string()) => {}
             Subject::Node(id) => {
-                let change = node_state(drive, *id)?;
-                if let Some(WireChange::Node(node)) = &change
-                    && !fits(node)
-                {
-                    return Ok(None);
+                let Some(change) = node_state(drive, *id)? else {
+                    continue;
+                };
+                if let WireChange::Node(node) = &change {
+                    bytes += json_bytes(node);
+                    if bytes > budget {
+                        return Ok(None);
+                    }
                 }
-                changes.extend(change);
+                changes.push(change);
             }
         }
     }

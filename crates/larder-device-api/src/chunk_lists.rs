@@ -59,20 +59,25 @@ impl ChunkListCache {
         if is_purged(drive.catalog(), &node)? {
             return Err(no_such_node(node.id));
         }
+
         let mut search = Search::new(wanted);
         let page_error = self.search_current(drive, &node, &mut search)?;
         if search.remaining.is_empty() {
             return Ok(search.found);
         }
+
         // Versions are listed oldest first, so keep the last ones.
         let mut roots = VecDeque::new();
         for old in versions(drive.catalog(), node.id) {
             stop::check()?;
-            roots.extend(old?.node.manifest_root().cloned());
+            if let Some(root) = old?.node.manifest_root() {
+                roots.push_back(root.clone());
+            }
             if roots.len() > MAX_SEARCHED_VERSIONS {
                 roots.pop_front();
             }
         }
+
         let mut visit = |id: &ChunkId| {
             search.visit(id);
             !search.remaining.is_empty()
@@ -84,11 +89,12 @@ impl ChunkListCache {
             visit: &mut visit,
         };
         for root in roots.iter().rev() {
-            let keep_going = walk.child_depth(&root.extents, root.depth)?;
+            let keep_going = walk.visit_extents(&root.extents, root.depth)?;
             if !keep_going {
                 break;
             }
         }
+
         let page_error = walk.page_error;
         match page_error {
             Some(error) if !search.remaining.is_empty() => Err(error),
@@ -107,25 +113,29 @@ impl ChunkListCache {
             return Ok(None);
         };
         if root.depth == 0 {
-            root.extents
-                .iter()
-                .for_each(|extent| search.visit(&extent.id));
+            for extent in &root.extents {
+                search.visit(&extent.id);
+            }
             return Ok(None);
         }
         if let Some(list) = self.get(root) {
             search.search_list(&list);
             return Ok(None);
         }
+
+        // Only one request at a time builds a list for the cache. The others just search.
         let build_lock = self.build_lock.try_lock();
         let mut list = Vec::new();
-        let mut is_complete = build_lock.is_some();
+        let mut is_building = build_lock.is_some();
         let mut visit = |id: &ChunkId| {
             search.visit(id);
-            is_complete &= list.len() < MAX_CACHED_IDS;
-            if is_complete {
+            if list.len() >= MAX_CACHED_IDS {
+                is_building = false;
+            }
+            if is_building {
                 list.push(id_prefix(id));
             }
-            is_complete || !search.remaining.is_empty()
+            is_building || !search.remaining.is_empty()
         };
         let mut walk = Walk {
             drive,
@@ -133,9 +143,10 @@ impl ChunkListCache {
             page_error: None,
             visit: &mut visit,
         };
-        walk.child_depth(&root.extents, root.depth)?;
+        walk.visit_extents(&root.extents, root.depth)?;
+
         let page_error = walk.page_error;
-        if is_complete && page_error.is_none() {
+        if is_building && page_error.is_none() {
             list.sort_unstable();
             list.dedup();
             self.insert(root, list.into());
@@ -206,7 +217,7 @@ struct Walk<'a> {
 
 impl Walk<'_> {
     /// Visits everything under `extents`. Returns false if the visitor stopped the walk early.
-    fn child_depth(&mut self, extents: &[Extent], depth: u8) -> Result<bool> {
+    fn visit_extents(&mut self, extents: &[Extent], depth: u8) -> Result<bool> {
         for extent in extents.iter().filter(|extent| !extent.id.is_hole()) {
             if !(self.visit)(&extent.id) {
                 return Ok(false);
@@ -218,7 +229,7 @@ impl Walk<'_> {
             if self.visited.insert(extent.id) {
                 stop::check()?;
                 let page = self.read_page(&extent.id)?;
-                if !self.child_depth(&page, child_depth)? {
+                if !self.visit_extents(&page, child_depth)? {
                     return Ok(false);
                 }
             }

@@ -27,36 +27,30 @@ pub(crate) async fn send_chunk(
         .headers
         .get(header::IF_NONE_MATCH)
         .and_then(|value| value.to_str().ok());
-    let is_not_modified = client_etags.is_some_and(|tags| {
-        tags.split(',')
-            .any(|client_etags| client_etags.trim() == etag)
-    });
+    let is_not_modified =
+        client_etags.is_some_and(|tags| tags.split(',').any(|tag| tag.trim() == etag));
+
     let shared = service.clone();
     let queue = service.queue.clone();
     let body = queue.call(move || {
         let not_found_error = || Error::not_found(format!("node {node} has no chunk {id}"));
         let _pin = shared.drive.commits().pin_snapshot();
-        if !shared
-            .chunk_lists
-            .referenced(&shared.drive, node, &[id])?
-            .contains(&id)
-        {
+        let referenced = shared.chunk_lists.referenced(&shared.drive, node, &[id])?;
+        if !referenced.contains(&id) {
             return Err(not_found_error());
         }
         if is_not_modified {
             return Ok(None);
         }
+
         shared.drive.hosted().check_chunks(node, &[id])?;
-        shared
-            .drive
-            .contents()
-            .chunk_uncached(node, &id)
-            .map(Some)
-            .map_err(|error| match error.kind() {
-                ErrorKind::NotFound => not_found_error(),
-                _ => error,
-            })
+        match shared.drive.contents().chunk_uncached(node, &id) {
+            Ok(body) => Ok(Some(body)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Err(not_found_error()),
+            Err(error) => Err(error),
+        }
     });
+
     let mut response = match body.await? {
         Some(body) => response::bytes(response::BYTES, body),
         None => response::empty(StatusCode::NOT_MODIFIED),
@@ -114,6 +108,7 @@ pub(crate) async fn send_batch(
         } else {
             shared.chunk_lists.referenced(&shared.drive, node, &ids)?
         };
+
         // Only check chunks that the file references. The others do not need a host device to be
         // online.
         let listed: Vec<ChunkId> = ids
@@ -122,6 +117,7 @@ pub(crate) async fn send_batch(
             .copied()
             .collect();
         shared.drive.hosted().check_chunks(node, &listed)?;
+
         let chunks = ids.into_iter().map(|id| FrameChunk {
             node,
             id,
@@ -129,6 +125,7 @@ pub(crate) async fn send_batch(
         });
         build_frames(&shared.drive, chunks.collect(), pin)
     };
+
     let (frames, length) = service.queue.call(prepare).await?;
     Ok(frames_response(&service, frames, length))
 }
@@ -159,42 +156,43 @@ pub(crate) async fn send_file_chunks(
         ));
     }
     let wanted: Vec<FileChunk> = wanted.iter().map(FileChunk::decode).collect();
+
     let shared = service.clone();
     let prepare = move || {
         let pin = shared.drive.commits().pin_snapshot();
         let mut chunks = Vec::with_capacity(wanted.len());
         for file_chunks in wanted.chunk_by(|first, next| first.node == next.node) {
             let ids: Vec<ChunkId> = file_chunks.iter().map(|chunk| chunk.id).collect();
-            let referenced =
-                match shared
-                    .chunk_lists
-                    .referenced(&shared.drive, file_chunks[0].node, &ids)
-                {
-                    // A missing file must not fail the remaining ones.
-                    Err(error) if error.kind() == ErrorKind::NotFound => HashSet::new(),
-                    referenced => referenced?,
-                };
+            let file = file_chunks[0].node;
+            let referenced = match shared.chunk_lists.referenced(&shared.drive, file, &ids) {
+                // A missing file must not fail the remaining ones.
+                Err(error) if error.kind() == ErrorKind::NotFound => HashSet::new(),
+                referenced => referenced?,
+            };
             chunks.extend(file_chunks.iter().map(|FileChunk { node, id }| FrameChunk {
                 node: *node,
                 id: *id,
                 is_referenced: referenced.contains(id),
             }));
         }
+
         let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
         let hosted = shared.drive.hosted();
         // The files of a shown folder are all on one disk, so one check covers them.
         if hosted.is_in_place() && hosted.check_chunks(wanted[0].node, &ids).is_ok() {
-            return Ok((
-                Frames::new(shared.drive.clone(), chunks, pin)?.read_in_place(),
-                None,
-            ));
+            let frames = Frames::new(shared.drive.clone(), chunks, pin)?;
+            return Ok((frames.read_in_place(), None));
         }
+
         let missing: HashSet<ChunkId> = shared.drive.chunks().missing(&ids)?.into_iter().collect();
-        chunks
-            .iter_mut()
-            .for_each(|chunk| chunk.is_referenced &= !missing.contains(&chunk.id));
+        for chunk in &mut chunks {
+            if missing.contains(&chunk.id) {
+                chunk.is_referenced = false;
+            }
+        }
         build_frames(&shared.drive, chunks, pin)
     };
+
     let (frames, length) = service.queue.call(prepare).await?;
     Ok(frames_response(&service, frames, length))
 }

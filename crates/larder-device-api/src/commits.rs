@@ -42,6 +42,7 @@ pub(crate) async fn push(
     let body = response::read_body(&head.headers, body, response::JSON, MAX_PUSH_BYTES).await?;
     let shared = service.clone();
     let actor = actor(service.role, &caller);
+
     let apply = move || {
         let PushRequest {
             entries,
@@ -49,19 +50,19 @@ pub(crate) async fn push(
             sources,
         } = parse_request(&body)?;
         let drive = &shared.drive;
-        let use_hosted = may_be_hosted && drive.hosted().is_enabled();
-        let sources = use_hosted
-            .then(|| hosted_sources(drive, sources))
-            .transpose()?;
+        let sources = if may_be_hosted && drive.hosted().is_enabled() {
+            Some(hosted_sources(drive, sources)?)
+        } else {
+            None
+        };
         let allowed = AllowedReferences {
             ranges: GrantedRanges::load(drive)?,
             sources,
             chunk_lists: &shared.chunk_lists,
         };
-        Ok::<_, Failure>(response::json(
-            StatusCode::OK,
-            &apply_entries(&shared, &actor, &allowed, entries)?,
-        ))
+
+        let outcome = apply_entries(&shared, &actor, &allowed, entries)?;
+        Ok::<_, Failure>(response::json(StatusCode::OK, &outcome))
     };
     service.queue.call_checked(apply).await
 }
@@ -107,19 +108,22 @@ fn parse_request(body: &[u8]) -> Result<PushRequest, Failure> {
             format_args!("expected at most {MAX_SOURCES}"),
         ));
     }
+
     let sources = wire
         .sources
         .iter()
         .map(|id| parse_number(id).map(NodeId))
         .collect::<Result<_>>();
     let sources = sources.map_err(|error| Failure::invalid("sources", error.message()))?;
-    let entries = wire.entries.iter().enumerate();
-    let entries = entries.map(|(index, entry)| {
-        entry
+
+    let mut entries = Vec::with_capacity(wire.entries.len());
+    for (index, entry) in wire.entries.iter().enumerate() {
+        let decoded = entry
             .decode()
-            .map_err(|error| invalid_entry(index, entry, &error))
-    });
-    let entries = entries.collect::<Result<_, _>>()?;
+            .map_err(|error| invalid_entry(index, entry, &error))?;
+        entries.push(decoded);
+    }
+
     Ok(PushRequest {
         entries,
         may_be_hosted: wire.held,
@@ -167,6 +171,7 @@ fn apply_entries(
     let mut rejected = None;
     let mut rest = &entries[..];
     let mut max_count = MAX_PUSH_ENTRIES;
+
     while !rest.is_empty() {
         // Only cancel between commits, each of which is atomic.
         stop::check()?;
@@ -175,6 +180,7 @@ fn apply_entries(
             rejected = Some(Rejection::from(full));
             break;
         }
+
         let count = shared_count(rest, max_count);
         let (entries, remaining) = rest.split_at(count);
         if count > 1
@@ -188,6 +194,7 @@ fn apply_entries(
             max_count = count / 2;
             continue;
         }
+
         let outcome = commit(drive, actor, allowed, entries);
         if count > 1 && outcome.is_err() {
             // Smaller batches will find the rejected entry, and apply the ones before it.
@@ -195,10 +202,12 @@ fn apply_entries(
             continue;
         }
         max_count = (2 * max_count).min(MAX_PUSH_ENTRIES);
-        let nodes: Vec<NodeId> = entries
-            .iter()
-            .flat_map(|entry| touched.add(entry))
-            .collect();
+
+        let mut nodes: Vec<NodeId> = Vec::new();
+        for entry in entries {
+            let entry_nodes = touched.add(entry);
+            nodes.extend(entry_nodes);
+        }
         touched.add_size(drive, &nodes)?;
         if let Err(rejection) = outcome {
             if rejection.error.kind() == ErrorKind::Corrupt {
@@ -209,15 +218,18 @@ fn apply_entries(
             rejected = Some(rejection);
             break;
         }
+
         applied += count;
         rest = remaining;
     }
+
     // Read the cursor before calling `wait_durable`. A cursor read afterward could include commits
     // that others made in the meantime, which may not be durable yet.
     let cursor = Some(service.encode_cursor(&drive.catalog().latest_cursor()?)?);
     if applied > 0 {
         drive.commits().wait_durable()?;
     }
+
     let rejected = rejected.map(Rejection::into_wire);
     Ok(WirePushResponse {
         done: applied,
@@ -272,7 +284,9 @@ fn commit(
 ) -> Result<(), Rejection> {
     let mut applied = 0;
     for entry in entries {
-        applied += usize::from(drive.catalog().is_applied(entry.op_id)?);
+        if drive.catalog().is_applied(entry.op_id)? {
+            applied += 1;
+        }
     }
     // Do not validate a replayed entry again, because its preconditions may no longer hold.
     if applied == entries.len() {
@@ -283,6 +297,7 @@ fn commit(
     if applied > 0 {
         return Err(partly_applied_error());
     }
+
     let mut contents = ContentCheck::new(drive.chunks());
     for step in entries.iter().flat_map(|entry| &entry.steps) {
         if let OutboxStep::Create { node, .. } = step
@@ -301,6 +316,7 @@ fn commit(
             missing_chunks,
         });
     }
+
     let mut ops = entries_to_ops(entries);
     ops.extend(
         entries[1..]
@@ -310,6 +326,7 @@ fn commit(
     let committed = drive
         .commits()
         .commit_once(actor, entries[0].op_id, Vec::new(), ops)?;
+
     // A device that gets no response retries while its original request may still be running. If
     // the other request has applied the first entry in the meantime, this commit was a no-op, and
     // the remaining entries may not have been applied.
@@ -349,6 +366,7 @@ impl AllowedReferences<'_> {
         if HostedContent::read(drive.catalog(), root)?.is_some() {
             return contents.check_hosted(root, HostedChunks::Everything);
         }
+
         // Searching a file's history is slow, and one entry can change a great many files.
         stop::check()?;
         let changed = if let OutboxStep::Content { node, .. } = step {
@@ -358,6 +376,7 @@ impl AllowedReferences<'_> {
         };
         let changed = hosted_sources(drive, changed)?;
         let sources = || changed.iter().chain(sources);
+
         let _pin = drive.commits().pin_snapshot();
         let find = |ids: &[ChunkId]| -> Result<HashSet<ChunkId>> {
             let mut found = HashSet::new();
@@ -374,6 +393,7 @@ impl AllowedReferences<'_> {
         if !contents.missing_chunks().is_empty() {
             return Ok(());
         }
+
         drive.hosted().register_derived(root, || {
             Ok(sources()
                 .flat_map(|source| &source.hosts)
@@ -438,6 +458,7 @@ impl TouchedSet {
             if bytes > MAX_CHANGES_BYTES {
                 break;
             }
+
             let change = match subject {
                 // If only a draft has the name, report it as free, so that the device drops its own
                 // node there.
@@ -450,17 +471,17 @@ impl TouchedSet {
                     change => change,
                 },
             };
-            if let Some(
-                WireChange::Name {
-                    node: Some(node), ..
-                }
-                | WireChange::Node(node),
-            ) = &change
+
+            let Some(change) = change else { continue };
+            if let WireChange::Name {
+                node: Some(node), ..
+            }
+            | WireChange::Node(node) = &change
             {
                 bytes += json_bytes(node);
                 included.insert(node.id.clone());
             }
-            changes.extend(change);
+            changes.push(change);
         }
         Ok(changes)
     }

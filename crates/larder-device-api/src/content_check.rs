@@ -117,7 +117,9 @@ impl<'a> ContentCheck<'a> {
         if root.size_bytes > MAX_FILE_BYTES {
             return Err(invalid(&format!("more than {MAX_FILE_BYTES} bytes")));
         }
-        (self.page_count, self.page_extents) = (0, 0);
+
+        self.page_count = 0;
+        self.page_extents = 0;
         if self.page_totals.len() > MAX_SHORT_PAGES {
             // Limit the size of `page_totals`: an entry can contain many file contents, and they
             // rarely share pages. If they do, the same pages are read again for each one, and that
@@ -125,6 +127,7 @@ impl<'a> ContentCheck<'a> {
             stop::check()?;
             self.page_totals.clear();
         }
+
         let totals = stop::finish(|| self.check_level(&root.extents, root.depth, hosted))?;
         stop::finish(|| self.resolve_pending(hosted))?;
         if !matches!(hosted, HostedChunks::Nothing) {
@@ -132,6 +135,7 @@ impl<'a> ContentCheck<'a> {
             // in the store.
             self.page_totals.clear();
         }
+
         if !self.missing_chunks.is_empty() {
             return Ok(());
         }
@@ -161,7 +165,10 @@ impl<'a> ContentCheck<'a> {
             .collect();
         // Take the lease before the lookup, so that chunks that are found cannot be collected
         // afterwards.
-        ids.iter().for_each(|id| self.lease.protect(id));
+        for id in &ids {
+            self.lease.protect(id);
+        }
+
         let missing = if depth > 0 {
             self.chunks.missing(&ids)?
         } else {
@@ -175,9 +182,10 @@ impl<'a> ContentCheck<'a> {
         } else {
             self.record_missing(&missing);
         }
+
         let mut total = Totals::default();
         for extent in extents {
-            let totals = match depth {
+            let part = match depth {
                 0 => Totals {
                     size_bytes: extent.len_bytes,
                     allocated_bytes: if extent.id == ChunkId::HOLE {
@@ -195,15 +203,16 @@ impl<'a> ContentCheck<'a> {
                 _ if missing.contains(&extent.id) => continue,
                 _ => self.check_page(extent, depth, hosted)?,
             };
+
             let size_bytes = total
                 .size_bytes
-                .checked_add(totals.size_bytes)
+                .checked_add(part.size_bytes)
                 .ok_or_else(size_mismatch_error)?;
             // Cannot overflow: there are at most as many extents as bytes.
-            total.extents += totals.extents;
+            total.extents += part.extents;
             // Cannot overflow: neither sum ever exceeds the size.
-            total.allocated_bytes += totals.allocated_bytes;
-            total.stored_bytes += totals.stored_bytes;
+            total.allocated_bytes += part.allocated_bytes;
+            total.stored_bytes += part.stored_bytes;
             total.size_bytes = size_bytes;
             if extent.len_bytes == 0 || total.extents > manifest::MAX_EXTENTS as u64 {
                 return Err(size_mismatch_error());
@@ -243,12 +252,13 @@ impl<'a> ContentCheck<'a> {
         hosted: HostedChunks<'_>,
     ) -> Result<Vec<ChunkId>> {
         let lengths = self.chunks.lengths(ids)?;
-        let extent_len = extents
+        let extent_lengths = extents
             .iter()
             .filter(|extent| !extent.id.is_hole())
             .map(|extent| extent.len_bytes);
+
         let mut missing = Vec::new();
-        for ((id, length), extent_len) in ids.iter().zip(lengths).zip(extent_len) {
+        for ((id, length), extent_len) in ids.iter().zip(lengths).zip(extent_lengths) {
             match length {
                 None if !matches!(hosted, HostedChunks::Nothing)
                     && extent_len > MAX_BYTES as u64 =>
@@ -276,6 +286,7 @@ impl<'a> ContentCheck<'a> {
                 let mut children = Vec::new();
                 let body = self.chunks.get(&page.id)?;
                 manifest::decode(&body, &mut children).map_err(|error| invalid(error.message()))?;
+
                 self.page_count += 1;
                 self.page_extents += children.len();
                 if self.page_count > MAX_SHORT_PAGES
@@ -283,11 +294,13 @@ impl<'a> ContentCheck<'a> {
                 {
                     return Err(invalid("too many short pages"));
                 }
+
                 let totals = self.check_level(&children, depth - 1, hosted)?;
                 self.page_totals.insert((page.id, depth), totals);
                 totals
             }
         };
+
         if totals.size_bytes == page.len_bytes || !self.missing_chunks.is_empty() {
             Ok(totals)
         } else {

@@ -67,12 +67,9 @@ pub(crate) fn describe(drive: &Drive, node: &Node) -> Result<WireNode> {
     let mut xattrs = Vec::new();
     let mut damaged_xattrs = Vec::new();
     let mut bytes = 0;
-    for name in drive
-        .catalog()
-        .xattrs(node.id)?
-        .into_iter()
-        .take(MAX_XATTRS)
-    {
+
+    let names = drive.catalog().xattrs(node.id)?;
+    for name in names.into_iter().take(MAX_XATTRS) {
         let value = match drive.catalog().xattr(node.id, &name) {
             // Removed since the names were listed.
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
@@ -82,6 +79,7 @@ pub(crate) fn describe(drive: &Drive, node: &Node) -> Result<WireNode> {
             }
             value => Some(value?),
         };
+
         bytes += name.len() + value.as_ref().map_or(0, Vec::len);
         if bytes > MAX_XATTRS_BYTES {
             break;
@@ -91,6 +89,7 @@ pub(crate) fn describe(drive: &Drive, node: &Node) -> Result<WireNode> {
             None => damaged_xattrs.push(escape_bytes(&name)),
         }
     }
+
     Ok(WireNode {
         damaged_xattrs,
         ..WireNode::new(node, &xattrs)

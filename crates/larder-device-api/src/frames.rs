@@ -116,6 +116,7 @@ impl Frames {
             .map(|chunk| chunk.id)
             .collect();
         let mut lengths = drive.chunks().lengths(&referenced)?.into_iter();
+
         let mut encodings = Vec::with_capacity(chunks.len());
         for chunk in &chunks {
             let len = if chunk.is_referenced {
@@ -131,6 +132,7 @@ impl Frames {
                 Some(len) => Encoding::Plain(len),
             });
         }
+
         Ok(Self {
             drive,
             chunks,
@@ -181,17 +183,23 @@ impl Frames {
                 Ok(None) | Err(_) => {}
             }
         }
-        let read = || match self.drive.contents().chunk_uncached(node, &id) {
-            Err(error) if self.is_in_place && error.kind() == ErrorKind::Conflict => Ok(None),
-            outcome => existing(outcome),
+
+        let body = if is_referenced {
+            match self.drive.contents().chunk_uncached(node, &id) {
+                Err(error) if self.is_in_place && error.kind() == ErrorKind::Conflict => None,
+                outcome => existing(outcome)?,
+            }
+        } else {
+            None
         };
-        if is_referenced && let Some(body) = read()? {
-            let len = body.len();
-            push_chunk(out, body, encoding);
-            return Ok(len);
-        }
-        out.push_back(ABSENT_FRAME);
-        Ok(0)
+        let Some(body) = body else {
+            out.push_back(ABSENT_FRAME);
+            return Ok(0);
+        };
+
+        let len = body.len();
+        push_chunk(out, body, encoding);
+        Ok(len)
     }
 
     /// Returns the response body.
@@ -211,6 +219,7 @@ impl Frames {
             work: Work::Idle(progress),
             unchecked_bytes: 0,
         };
+
         let frames = stream::unfold(state, move |mut state| async move {
             let next = state.next().await.transpose()?;
             match &next {
@@ -239,6 +248,7 @@ impl FrameStream {
                 }
                 return Ok(Some(bytes));
             }
+
             match std::mem::replace(&mut self.work, Work::Done) {
                 Work::Done => return Ok(None),
                 Work::Idle(progress) if progress.position >= progress.frames.chunks.len() => {}

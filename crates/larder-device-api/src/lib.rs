@@ -157,6 +157,7 @@ impl DeviceApi {
         } else {
             None
         };
+
         let query = Query::from_uri(&head.uri)?;
         let result = match route {
             Route::Rules(id) => {
@@ -187,6 +188,7 @@ impl DeviceApi {
                 ranges::grant(service, self.range_quotas.clone(), caller).await
             }
         };
+
         result.map(|response| response::with_reservation(response, reservation))
     }
 
@@ -202,6 +204,7 @@ impl DeviceApi {
             _ => AcceptedCredentials::Token,
         };
         route.check_method(&head.method)?;
+
         let caller = caller.map_err(|rejection| Failure::from_auth_error(rejection, accepted))?;
         let is_accepted = match &caller.credentials {
             Credentials::Password(_) | Credentials::Session(_) => {
@@ -213,6 +216,7 @@ impl DeviceApi {
         if !is_accepted {
             return Err(Failure::from_auth_error(AuthError::Unknown, accepted));
         }
+
         let action = route.action();
         if action.is_none() && !head.method.is_safe() {
             caller.require_self_management()?;
@@ -220,6 +224,7 @@ impl DeviceApi {
         // Members may set their devices' rules regardless of their role.
         let action = action.unwrap_or(ProjectAction::Read);
         let handle = self.api.enter(&caller, &project, action).await?;
+
         let service = Service {
             project: Arc::new(self.api.access(&caller, &handle, action).await?),
             chunk_lists: self.chunk_lists.clone(),

@@ -63,15 +63,17 @@ impl Route {
                 "no API call has this URL",
             )
         };
-        let rest = path
-            .strip_prefix("/api/v1/")
-            .filter(|_| path.len() <= MAX_PATH_BYTES);
-        let segments: Vec<&str> = rest.ok_or_else(not_found)?.split('/').collect();
+        if path.len() > MAX_PATH_BYTES {
+            return Err(not_found());
+        }
+
+        let rest = path.strip_prefix("/api/v1/").ok_or_else(not_found)?;
+        let segments: Vec<&str> = rest.split('/').collect();
         match segments[..] {
-            ["projects", project, ref rest @ ..] if !project.is_empty() => Ok((
-                Self::parse_in_project(rest)?.ok_or_else(not_found)?,
-                decode_project_name(project)?,
-            )),
+            ["projects", project, ref rest @ ..] if !project.is_empty() => {
+                let route = Self::parse_in_project(rest)?.ok_or_else(not_found)?;
+                Ok((route, decode_project_name(project)?))
+            }
             _ => Err(not_found()),
         }
     }
@@ -158,8 +160,10 @@ impl Route {
             | Route::MissingChunks
             | Route::UploadChunks
             | Route::Commits
-            | Route::Ranges => "POST",
-            Route::Tree | Route::FileChunks | Route::RegisterHosted => "POST",
+            | Route::Ranges
+            | Route::Tree
+            | Route::FileChunks
+            | Route::RegisterHosted => "POST",
             Route::Notifications | Route::HostSocket | Route::Peers => "GET",
             Route::Project
             | Route::Node(_)
@@ -168,12 +172,10 @@ impl Route {
             | Route::Chunk(..)
             | Route::Changes => "GET, HEAD",
         };
-        if allowed
-            .split(", ")
-            .any(|allowed| allowed == method.as_str())
-        {
+        if allowed.split(", ").any(|name| name == method.as_str()) {
             return Ok(());
         }
+
         let message = format!("method not allowed: expected {allowed}");
         let failure = Failure::new(
             StatusCode::METHOD_NOT_ALLOWED,
@@ -198,10 +200,13 @@ fn decode_project_name(name: &str) -> Result<Cow<'_, str>, Failure> {
 
 fn parse_node_id(text: &str) -> Result<NodeId, Failure> {
     let is_decimal = text.bytes().all(|byte| byte.is_ascii_digit());
-    let number = text.parse().ok().filter(|_| is_decimal);
-    number
-        .map(NodeId)
-        .ok_or_else(|| Failure::invalid("node", "expected a decimal number below 2^64"))
+    match text.parse() {
+        Ok(number) if is_decimal => Ok(NodeId(number)),
+        _ => Err(Failure::invalid(
+            "node",
+            "expected a decimal number below 2^64",
+        )),
+    }
 }
 
 fn parse_chunk_id(text: &str) -> Result<ChunkId, Failure> {

@@ -37,20 +37,16 @@ pub(crate) async fn get_or_update(
     let services = service.services().clone();
     let job = move || {
         let device = services.tokens().resolve_device(&caller, &id)?;
-        let device_name = caller.token().map_or("", |device| &device.name);
-        match update {
-            None => read(&drive, &device.id),
-            Some(update) => set(
-                &drive,
-                &device,
-                update,
-                &RuleAuthor {
-                    user: &caller.user,
-                    device: device_name,
-                },
-            ),
-        }
+        let Some(update) = update else {
+            return read(&drive, &device.id);
+        };
+        let author = RuleAuthor {
+            user: &caller.user,
+            device: caller.token().map_or("", |token| &token.name),
+        };
+        set(&drive, &device, update, &author)
     };
+
     let rules = service.queue.call_checked::<_, Error>(job).await?;
     Ok(response::json(StatusCode::OK, &rules))
 }

@@ -92,6 +92,7 @@ pub(crate) async fn subtrees(
     let limit = query.limit(MAX_PAGE_ENTRIES, MAX_PAGE_ENTRIES)?;
     let request: WireTreeRequest =
         response::read_json(&head.headers, body, MAX_TREE_REQUEST_BYTES).await?;
+
     let roots: Result<Vec<NodeId>> = request
         .folders
         .iter()
@@ -106,6 +107,7 @@ pub(crate) async fn subtrees(
             format_args!("expected 1 to {MAX_TREE_FOLDERS} node IDs"),
         ));
     };
+
     let drive = service.drive.clone();
     let accepts_zstd = service.accepts_zstd;
     let list = move || response::large_json(&list_subtrees(&drive, &roots, limit)?, accepts_zstd);
@@ -124,18 +126,25 @@ fn list_subtrees(drive: &Drive, roots: &[NodeId], mut limit: usize) -> Result<Wi
     // A folder comes up twice if it is below another requested folder, or is moved during the
     // request.
     let mut seen = HashSet::new();
+
     while limit > 0 && listed.bytes <= RESPONSE_BUDGET_BYTES {
         stop::check()?;
-        let root = roots.get(tree.done).copied();
-        let Some(id) = root.or_else(|| listed.subfolders.pop_front()) else {
+        let is_requested = tree.done < roots.len();
+        let id = if is_requested {
+            let root = roots[tree.done];
+            tree.done += 1;
+            root
+        } else if let Some(subfolder) = listed.subfolders.pop_front() {
+            subfolder
+        } else {
             break;
         };
-        tree.done += usize::from(root.is_some());
         if !seen.insert(id) {
             continue;
         }
+
         // Only an ID from the request can refer to something that the device may not see.
-        let checked = if root.is_some() {
+        let checked = if is_requested {
             ensure_folder(drive, id)
         } else {
             Ok(())
@@ -185,6 +194,7 @@ fn list_page(
         let more = listed.len() > limit;
         listed.truncate(limit);
         after = listed.last().map(|last| last.name.clone());
+
         for entry in listed.into_iter().filter(|entry| !entry.node.draft) {
             stop::check()?;
             if total.bytes > RESPONSE_BUDGET_BYTES {
@@ -203,6 +213,7 @@ fn list_page(
                 node,
             });
         }
+
         // Skip a page that only contains drafts, because the client would have no name to continue
         // from.
         if !more || !entries.is_empty() {
@@ -240,6 +251,7 @@ fn resolve_path(drive: &Drive, mut parent: NodeId, names: &[Name]) -> Result<Wir
                 "path: the response would be too long: look up fewer names at once",
             ));
         }
+
         let node = match drive.lookup(parent, name) {
             Ok(node) => node,
             Err(error)
@@ -249,6 +261,7 @@ fn resolve_path(drive: &Drive, mut parent: NodeId, names: &[Name]) -> Result<Wir
             }
             Err(error) => return Err(error),
         };
+
         parent = node.id;
         let node = describe(drive, &node)?;
         bytes += json_bytes(&node);
@@ -257,6 +270,7 @@ fn resolve_path(drive: &Drive, mut parent: NodeId, names: &[Name]) -> Result<Wir
             node,
         });
     }
+
     let complete = entries.len() == names.len();
     Ok(WireResolvedPath { entries, complete })
 }

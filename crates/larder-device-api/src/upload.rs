@@ -47,6 +47,7 @@ pub(crate) async fn missing(
             ),
         ));
     }
+
     let ids: Vec<ChunkId> = ids.iter().copied().map(ChunkId).collect();
     let shared = service.clone();
     let missing = service
@@ -126,7 +127,8 @@ impl<'a> ChunkUpload<'a> {
                 count += 1;
                 if self.total_bytes > MAX_UPLOAD_BYTES || count > MAX_UPLOAD_CHUNKS {
                     let message = format!(
-                        "body: more than {MAX_UPLOAD_CHUNKS} chunks, or {MAX_UPLOAD_BYTES} bytes of chunks"
+                        "body: more than {MAX_UPLOAD_CHUNKS} chunks, or {MAX_UPLOAD_BYTES} bytes \
+                         of chunks"
                     );
                     return Err(Failure::new(
                         StatusCode::PAYLOAD_TOO_LARGE,
@@ -134,6 +136,7 @@ impl<'a> ChunkUpload<'a> {
                         message,
                     ));
                 }
+
                 self.batch_bytes += chunk.len;
                 self.batch.push(chunk);
                 if self.batch_bytes >= BATCH_BYTES {
@@ -141,6 +144,7 @@ impl<'a> ChunkUpload<'a> {
                 }
             }
         }
+
         if self.frame.is_empty() {
             Ok(())
         } else {
@@ -152,6 +156,7 @@ impl<'a> ChunkUpload<'a> {
     async fn store_batch(&mut self, is_last: bool) -> Result<(), Error> {
         self.join().await?;
         self.service.queue.check_account()?;
+
         let drive = self.service.drive.clone();
         let lease = self.lease.clone();
         let writer = self.writer.clone();
@@ -190,20 +195,18 @@ fn put_batch(
 ) -> Result<Vec<ChunkId>, Error> {
     let longest = batch.iter().map(|chunk| chunk.len).max().unwrap_or(0);
     drive.quota().check_chunk(longest as u64)?;
+
     let mut ids = Vec::with_capacity(batch.len());
-    for ReceivedChunk {
-        payload: mut body,
-        len,
-        is_compressed,
-    } in batch
-    {
+    for chunk in batch {
         // The sender's compressed bytes are never stored. The hash does not cover them, and they
         // would be served to every project that has the same chunk.
-        if is_compressed {
-            let invalid =
-                |error| Error::invalid("body: a chunk cannot be decompressed").with_source(error);
-            body = decompress(&body, len).map_err(invalid)?;
-        }
+        let body = if chunk.is_compressed {
+            decompress(&chunk.payload, chunk.len).map_err(|error| {
+                Error::invalid("body: a chunk cannot be decompressed").with_source(error)
+            })?
+        } else {
+            chunk.payload
+        };
         let id = ChunkId::from_body(&body);
         put(&id, &body)?;
         ids.push(id);
@@ -240,6 +243,7 @@ impl Frame {
         let Ok(header) = <[u8; FrameHeader::BYTES]>::try_from(&self.header[..]) else {
             return Ok(None);
         };
+
         let header = FrameHeader::decode(header);
         let length = header.payload_bytes();
         if !(1..=MAX_CHUNK_BYTES).contains(&length) {
@@ -248,6 +252,7 @@ impl Frame {
                 format_args!("expected chunks of 1 to {MAX_CHUNK_BYTES} bytes"),
             ));
         }
+
         if self.body.capacity() == 0 {
             self.body.reserve_exact(length);
         }
@@ -256,6 +261,7 @@ impl Frame {
         if self.body.len() < length {
             return Ok(None);
         }
+
         self.header.clear();
         let payload = std::mem::take(&mut self.body);
         let is_compressed = matches!(header, FrameHeader::Compressed(_));
@@ -272,6 +278,7 @@ impl Frame {
                 ),
             ));
         }
+
         Ok(Some(ReceivedChunk {
             payload,
             len,

@@ -55,17 +55,17 @@ pub(crate) async fn open(
 ) -> Result<Response<Body>, Failure> {
     let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
     let hosts = service.services().hosts();
-    let (slot, (connection, calls)) = if is_cache {
-        (
-            service.api.acquire_peer_slot(&caller)?,
-            hosts.connect_cache(&caller, service.number)?,
-        )
+    let slot = if is_cache {
+        service.api.acquire_peer_slot(&caller)?
     } else {
-        (
-            service.api.acquire_slot(&caller)?,
-            hosts.connect(&caller, service.number)?,
-        )
+        service.api.acquire_slot(&caller)?
     };
+    let (connection, calls) = if is_cache {
+        hosts.connect_cache(&caller, service.number)?
+    } else {
+        hosts.connect(&caller, service.number)?
+    };
+
     let announced_at = Instant::now() - MIN_ANNOUNCE_INTERVAL;
     let session = Session {
         service: service.clone(),
@@ -91,6 +91,7 @@ impl Session {
             self.connection.cache().is_none(),
         );
         let Err(close_reason) = self.serve(&mut socket).await;
+
         let Self {
             service,
             connection,
@@ -145,32 +146,31 @@ impl Session {
         let Some(cache) = self.connection.cache().cloned() else {
             return Ok(());
         };
+
         let services = self.service.services().clone();
         let project = self.service.number;
-        let list = move || {
+        let list_peers = move || {
             services.hosts().caches().introduce(&cache, &|id| {
                 services.access().device_with_read_access(id, project)
             })
         };
-        let peers = self
-            .service
-            .queue
-            .call(list)
-            .await
-            .map_err(|error: Error| {
-                CloseReason::Close(if error.kind() == ErrorKind::Denied {
-                    CloseCode::Policy
-                } else {
-                    CloseCode::Error
-                })
-            })?;
-        let list = peers.map(|peers| WirePeers {
+        let peers = match self.service.queue.call::<_, Error>(list_peers).await {
+            Ok(Some(peers)) => peers,
+            Ok(None) => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::Denied => {
+                return Err(CloseReason::Close(CloseCode::Policy));
+            }
+            Err(_) => return Err(CloseReason::Close(CloseCode::Error)),
+        };
+
+        let list = WirePeers {
             peers,
             limits: self.limits(),
-        });
-        let Some(list) = list.filter(|list| self.peers.as_ref() != Some(list)) else {
-            return Ok(());
         };
+        if self.peers.as_ref() == Some(&list) {
+            return Ok(());
+        }
+
         let text = serde_json::to_string(&list).expect("plain values serialize to JSON");
         self.peers = Some(list);
         socket.send(Message::text(text)).await
@@ -199,6 +199,7 @@ impl Session {
                     sleep_until(self.announced_at + MIN_ANNOUNCE_INTERVAL).await;
                     self.announced_at = Instant::now();
                 }
+
                 if self.connection.set_state(state) {
                     update_transfers(
                         &self.service,
@@ -224,7 +225,9 @@ async fn peers_changed(cache: Option<&Arc<CacheLink>>) {
 async fn limits_changed(changes: Option<&mut watch::Receiver<()>>) {
     match changes {
         // Cannot fail, because the session keeps the sender alive.
-        Some(changes) => drop(changes.changed().await),
+        Some(changes) => {
+            let _ = changes.changed().await;
+        }
         None => std::future::pending().await,
     }
 }
@@ -246,8 +249,8 @@ fn update_transfers(service: &Service, device: &str, is_host: bool) {
     // their progress.
     service.queue.spawn_detached(move || {
         if is_host {
-            drop(services.transfers().on_host_changed(project, &device));
+            let _ = services.transfers().on_host_changed(project, &device);
         }
-        drop(services.transfers().on_caches_changed(project, &drive));
+        let _ = services.transfers().on_caches_changed(project, &drive);
     });
 }

@@ -32,6 +32,7 @@ pub(crate) async fn open(
     let rules_version = query.rules()?;
     let wants_transfers = query.flag("transfers")?;
     let slot = service.api.acquire_slot(&caller)?;
+
     let shared = service.clone();
     let resolve_cursor = move || -> Result<Option<Cursor>> {
         let cursor = match shared.decode_cursor(&after) {
@@ -51,28 +52,29 @@ pub(crate) async fn open(
             ErrorKind::Invalid => Failure::invalid_cursor("after"),
             _ => error.into(),
         })?;
-    let transfers = wants_transfers.then(|| TransferFeed::for_device(&service, &caller));
-    let listener = Listener::new(
-        service.project.clone(),
-        caller.clone(),
-        ResumePoint {
-            cursor,
-            rules_version,
-        },
-        slot.into(),
-    );
+
+    let transfers = if wants_transfers {
+        Some(TransferFeed::for_device(&service, &caller))
+    } else {
+        None
+    };
+    let resume = ResumePoint {
+        cursor,
+        rules_version,
+    };
+    let mut listener = Listener::new(service.project.clone(), caller.clone(), resume, slot.into());
     // A mount of the past must not report or take commands as if it were the device's mount of the
     // project.
-    let listener = if service.drive.past_time().is_some() {
-        listener
-    } else {
-        listener.with_report_requests()
-    };
+    if service.drive.past_time().is_none() {
+        listener = listener.with_report_requests();
+    }
+
     let project = service.clone();
     service
         .queue
         .call(move || announce_wanted_files(&project, &caller))
         .await?;
+
     Ok(match upgrade {
         Some(upgrade) => listener.serve(upgrade, DeviceNotifications, transfers),
         None => events::response(listener),

@@ -53,8 +53,10 @@ impl Gap {
         if last.saturating_sub(lowest) < MIN_GAP_RANGES {
             return Ok(None);
         }
+
         let mut from = lowest;
-        if let Some(stored) = record.map(Self::decode).transpose()? {
+        if let Some(record) = record {
+            let stored = Self::decode(record)?;
             let mut next = stored.next.max(lowest);
             while next < stored.end && next_used_range(drive, next)? == Some(next) {
                 next += 1;
@@ -66,6 +68,7 @@ impl Gap {
             // granted.
             from = from.max(stored.end);
         }
+
         Ok(in_use(drive, from..last)?.and_then(|in_use| first_gap(from, in_use)))
     }
 
@@ -115,6 +118,7 @@ fn in_use(drive: &Drive, span: Range<u32>) -> Result<Option<BTreeSet<u32>>> {
             in_use.insert(parse_range(Some(&value))?);
         }
     }
+
     let mut search_from = from;
     while let Some(range) = next_used_range(drive, search_from)?.filter(|range| *range < last) {
         if in_use.len() >= MAX_EXAMINED_RANGES {

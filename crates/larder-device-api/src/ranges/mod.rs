@@ -98,6 +98,7 @@ impl RangeQuotas {
         if windows.len() >= PRUNE_THRESHOLD {
             windows.retain(|_, window| now.saturating_sub(window.started_at) < HOUR);
         }
+
         let window = windows
             .entry((project, user.to_owned()))
             .or_insert(QuotaWindow {
@@ -116,6 +117,7 @@ impl RangeQuotas {
             );
             return Err(Error::unavailable(message).with_retry_after(Some(HOUR - elapsed)));
         }
+
         window.granted += 1;
         Ok(())
     }
@@ -155,6 +157,7 @@ fn next(drive: &Drive, caller: &Caller) -> Result<u32> {
     let device_key = caller
         .token()
         .map(|device| settings::device_range(&device.id));
+
     for _ in 0..MAX_ATTEMPTS {
         let grant = Grant::next(drive)?;
         let record = |key, value| Op::SetRecord {
@@ -162,13 +165,11 @@ fn next(drive: &Drive, caller: &Caller) -> Result<u32> {
             key,
             value: Some(value),
         };
-        let device_record = device_key
-            .clone()
-            .map(|device_key| record(device_key, grant.range.to_string().into_bytes()));
-        let ops = [record(grant.key.to_vec(), grant.new_value)]
-            .into_iter()
-            .chain(device_record)
-            .collect();
+        let mut ops = vec![record(grant.key.to_vec(), grant.new_value)];
+        if let Some(key) = &device_key {
+            ops.push(record(key.clone(), grant.range.to_string().into_bytes()));
+        }
+
         let expect = vec![Expect::Record(
             RawTable::Settings,
             grant.key.to_vec(),
@@ -212,6 +213,7 @@ impl Grant {
         let old_value = record(settings::LAST_RANGE)?;
         let lowest = min_range_now(drive);
         let last = parse_range(old_value.as_deref())?;
+
         let skipped = record(settings::SKIPPED_RANGES)?;
         if let Some(gap) = Gap::find(drive, skipped.as_deref(), lowest..last)? {
             let new_value = gap.encode_rest();
@@ -222,6 +224,7 @@ impl Grant {
                 new_value,
             });
         }
+
         let mut range = (last + 1).max(lowest);
         // Skip ranges that a device has used but the server has forgotten granting.
         while range < RANGE_COUNT && next_used_range(drive, range)? == Some(range) {
@@ -233,6 +236,7 @@ impl Grant {
                 "no id ranges are left: all have been granted",
             ));
         }
+
         Ok(Self {
             range,
             key: settings::LAST_RANGE,
