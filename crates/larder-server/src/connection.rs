@@ -89,10 +89,11 @@ impl Connection {
         let Some(acceptor) = tls else {
             return self.serve(socket).await;
         };
+
         let mut stop = self.stop.clone();
         let deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
         let stopped = async {
-            drop(stop.wait_for(|stop| *stop).await);
+            let _ = stop.wait_for(|stop| *stop).await;
             tokio::time::sleep_until(deadline).await;
         };
         let outcome = tokio::select! {
@@ -100,6 +101,7 @@ impl Connection {
             () = self.slot.close_requested() => return,
             () = stopped => return,
         };
+
         match outcome {
             Ok(Ok(Some(stream))) => self.serve(stream).await,
             Ok(Ok(None)) => {}
@@ -125,6 +127,7 @@ impl Connection {
             self.open_socket.clone(),
             self.client_timeout,
         );
+
         let address = self.peer.ip();
         let request_received = Notify::new();
         let first_request_deadline = Instant::now() + FIRST_REQUEST_TIMEOUT;
@@ -142,7 +145,10 @@ impl Connection {
                 // Pinned in place, because the future is about 4 KB and `await` would copy it.
                 let mut response = pin!(http_service.handle(request, address, &account)).await;
                 is_awaiting_response.store(false, Ordering::Relaxed);
-                gate.iter().for_each(|gate| gate.record_response(&response));
+
+                if let Some(gate) = gate {
+                    gate.record_response(&response);
+                }
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     open_socket.mark_upgraded();
                     busy.0.mark_upgraded();
@@ -154,12 +160,14 @@ impl Connection {
                 Ok::<_, Infallible>(response.map(|body| ResponseBody { body, _busy: busy }))
             }
         });
+
         let stream = TokioIo::new(GatedStream::new(stream, gate.clone()));
         let mut connection = pin!(
             http_builder(self.client_timeout)
                 .serve_connection(stream, service)
                 .with_upgrades()
         );
+
         // The `select!` below is polled for every request. Wrapping `close_reason` in
         // `FuturesUnordered` means that it is polled only when it was woken itself. This matters
         // because polling it takes several locks, some of which are shared by all connections.
@@ -176,14 +184,19 @@ impl Connection {
             }
             reason
         };
+
         let result = tokio::select! {
             biased;
             result = connection.as_mut() => Some(result),
             Some(reason) = closing => {
                 connection.as_mut().graceful_shutdown();
                 match reason {
-                    CloseReason::Replaced => finish_replaced(connection, &self.slot, &self.open_socket).await,
-                    CloseReason::Shutdown if !is_download.load(Ordering::Relaxed) => Some(connection.await),
+                    CloseReason::Replaced => {
+                        finish_replaced(connection, &self.slot, &self.open_socket).await
+                    }
+                    CloseReason::Shutdown if !is_download.load(Ordering::Relaxed) => {
+                        Some(connection.await)
+                    }
                     CloseReason::Shutdown | CloseReason::AccessLost => {
                         finish_response(connection, is_awaiting_response, &self.open_socket).await
                     }
@@ -197,6 +210,7 @@ impl Connection {
                 return;
             }
         }
+
         // The end of a paused download may still be in the send queue, which the kernel discards a
         // few minutes after the socket is closed.
         if account.may_pause() && !reasons.is_empty() && !self.open_socket.is_upgraded() {
@@ -241,7 +255,9 @@ async fn close_reason(
     access_lost: impl Future<Output = ()>,
     mut stop: watch::Receiver<bool>,
 ) -> CloseReason {
-    let stopped = async move { drop(stop.wait_for(|stop| *stop).await) };
+    let stopped = async move {
+        let _ = stop.wait_for(|stop| *stop).await;
+    };
     tokio::select! {
         () = slot.close_requested() => CloseReason::Replaced,
         () = access_lost => CloseReason::AccessLost,

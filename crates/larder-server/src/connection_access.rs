@@ -53,7 +53,12 @@ impl ConnectionAccess {
     /// Returns the address of the client if it is not authenticated.
     pub(crate) fn anonymous_address(&self) -> Option<IpAddr> {
         let last_client = self.last_client.lock();
-        last_client.address.filter(|_| last_client.check.is_none())
+        let is_authenticated = last_client.check.is_some();
+        if is_authenticated {
+            None
+        } else {
+            last_client.address
+        }
     }
 
     /// Makes the connection depend on `check`, which must pass for as long as the client has

@@ -64,18 +64,16 @@ impl ConnectionAccount {
     /// `Busy` if the user has too many connections.
     pub(crate) fn charge_to(&self, user: &str, device: Option<&str>) -> Result<(), Rejection> {
         let mut state = self.state.lock();
-        if state
-            .charged_to
-            .as_ref()
-            .is_some_and(|(current_user, current_device)| {
-                current_user == user && current_device.as_deref() == device
-            })
+        if let Some((current_user, current_device)) = &state.charged_to
+            && current_user == user
+            && current_device.as_deref() == device
         {
             return Ok(());
         }
         if !self.slot.assign_to(user) {
             return Err(Rejection::Busy);
         }
+
         let user_limits = self
             .accounts
             .limits(LimitTarget::User(user.to_owned()), self.accounts.root());
@@ -86,6 +84,7 @@ impl ConnectionAccount {
             None => user_limits.clone(),
         };
         state.user_limits = Some(user_limits);
+
         state.charged_to = Some((user.to_owned(), device.map(str::to_owned)));
         state.password_use = PasswordUse::default();
         self.version.fetch_add(1, Ordering::Release);
@@ -143,7 +142,11 @@ impl ConnectionAccount {
     /// updates `seen_version`.
     pub(crate) fn limits_if_changed(&self, seen_version: &mut usize) -> Option<Arc<LimitPair>> {
         let version = self.version.load(Ordering::Acquire);
-        (std::mem::replace(seen_version, version) != version)
-            .then(|| self.state.lock().limits.clone())
+        if version == *seen_version {
+            return None;
+        }
+
+        *seen_version = version;
+        Some(self.state.lock().limits.clone())
     }
 }

@@ -140,13 +140,18 @@ impl ConnectionPool {
         if address.is_some_and(|address| !state.has_room_for(address)) {
             return None;
         }
+
         let open = state.connections.len() - state.closing - state.websockets;
-        if open >= self.max_connections
-            && !state.close_idle(|connection| !connection.is_authenticated())
-            && !state.close_idle(|_| true)
-        {
-            return None;
+        if open >= self.max_connections {
+            let mut has_room = state.close_idle(|connection| !connection.is_authenticated());
+            if !has_room {
+                has_room = state.close_idle(|_| true);
+            }
+            if !has_room {
+                return None;
+            }
         }
+
         let id = self.next_tick();
         let idle = Arc::new(AtomicU64::new(id));
         let close = Arc::new(Notify::new());
@@ -210,18 +215,18 @@ impl PooledConnections {
     /// Closes the matching connection that has been idle for longest. Returns false if there is
     /// none.
     fn close_idle(&mut self, may_close: impl Fn(&ConnectionState) -> bool) -> bool {
-        let idle = self
+        let longest_idle = self
             .connections
             .values_mut()
-            .filter(|connection| !connection.is_closing && may_close(connection));
-        let idle = idle.filter(|connection| !connection.is_upgraded);
-        let idle = idle.map(|connection| (connection.idle.load(Ordering::Acquire), connection));
-        let Some((_, connection)) = idle
+            .filter(|connection| !connection.is_closing && !connection.is_upgraded)
+            .filter(|connection| may_close(connection))
+            .map(|connection| (connection.idle.load(Ordering::Acquire), connection))
             .filter(|(since, _)| *since != BUSY)
-            .min_by_key(|(since, _)| *since)
-        else {
+            .min_by_key(|(since, _)| *since);
+        let Some((_, connection)) = longest_idle else {
             return false;
         };
+
         connection.is_closing = true;
         connection.close.notify_one();
         self.closing += 1;
@@ -272,10 +277,13 @@ impl ConnectionSlot {
         let Some(connection) = state.connections.get_mut(&self.id) else {
             return;
         };
+
         let has_websocket_slot = has_room && !connection.is_closing;
         connection.is_upgraded = true;
         connection.has_websocket_slot = has_websocket_slot;
-        state.websockets += usize::from(has_websocket_slot);
+        if has_websocket_slot {
+            state.websockets += 1;
+        }
     }
 
     /// Counts the connection's transfer as paused. Returns `None` if there are too many paused
@@ -299,6 +307,7 @@ impl ConnectionSlot {
         {
             return None;
         }
+
         let id = self.pool.next_tick();
         state.pauses.insert(id, (user, kind));
         Some(Pause {
@@ -342,8 +351,13 @@ impl Drop for ConnectionSlot {
         let Some(connection) = state.connections.remove(&self.id) else {
             return;
         };
-        state.closing -= usize::from(connection.is_closing);
-        state.websockets -= usize::from(connection.has_websocket_slot);
+
+        if connection.is_closing {
+            state.closing -= 1;
+        }
+        if connection.has_websocket_slot {
+            state.websockets -= 1;
+        }
     }
 }
 

@@ -102,12 +102,16 @@ impl DavProjects {
                 return Ok(self.handler_without_project(caller, self.no_project_service.clone()));
             }
         };
+
         let source = self.open_project(&caller, &name).await?;
-        let destination = match destination.filter(|destination| *destination != name) {
+        let destination = match destination {
             // Boxed to keep the future small for requests that never get here.
-            Some(destination) => Box::pin(self.open_destination(&caller, destination)).await?,
-            None => None,
+            Some(destination) if destination != name => {
+                Box::pin(self.open_destination(&caller, destination)).await?
+            }
+            _ => None,
         };
+
         let drive = self.visible_drive(&caller, &source)?;
         let is_unfiltered_home =
             source.number == ProjectNumber::HOME && Arc::ptr_eq(&drive, &source.drive);
@@ -116,63 +120,40 @@ impl DavProjects {
             destination.number != source.number
                 || destination.drive.past_time() != source.drive.past_time()
         });
+
         // A copy to another project only reads its source.
         let source_action = action(
             source.role,
             changes_source || (is_change && !is_cross_project),
         );
         let source_number = source.number;
-        let mut target_action = None;
+        let destination_action = destination
+            .as_ref()
+            .map(|(_, project)| (project.number, action(project.role, is_change)));
+
         let mut user = dav_user(&caller, source.role);
         let service = if destination.is_none() && is_unfiltered_home && name == HOME {
             self.home_service.clone()
         } else {
             // Let the per-project roles determine access.
             user.role = Role::Owner;
-            let name = Name::new(&*name)?;
-            let ProjectHandle {
-                role,
-                usage_audience,
-                ..
-            } = source;
-            let mut views = vec![ProjectView {
-                name,
-                drive,
-                role,
-                id_offset: id_offset(&source),
-                audience: usage_audience,
-            }];
+            let mut views = vec![view_of(&source, Name::new(&*name)?, drive)];
             if let Some((name, destination)) = destination {
                 let drive = if is_cross_project {
                     self.visible_drive(&caller, &destination)?
                 } else {
                     views[0].drive.clone()
                 };
-                target_action = Some((destination.number, action(destination.role, is_change)));
-                let id_offset = id_offset(&destination);
-                let ProjectHandle {
-                    role,
-                    usage_audience,
-                    ..
-                } = destination;
-                views.push(ProjectView {
-                    name,
-                    drive,
-                    role,
-                    id_offset,
-                    audience: usage_audience,
-                });
+                views.push(view_of(&destination, name, drive));
             }
             self.home_service.with_projects(views)
         };
+
         let services = self.services.clone();
         let account_check = AccountCheck::new(move || {
-            services
-                .access()
-                .still_permits(&caller, source_number, source_action)
-                && target_action.is_none_or(|(number, action)| {
-                    services.access().still_permits(&caller, number, action)
-                })
+            let permits =
+                |(number, action)| services.access().still_permits(&caller, number, action);
+            permits((source_number, source_action)) && destination_action.is_none_or(permits)
         });
         Ok(DavHandler {
             service,
@@ -203,6 +184,7 @@ impl DavProjects {
                 let index = index.ok_or_else(|| Error::not_found("there is no such file"))?;
                 projects = vec![projects.swap_remove(index)];
             }
+
             for project in &mut projects {
                 // Owners may delete permanently, but not every token allows that.
                 if project.role == Role::Owner
@@ -217,16 +199,18 @@ impl DavProjects {
             Ok(projects)
         };
         let projects = self.api.run(&caller, select_projects).await?;
+
         let actions: Vec<(ProjectNumber, ProjectAction)> = projects
             .iter()
             .map(|project| (project.number, action(project.role, is_change)))
             .collect();
         let views = projects
-            .into_iter()
+            .iter()
             .map(|handle| self.project_view(&caller, handle))
             .collect::<Result<_>>()?;
         let service = self.home_service.with_projects(views).for_history(target);
         let user = dav_user(&caller, Role::Owner);
+
         let services = self.services.clone();
         let account_check = AccountCheck::new(move || {
             let is_permitted =
@@ -244,7 +228,7 @@ impl DavProjects {
     async fn list_handler(&self, caller: Caller) -> Result<DavHandler> {
         let projects = self.api.enter_all(&caller).await?;
         let views = projects
-            .into_iter()
+            .iter()
             .map(|handle| self.project_view(&caller, handle))
             .collect::<Result<_>>()?;
         let service = self.home_service.with_projects(views);
@@ -252,22 +236,9 @@ impl DavProjects {
     }
 
     /// Returns a project as the caller sees it in a list.
-    fn project_view(&self, caller: &Caller, handle: ProjectHandle) -> Result<ProjectView> {
-        let id_offset = id_offset(&handle);
-        let drive = self.visible_drive(caller, &handle)?;
-        let ProjectHandle {
-            name,
-            role,
-            usage_audience,
-            ..
-        } = handle;
-        Ok(ProjectView {
-            name,
-            drive,
-            role,
-            id_offset,
-            audience: usage_audience,
-        })
+    fn project_view(&self, caller: &Caller, handle: &ProjectHandle) -> Result<ProjectView> {
+        let drive = self.visible_drive(caller, handle)?;
+        Ok(view_of(handle, handle.name.clone(), drive))
     }
 
     fn handler_without_project(&self, caller: Caller, service: DavService) -> DavHandler {
@@ -340,10 +311,10 @@ impl DavProjects {
     /// Returns the drive of a project. If the caller is a device with selective sync rules, the
     /// drive shows only the files that the rules include.
     fn visible_drive(&self, caller: &Caller, project: &ProjectHandle) -> Result<Arc<Drive>> {
-        caller.token().map_or_else(
-            || Ok(project.drive.clone()),
-            |device| self.selective_sync.filtered_drive(project, device),
-        )
+        match caller.token() {
+            Some(device) => self.selective_sync.filtered_drive(project, device),
+            None => Ok(project.drive.clone()),
+        }
     }
 }
 
@@ -353,6 +324,17 @@ fn dav_user(caller: &Caller, role: Role) -> User {
         role,
         may_star: caller.scopes > Scopes::Read,
         device: caller.device(),
+    }
+}
+
+/// Returns a view of `project` that serves `drive` under `name`.
+fn view_of(project: &ProjectHandle, name: Name, drive: Arc<Drive>) -> ProjectView {
+    ProjectView {
+        name,
+        drive,
+        role: project.role,
+        id_offset: id_offset(project),
+        audience: project.usage_audience,
     }
 }
 

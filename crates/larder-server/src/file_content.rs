@@ -52,6 +52,7 @@ fn dav_url<B>(request: &Request<B>) -> Option<Uri> {
     if !is_read || wants_metadata || project.contains('/') {
         return None;
     }
+
     // Some clients percent-encode slashes. This is unambiguous, because names cannot contain
     // slashes.
     let file = file.replace("%2F", "/").replace("%2f", "/");
@@ -109,6 +110,7 @@ pub(crate) fn error_as_problem(response: Response) -> Response {
     if response.status() < StatusCode::BAD_REQUEST {
         return response;
     }
+
     let (mut parts, _) = response.into_parts();
     let code = parts.extensions.get::<ErrorCode>().copied();
     let (kind, message) = match parts.status.as_u16() {
@@ -123,6 +125,7 @@ pub(crate) fn error_as_problem(response: Response) -> Response {
         500..=599 => (ErrorKind::Internal, "the file cannot be read"),
         _ => (ErrorKind::Invalid, "invalid request"),
     };
+
     // If the file is only on a host device, the reason names the device and says when it was last
     // seen.
     let reason = parts
@@ -144,6 +147,7 @@ pub(crate) fn error_as_problem(response: Response) -> Response {
         detail: reason.unwrap_or(message).to_owned(),
         elsewhere: false,
     };
+
     let text = serde_json::to_vec(&problem).expect("plain values serialize to JSON");
     parts.headers.remove(header::CONTENT_LENGTH);
     parts

@@ -52,15 +52,19 @@ impl GuestPage {
         if let Self::Content = self {
             return error_as_problem(response);
         }
+
         let headers = response.headers();
         if !names_html(headers, header::CONTENT_TYPE)
             || headers.contains_key(header::CONTENT_DISPOSITION)
         {
             return response;
         }
+
         if let Self::App { base_path } = self {
             let mut page = web_app::page(&base_path);
-            if let Some((start, end)) = page.find("<noscript>").zip(page.find("</noscript>")) {
+            if let Some(start) = page.find("<noscript>")
+                && let Some(end) = page.find("</noscript>")
+            {
                 page.replace_range(start..end, &format!("<noscript>{FALLBACK}"));
             }
             response = (response.status(), PageKind::App.headers(), page).into_response();

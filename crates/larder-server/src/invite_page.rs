@@ -68,31 +68,31 @@ async fn accept(
     let Some(form) = SubmittedForm::read(body).await else {
         return StatusCode::BAD_REQUEST.into_response();
     };
+
     let client_info = describe_client(client.address, &parts.headers);
     let log_in = |login| pages.auth.log_in(login, &parts.headers, client.address);
-    let mut new_account_json = String::new();
-    let mut auth_result = Err(AuthError::Unknown);
     let name = form.field("name");
-    if name.is_some() {
-        let [display_name, password] = ["display_name", "password"].map(|field| form.field(field));
-        new_account_json =
-            json!({ "name": name, "display_name": display_name, "password": password }).to_string();
+    let (new_account_json, mut auth_result) = if name.is_some() {
+        let account = json!({
+            "name": name,
+            "display_name": form.field("display_name"),
+            "password": form.field("password"),
+        });
+        (account.to_string(), Err(AuthError::Unknown))
     } else {
-        match log_in(form::parse_login(&form)).await {
-            Ok(caller) => {
-                auth_result = Ok(Caller {
-                    client: Some(client_info.clone()),
-                    ..caller
-                })
-            }
+        let mut caller = match log_in(form::parse_login(&form)).await {
+            Ok(caller) => caller,
             Err(rejection) => {
-                let show_again =
-                    |problem| render(&invitation, Some((&ApiResponse::rejected(problem), &form)));
-                return form::problem(&rejection)
-                    .map_or_else(|| rejection_response(&rejection), show_again);
+                let Some(problem) = form::problem(&rejection) else {
+                    return rejection_response(&rejection);
+                };
+                return render(&invitation, Some((&ApiResponse::rejected(problem), &form)));
             }
-        }
-    }
+        };
+        caller.client = Some(client_info.clone());
+        (String::new(), Ok(caller))
+    };
+
     let call = Request::post(api_path(&parts.uri, "/accept"));
     let accepted = pages
         .call_api(
@@ -104,13 +104,13 @@ async fn accept(
     if accepted.status != StatusCode::CREATED {
         return render(&invitation, Some((&accepted, &form)));
     }
+
     if let Some(user) = name {
-        auth_result = log_in(Login {
+        let login = Login {
             user,
             ..form::parse_login(&form)
-        })
-        .await
-        .map_err(|_| AuthError::Unknown);
+        };
+        auth_result = log_in(login).await.map_err(|_| AuthError::Unknown);
     }
     let login_response = pages
         .call_api(
@@ -119,16 +119,11 @@ async fn accept(
             auth_result,
         )
         .await;
+
     let is_secure = pages.guard.is_secure(client, &parts.headers);
     let project = accepted.body["name"].as_str().unwrap_or_default();
-    let mut response = (
-        StatusCode::SEE_OTHER,
-        [(
-            header::LOCATION,
-            format!("../p/{}?welcome", encoded(project)),
-        )],
-    )
-        .into_response();
+    let location = format!("../p/{}?welcome", encoded(project));
+    let mut response = (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response();
     // If no session could be started, the web app will ask for the password.
     if let Some(session) = login_response.session_secret {
         response
@@ -164,6 +159,7 @@ impl InvitePages {
             .rest
             .handle(call.map(larder_api_common::incoming), caller)
             .await;
+
         let status = response.status();
         let session_secret = response
             .extensions()
@@ -224,6 +220,7 @@ fn render(invitation: &ApiResponse, attempt: Option<(&ApiResponse, &SubmittedFor
     let problem = |response: &ApiResponse| {
         format!("<p role=\"alert\">Error: {}</p>\n", response.text("detail"))
     };
+
     if invitation.status != StatusCode::OK {
         let already_joined_hint =
             "<p>If you have already joined, <a href=\"../\">open the files</a>.</p>\n";
@@ -235,6 +232,7 @@ fn render(invitation: &ApiResponse, attempt: Option<(&ApiResponse, &SubmittedFor
             ),
         );
     }
+
     let [project, inviter, expires] =
         ["project", "by", "expires"].map(|field| invitation.text(field));
     let greeting = if inviter == OPERATOR {
@@ -247,6 +245,7 @@ fn render(invitation: &ApiResponse, attempt: Option<(&ApiResponse, &SubmittedFor
         display_name = entered("display_name"),
         name = entered("name")
     );
+
     let day = expires.split('T').next().unwrap_or_default();
     let permissions = invitation.permissions();
     let content = format!(

@@ -295,6 +295,7 @@ impl<S> GatedStream<S> {
             self.pending_write = None;
             return Poll::Ready(Ok(offered));
         };
+
         if self.released_bytes == 0 {
             let pending_write = self.pending_write.get_or_insert_with(|| PendingWrite {
                 bytes: offered,
@@ -308,6 +309,7 @@ impl<S> GatedStream<S> {
             }
             self.released_bytes = bytes;
         }
+
         Poll::Ready(Ok(self.released_bytes.min(offered)))
     }
 

@@ -76,14 +76,18 @@ impl HttpListener {
         let mut connections = JoinSet::new();
         let stopping = stop.clone();
         let api = http_service.api.clone();
+
         let mut serve = |socket, peer: SocketAddr| {
+            // A `JoinSet` keeps finished tasks until they are joined.
             while connections.try_join_next().is_some() {}
+
             let Some(slot) = pool.admit(http_service.guard.counted_address(peer.ip())) else {
                 counters
                     .rejected_connections
                     .fetch_add(1, Ordering::Relaxed);
                 return;
             };
+
             let slot = Arc::new(slot);
             let open_socket = Arc::new(OpenSocket::new(slot.clone(), counters.clone()));
             let connection = Connection {
@@ -98,25 +102,27 @@ impl HttpListener {
             let tls = tls.as_ref().map(|tls| tls.acceptor());
             connections.spawn(connection.accept(socket, tls));
         };
+
         loop {
             tokio::select! {
                 (socket, peer) = next_connection(|| listener.accept()) => serve(socket, peer),
                 _ = stop.wait_for(|stop| *stop) => break,
             }
         }
+
         // Close the event streams first. They last for as long as their devices stay connected, so
         // their connections would never finish draining.
         api.streams().shut_down();
         let backlog: Vec<std::net::TcpStream> = accept::close(listener);
-        for socket in backlog
-            .into_iter()
-            .filter_map(|socket| TcpStream::from_std(socket).ok())
-        {
+        for socket in backlog {
             // A client that has already disconnected has no address.
-            if let Ok(peer) = socket.peer_addr() {
+            if let Ok(socket) = TcpStream::from_std(socket)
+                && let Ok(peer) = socket.peer_addr()
+            {
                 serve(socket, peer);
             }
         }
+
         let drained = async { while connections.join_next().await.is_some() {} };
         let drain_timeout = if http_service.gate.is_some() {
             FAILOVER_DRAIN_TIMEOUT

@@ -130,6 +130,7 @@ async fn asset(uri: Uri, headers: HeaderMap) -> Response {
     let Some(asset) = web_app::asset(path) else {
         return StatusCode::NOT_FOUND.into_response();
     };
+
     let cache_control = if asset.is_immutable {
         "public, max-age=31536000, immutable"
     } else {
@@ -141,6 +142,8 @@ async fn asset(uri: Uri, headers: HeaderMap) -> Response {
         (header::VARY, "accept-encoding"),
     ];
     let policy = larder_http::pages::worker_headers(path);
+
+    // The files are embedded only in gzip, so a preference for zstd is irrelevant.
     let offers = headers.get_all(header::ACCEPT_ENCODING).iter();
     let offers = offers.flat_map(|value| value.as_bytes().split(|byte| *byte == b','));
     let without_zstd = offers.filter(|offer| !offer.trim_ascii().starts_with(b"zstd"));

@@ -72,6 +72,7 @@ impl RequestGuard {
         if may_be_forwarded && forwarded::has_client_address(request.headers()) {
             self.warn_about_untrusted_proxy(peer);
         }
+
         let public_url = self.hosts.public_url.as_ref();
         // A request for a different host is not local. It came either through a proxy that added no
         // headers, or from a page that uses DNS rebinding.
@@ -80,6 +81,7 @@ impl RequestGuard {
                 || host(request, 0).is_none_or(|host| self.hosts.is_local_name(host.host()))
         };
         client.is_local = client.is_local && targets_this_machine();
+
         if let Some(base) = self.base(request, client) {
             rewrite::strip_base_path(request, base, public_url);
         }
@@ -92,9 +94,12 @@ impl RequestGuard {
     /// client may even run on the same machine as the proxy.
     fn base<B>(&self, request: &Request<B>, client: Client) -> Option<BasePath> {
         let Some(public_url) = &self.hosts.public_url else {
-            let headers = client.is_proxied().then_some(request.headers())?;
-            return forwarded::prefix(headers)?.parse().ok();
+            if !client.is_proxied() {
+                return None;
+            }
+            return forwarded::prefix(request.headers())?.parse().ok();
         };
+
         let base = public_url.base_path().clone();
         let is_forwarded = client.is_proxied() && forwarded::has_client_address(request.headers());
         (is_forwarded || base.strip_from(request.uri().path()).is_some()).then_some(base)
@@ -106,7 +111,10 @@ impl RequestGuard {
         if !self.has_warned.load(Ordering::Relaxed)
             && !self.has_warned.swap(true, Ordering::Relaxed)
         {
-            tracing::warn!(%peer, "ignoring headers from an untrusted proxy: add the proxy with --trusted-proxy");
+            tracing::warn!(
+                %peer,
+                "ignoring headers from an untrusted proxy: add the proxy with --trusted-proxy"
+            );
         }
     }
 
@@ -132,20 +140,17 @@ impl RequestGuard {
         let Some(host) = host(request, client.proxy_count) else {
             return String::new();
         };
+
         let headers = request.headers();
         // Prefer Origin, which reveals HTTPS even if the proxy does not report it.
         let origin = headers
             .get(header::ORIGIN)
             .and_then(|origin| origin.to_str().ok());
-        let origin = origin
-            .filter(|origin| origin_matches_host(origin, &host))
-            .map(str::to_owned);
-        let scheme = if self.is_secure(client, headers) {
-            "https"
-        } else {
-            "http"
+        let origin = match origin {
+            Some(origin) if origin_matches_host(origin, &host) => origin.to_owned(),
+            _ if self.is_secure(client, headers) => format!("https://{host}"),
+            _ => format!("http://{host}"),
         };
-        let origin = origin.unwrap_or_else(|| format!("{scheme}://{host}"));
         format!("{origin}{}", BasePath::from_request(request.extensions()))
     }
 }
@@ -182,6 +187,7 @@ pub(crate) fn check<B>(
     if !is_mutating && !is_proxied && host_is_ipv4(request) {
         return Ok(());
     }
+
     let host = host(request, proxy_count);
     if hosts.is_local_only
         && !is_proxied
@@ -189,11 +195,12 @@ pub(crate) fn check<B>(
     {
         return Err((
             StatusCode::MISDIRECTED_REQUEST,
-            "this server only listens on this machine, but the request is for another host; if it runs \
-             behind a proxy that forwards its own name, start the server with --trusted-proxy and the \
-             proxy's address",
+            "this server only listens on this machine, but the request is for another host; if it \
+             runs behind a proxy that forwards its own name, start the server with --trusted-proxy \
+             and the proxy's address",
         ));
     }
+
     let public_host = hosts.public_url.as_ref().map(PublicUrl::host);
     if is_mutating && is_cross_site(headers, [host.as_ref(), public_host]) {
         return Err((

@@ -97,7 +97,8 @@ impl HttpService {
         let id = new_request_id();
         request.headers_mut().insert(REQUEST_ID, id.clone());
         rooms::rewrite_legacy_path(&mut request);
-        let method = request.method().clone();
+
+        // These describe the URL that the client used, which classification may rewrite.
         let path = request.uri().path();
         let is_file_request = is_under(path, "/dav") || is_under(path, "/remote.php");
         let is_api = is_under(path, "/api");
@@ -105,13 +106,19 @@ impl HttpService {
         // sign that a page is loading an image or opening a WebSocket.
         let is_from_page = request_guard::is_from_page(request.headers())
             || (is_api && cookie::secret(request.headers(), false).is_some());
-        let span = {
-            let path = || redact_secrets(path);
+
+        let method = request.method().clone();
+        let span = tracing::debug_span!(
+            "request",
+            ?id,
+            %method,
+            path = &*redact_secrets(path),
             // The user is recorded after authentication.
-            tracing::debug_span!("request", ?id, %method, path = &*path(), user = tracing::field::Empty)
-        };
-        let mut handle = match request_guard::check(&request, client.proxy_count, &self.guard.hosts)
-        {
+            user = tracing::field::Empty,
+        );
+
+        let guard_result = request_guard::check(&request, client.proxy_count, &self.guard.hosts);
+        let mut response = match guard_result {
             Ok(()) => {
                 // Pinned in place, because the future is about 3 KB and `instrument` and `await`
                 // would each copy it.
@@ -127,29 +134,32 @@ impl HttpService {
                 request_guard::rejection_response((status, reason), is_api)
             }
         };
-        let is_rejection = handle.status().is_client_error() || handle.status().is_server_error();
+
+        let status = response.status();
+        let headers = response.headers_mut();
+        let is_rejection = status.is_client_error() || status.is_server_error();
         if is_file_request && is_rejection {
             // Needed if this layer rejected the request. Otherwise the WebDAV service has already
             // set these headers.
-            larder_http::pages::harden_file(handle.headers_mut());
+            larder_http::pages::harden_file(headers);
         }
         // Successful file responses keep their own security headers, which allow a browser to
         // display the file.
         if !is_file_request || is_rejection {
-            larder_http::pages::harden(handle.headers_mut());
+            larder_http::pages::harden(headers);
         }
-        if is_from_page && handle.status() == StatusCode::UNAUTHORIZED {
-            handle
-                .headers_mut()
-                .insert(header::WWW_AUTHENTICATE, PAGE_CHALLENGE);
+        if is_from_page && status == StatusCode::UNAUTHORIZED {
+            headers.insert(header::WWW_AUTHENTICATE, PAGE_CHALLENGE);
         }
-        handle.headers_mut().insert(REQUEST_ID, id);
+        headers.insert(REQUEST_ID, id);
+
         self.counters
-            .record_response(method.as_str(), handle.status().as_u16(), started.elapsed());
-        span.in_scope(|| tracing::debug!(status = handle.status().as_u16(), "answered"));
-        handle
+            .record_response(method.as_str(), status.as_u16(), started.elapsed());
+        span.in_scope(|| tracing::debug!(status = status.as_u16(), "answered"));
+        response
     }
 
+    /// Passes a request that the guard has accepted to the handler for its route.
     async fn dispatch(
         &self,
         mut request: Request<RequestBody>,
@@ -245,16 +255,15 @@ impl HttpService {
             },
             Err(rejection) => return self.reject(&rejection, client.address),
         };
-        let services = self.auth.services();
+
+        connection.access.depend_on_caller(&caller);
         let base = BasePath::from_request(request.extensions()).to_owned();
-        let access = &connection.access;
-        access.depend_on_caller(&caller);
         let uploads = ChunkedUploads {
             api: &self.api,
             dav: &self.dav,
-            services,
+            services: self.auth.services(),
             caller,
-            access,
+            access: &connection.access,
             base_path: &base,
         };
         uploads.response(target, request).await
@@ -289,24 +298,25 @@ impl HttpService {
             Ok(caller) => caller,
             Err(rejection) => return self.reject(&rejection, address),
         };
-        if files
-            .as_ref()
-            .is_some_and(|files| !files.belongs_to(&caller.user))
-        {
-            return StatusCode::NOT_FOUND.into_response();
+
+        if let Some(files) = &files {
+            if !files.belongs_to(&caller.user) {
+                return StatusCode::NOT_FOUND.into_response();
+            }
+            if auto_upload::is_from_phone(request.headers()) {
+                let rewritten = Box::pin(auto_upload::rewrite_url(
+                    &self.dav,
+                    &caller,
+                    files,
+                    &mut request,
+                ))
+                .await;
+                if let Err(error) = rewritten {
+                    return self.project_error_response(&error, address);
+                }
+            }
         }
-        if let Some(files) = &files
-            && auto_upload::is_from_phone(request.headers())
-            && let Err(error) = Box::pin(auto_upload::rewrite_url(
-                &self.dav,
-                &caller,
-                files,
-                &mut request,
-            ))
-            .await
-        {
-            return self.project_error_response(&error, address);
-        }
+
         let requested = match &files {
             Some(files) => self.dav.nextcloud_projects(&request, &files.prefix),
             None => self.dav.requested_projects(&request),
@@ -322,35 +332,36 @@ impl HttpService {
             }
             None => self.dav.handler(caller, requested).await,
         };
-        match handler {
-            Ok(DavHandler {
-                mut service,
-                user,
-                account_check,
-            }) => {
-                connection.access.depend_on(account_check.clone());
-                // An upload of unknown length may come from a pipe, which can be silent for a long
-                // time.
-                let is_streamed_put = request.method() == Method::PUT
-                    && request.headers().contains_key(header::TRANSFER_ENCODING);
-                if is_streamed_put {
-                    connection.allow_pause(Some(PauseKind::User));
-                }
-                if let Some(files) = files {
-                    service = self.dav.for_nextcloud(&service, &files.prefix);
-                }
-                let service = service.with_base_path(BasePath::from_request(request.extensions()));
-                let response = service
-                    .handle_with_check(request, user, account_check)
-                    .await
-                    .map(Body::new);
-                if is_pausable_download(&response) {
-                    connection.allow_pause(Some(PauseKind::User));
-                }
-                response
-            }
-            Err(error) => self.project_error_response(&error, address),
+        let DavHandler {
+            mut service,
+            user,
+            account_check,
+        } = match handler {
+            Ok(handler) => handler,
+            Err(error) => return self.project_error_response(&error, address),
+        };
+        connection.access.depend_on(account_check.clone());
+
+        // An upload of unknown length may come from a pipe, which can be silent for a long time.
+        let is_streamed_put = request.method() == Method::PUT
+            && request.headers().contains_key(header::TRANSFER_ENCODING);
+        if is_streamed_put {
+            connection.allow_pause(Some(PauseKind::User));
         }
+
+        if let Some(files) = files {
+            service = self.dav.for_nextcloud(&service, &files.prefix);
+        }
+        let service = service.with_base_path(BasePath::from_request(request.extensions()));
+        let response = service
+            .handle_with_check(request, user, account_check)
+            .await
+            .map(Body::new);
+
+        if is_pausable_download(&response) {
+            connection.allow_pause(Some(PauseKind::User));
+        }
+        response
     }
 
     /// Authenticates a request that has a session cookie and no other credentials.
@@ -362,6 +373,7 @@ impl HttpService {
         session::caller(self.auth.services(), &self.guard, request, client)
     }
 
+    /// Authenticates an API call by its session cookie or its Authorization header, and runs it.
     async fn api(
         &self,
         request: Request<RequestBody>,
@@ -392,6 +404,7 @@ impl HttpService {
                 .into_response()
                 .map(Body::new);
         }
+
         let is_secure = self.guard.is_secure(client, request.headers());
         let token = rooms::token(&request, room, is_secure);
         let participant = token
@@ -400,32 +413,34 @@ impl HttpService {
         if let Some(token) = token {
             request.extensions_mut().insert(token);
         }
-        let attempt =
-            match rooms::is_join(&request).then(|| self.auth.begin_room_attempt(client.address)) {
-                Some(Err(rejection)) => return self.reject_call(&rejection, client.address),
-                attempt => attempt.and_then(Result::ok),
-            };
+
+        let attempt = if rooms::is_join(&request) {
+            match self.auth.begin_room_attempt(client.address) {
+                Ok(attempt) => Some(attempt),
+                Err(rejection) => return self.reject_call(&rejection, client.address),
+            }
+        } else {
+            None
+        };
+
         let is_logged_in = request.headers().contains_key(header::AUTHORIZATION)
             || matches!(self.session(&request, client), Some(Ok(_)));
-        let mut response = match participant.filter(|_| !is_logged_in) {
-            Some(participant) => {
+        let mut response = match participant {
+            Some(participant) if !is_logged_in => {
                 self.call_in_room(request, &participant, client, connection)
                     .await
             }
-            None => self.api(request, client, connection).await,
+            _ => self.api(request, client, connection).await,
         };
+
         if let Some(attempt) = attempt {
             // Never finish the attempt as a success, because only a real login may mark an address
             // as known. `Busy` refunds the attempt without doing that.
-            let is_wrong = response.status() == StatusCode::NOT_FOUND;
-            self.auth.finish_attempt::<()>(
-                attempt,
-                &Err(if is_wrong {
-                    Rejection::BadCredentials
-                } else {
-                    Rejection::Busy
-                }),
-            );
+            let outcome = match response.status() {
+                StatusCode::NOT_FOUND => Rejection::BadCredentials,
+                _ => Rejection::Busy,
+            };
+            self.auth.finish_attempt::<()>(attempt, &Err(outcome));
         }
         if let Some(RoomToken { secret, .. }) = response.extensions_mut().remove() {
             response.headers_mut().append(
@@ -447,14 +462,13 @@ impl HttpService {
     ) -> Response {
         let (account, check) = participant.account();
         let rate_check = match connection.charge_to(account, None) {
-            Ok(()) if carries_files(request.uri().path()) => {
-                self.rate_limiter.throttle_user_files(account).await
-            }
-            charged => charged.and_then(|()| self.rate_limiter.count_user(account)),
+            Ok(()) => self.limit_call_rate(account, request.uri().path()).await,
+            Err(rejection) => Err(rejection),
         };
         if let Err(rejection) = rate_check {
             return self.reject_call(&rejection, client.address);
         }
+
         connection.access.depend_on(check.clone());
         let client_info = UnauthenticatedClient(describe_client(client.address, request.headers()));
         request.extensions_mut().insert(client_info);
@@ -465,6 +479,16 @@ impl HttpService {
             )
             .await
             .map(Body::new)
+    }
+
+    /// Applies the user's rate limit to an API call. A call that carries files waits if it is over
+    /// the limit, and any other call is rejected.
+    async fn limit_call_rate(&self, user: &str, path: &str) -> Result<(), Rejection> {
+        if carries_files(path) {
+            self.rate_limiter.throttle_user_files(user).await
+        } else {
+            self.rate_limiter.count_user(user)
+        }
     }
 
     /// Returns the problem document for a call that is rejected before it reaches the API.
@@ -504,6 +528,7 @@ impl HttpService {
     {
         let headers = request.headers();
         let is_secure = self.guard.is_secure(client, headers);
+
         let auth_result = match caller {
             Ok(caller) => {
                 let caller = Caller {
@@ -511,34 +536,38 @@ impl HttpService {
                     ..caller
                 };
                 let rate_check = match self.admit(&caller, headers, client.address, connection) {
-                    Ok(()) if carries_files(request.uri().path()) => {
-                        self.rate_limiter.throttle_user_files(&caller.user).await
+                    Ok(()) => {
+                        self.limit_call_rate(&caller.user, request.uri().path())
+                            .await
                     }
-                    admitted => admitted.and_then(|()| self.rate_limiter.count_user(&caller.user)),
+                    Err(rejection) => Err(rejection),
                 };
                 rate_check.map(|()| caller)
             }
-            Err(rejection) => Err(self
-                .rate_limiter
-                .count_anonymous(client)
-                .err()
-                .unwrap_or(rejection)),
+            Err(rejection) => match self.rate_limiter.count_anonymous(client) {
+                Ok(()) => Err(rejection),
+                Err(rate_limited) => Err(rate_limited),
+            },
         };
-        if let Ok(caller) = &auth_result {
-            connection.access.depend_on_caller(caller);
-        }
-        let auth_result = auth_result.map_err(|rejection| {
-            self.record_rejection(&rejection, client.address);
-            device_token::rejection(&rejection)
-        });
+
+        // A rejected caller still reaches the API, because some endpoints are public.
         let secret = cookie::secret(headers, is_secure).map(str::to_owned);
-        if auth_result.is_err() {
-            let client = UnauthenticatedClient(describe_client(client.address, headers));
-            request.extensions_mut().insert(client);
-        }
+        let auth_result = match auth_result {
+            Ok(caller) => {
+                connection.access.depend_on_caller(&caller);
+                Ok(caller)
+            }
+            Err(rejection) => {
+                self.record_rejection(&rejection, client.address);
+                let client_info = UnauthenticatedClient(describe_client(client.address, headers));
+                request.extensions_mut().insert(client_info);
+                Err(device_token::rejection(&rejection))
+            }
+        };
         if let Some(secret) = secret {
             request.extensions_mut().insert(SessionCookie(Some(secret)));
         }
+
         let request = request.map(larder_api_common::incoming);
         let response = if larder_rest_api::is_rest_path(request.uri().path()) {
             self.rest.handle(request, auth_result)
@@ -546,6 +575,7 @@ impl HttpService {
             self.devices.handle(request, auth_result)
         };
         let mut response = response.await.map(Body::new);
+
         if let Some(SessionCookie(secret)) = response.extensions_mut().remove() {
             let cookie = cookie::set(secret.as_deref(), is_secure);
             response.headers_mut().insert(header::SET_COOKIE, cookie);
@@ -643,6 +673,7 @@ impl HttpService {
             Span::current().record("user", caller.user.as_str());
         }
         connection.charge_to(&caller.user, caller.token().map(|token| token.id.as_str()))?;
+
         // Only credentials in a header are recorded here, because a login through the request body
         // records its own event.
         let has_credentials = headers.contains_key(header::AUTHORIZATION);

@@ -229,6 +229,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
         if this.socket.is_upgraded() {
             this.framing = None;
         }
+
         let inside_body = this.framing.as_ref().is_some_and(Framing::is_inside_body);
         // Bandwidth for a body is requested before it is read, but a request head is charged
         // afterward, because a connection that is only waiting for a request must not queue for
@@ -244,6 +245,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
         } else {
             buffer.remaining()
         };
+
         let before = buffer.filled().len();
         let polled = if allowed >= buffer.remaining() {
             Pin::new(&mut this.inner).poll_read(context, buffer)
@@ -263,6 +265,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
                 return Poll::Pending;
             }
         }
+
         let read_bytes = buffer.filled().len() - before;
         this.progress_bytes += read_bytes;
         if this.progress_bytes >= MIN_PROGRESS_BYTES {
@@ -274,6 +277,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
             .counters
             .received_bytes
             .fetch_add(read_bytes as u64, Ordering::Relaxed);
+
         if let Some(framing) = &mut this.framing {
             let fed = framing.feed(&buffer.filled()[before..]);
             this.socket
@@ -281,7 +285,8 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
                 .store(framing.is_inside_body(), Ordering::Relaxed);
             if let Err(valid_bytes) = fed {
                 buffer.set_filled(before + valid_bytes);
-                put_poison(this.poison.insert(POISON), buffer);
+                let poison = this.poison.insert(POISON);
+                put_poison(poison, buffer);
             }
         }
         Poll::Ready(Ok(()))
@@ -358,6 +363,7 @@ impl<S: AsyncRead + Unpin> LimitedStream<S> {
             else {
                 break;
             };
+
             let allowed = ready!(
                 self.up
                     .poll_allowed(context, StreamClass::Bulk, scratch.len())

@@ -196,20 +196,23 @@ impl Auth {
         if let Some(caller) = self.cached_caller(headers) {
             return Ok(caller);
         }
+
         let value = headers
             .get(header::AUTHORIZATION)
             .ok_or(Rejection::BadCredentials)?;
         let fingerprint = self.fingerprint(headers).ok_or(Rejection::BadCredentials)?;
         let (user, password) =
             parse_credentials(value.as_bytes()).ok_or(Rejection::BadCredentials)?;
+
         // A client that opens many connections at once sends the same credentials on each. That
         // counts as one attempt.
         let slot = self.pending_checks.slot(fingerprint);
-        let guard = tokio::time::timeout(HASH_TIMEOUT, slot.lock.clone().lock_owned()).await;
-        let guard = guard.map_err(|_| Rejection::Busy)?;
+        let turn = tokio::time::timeout(HASH_TIMEOUT, slot.lock.clone().lock_owned()).await;
+        let turn = turn.map_err(|_| Rejection::Busy)?;
         if let Some(caller) = self.cached_caller(headers) {
             return Ok(caller);
         }
+
         let code = headers
             .get(CODE_HEADER)
             .and_then(|code| code.to_str().ok())
@@ -222,6 +225,7 @@ impl Auth {
         if self.wrong_passwords.lock().get(&guess) == Some(&version) {
             return Err(Rejection::BadCredentials);
         }
+
         let attempt = self.begin_attempt(&user, address)?;
         let login = Login {
             user,
@@ -232,7 +236,7 @@ impl Auth {
         let auth = self.clone();
         run_to_completion(async move {
             let _slot = slot;
-            let _turn = guard;
+            let _turn = turn;
             let checked = auth.check(login, guess, &client, attempt).await;
             match &checked {
                 // Each code is accepted only once, so cache the result only if the user does not
@@ -264,6 +268,7 @@ impl Auth {
             password,
             code,
         } = login;
+
         let version = self.services.records().access_version();
         let name = user.clone();
         let verified = self
@@ -274,6 +279,7 @@ impl Auth {
         if verified == Err(Rejection::BadCredentials) {
             insert_cached(&self.wrong_passwords, guess, version);
         }
+
         let reason = if verified.is_ok() {
             WRONG_CODE
         } else {
@@ -283,6 +289,7 @@ impl Auth {
             Ok(caller) => self.check_code(caller, code, &mut attempt).await,
             rejected => rejected,
         };
+
         if matches!(checked, Err(Rejection::BadCredentials)) {
             self.events.record_login_failure(&name, client, reason);
         }

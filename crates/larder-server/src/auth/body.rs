@@ -32,6 +32,7 @@ pub(crate) async fn caller(
     // A body that is too long or incomplete is treated as having no credentials.
     let body = Limited::new(body, MAX_BODY_BYTES).collect().await;
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
+
     let login = match &session {
         None => serde_json::from_slice(&body).ok(),
         Some(caller) => serde_json::from_slice(&body)
@@ -42,6 +43,7 @@ pub(crate) async fn caller(
                 code: login.current_code,
             }),
     };
+
     let caller = match login {
         Some(login) => auth.log_in(login, &parts.headers, address).await,
         None => session.ok_or(Rejection::BadCredentials),

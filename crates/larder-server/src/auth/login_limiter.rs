@@ -144,6 +144,7 @@ impl LoginLimiter {
         let address = network(address);
         let user = name_key(user);
         let is_known_address = self.known_logins.contains(&(address, user.clone()));
+
         let mut keys = vec![Key::Address(address)];
         let mut fallback = vec![Key::Fallback(address, user.clone())];
         if !is_known_address {
@@ -155,6 +156,7 @@ impl LoginLimiter {
                 site,
             ]);
         }
+
         let keys = match self.buckets.take(&keys, now) {
             Ok(()) => keys,
             Err(wait) => {
@@ -240,9 +242,9 @@ impl LoginLimiter {
 
     /// Remembers addresses from which a user has logged in before.
     pub(crate) fn add_known_addresses(&mut self, user: &str, addresses: Vec<IpAddr>) {
-        addresses
-            .into_iter()
-            .for_each(|address| self.remember(network(address), name_key(user)));
+        for address in addresses {
+            self.remember(network(address), name_key(user));
+        }
     }
 
     fn remember(&mut self, address: IpAddr, user: String) {

@@ -45,6 +45,7 @@ impl<T> PendingLogins<T> {
         let network = network(address);
         let mut entries = self.0.lock();
         entries.retain(|entry| entry.is_live(now));
+
         let is_same_network = |entry: &Entry<T>| entry.network == network;
         let same_network_count = entries
             .iter()
@@ -52,12 +53,15 @@ impl<T> PendingLogins<T> {
             .count();
         let oldest = if same_network_count >= MAX_ENTRIES_PER_ADDRESS {
             entries.iter().position(is_same_network)
+        } else if entries.len() >= MAX_ENTRIES {
+            Some(0)
         } else {
-            (entries.len() >= MAX_ENTRIES).then_some(0)
+            None
         };
         if let Some(oldest) = oldest {
             entries.remove(oldest);
         }
+
         entries.push(Entry {
             value,
             network,

@@ -56,6 +56,7 @@ pub(crate) fn rejection_response(rejection: &Rejection) -> Response {
         }
         Rejection::Busy | Rejection::NeedsCsrfToken => format!("{status}\n"),
     };
+
     let mut response = (status, text).into_response();
     if status == StatusCode::UNAUTHORIZED {
         response

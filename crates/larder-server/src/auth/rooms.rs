@@ -49,10 +49,13 @@ pub(crate) fn token<B>(request: &Request<B>, room: &str, is_secure: bool) -> Opt
             is_cookie: false,
         });
     }
+
     let accepts_cookie = request_guard::is_read_only(request.method()) || is_join(request);
-    let secret = cookie::room_secret(headers, room, is_secure).filter(|_| accepts_cookie)?;
+    if !accepts_cookie {
+        return None;
+    }
     Some(RoomToken {
-        secret,
+        secret: cookie::room_secret(headers, room, is_secure)?,
         is_cookie: true,
     })
 }

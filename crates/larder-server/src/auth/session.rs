@@ -20,24 +20,27 @@ pub(crate) fn caller<B>(
         return None;
     }
     let secret = cookie::secret(headers, guard.is_secure(client, headers))?;
-    let lookup = services.logins().session_caller(secret).map_err(|error| {
-        tracing::error!(%error, "session check failed");
-        Rejection::Busy
-    });
-    let token = headers
-        .get(request_guard::CSRF_TOKEN)
-        .map(HeaderValue::as_bytes);
-    let passes_csrf_check = |caller: &Caller| {
-        let expected = caller.session().map(BrowserSession::csrf_token);
-        request_guard::is_read_only(request.method())
-            || token == expected.as_ref().map(String::as_bytes)
-    };
-    Some(match lookup {
-        Ok(Some(caller)) if passes_csrf_check(&caller) => Ok(caller),
+
+    Some(match services.logins().session_caller(secret) {
+        Ok(Some(caller)) if passes_csrf_check(request, &caller) => Ok(caller),
         Ok(Some(_)) => Err(Rejection::NeedsCsrfToken),
         Ok(None) => Err(Rejection::BadCredentials),
-        Err(rejection) => Err(rejection),
+        Err(error) => {
+            tracing::error!(%error, "session check failed");
+            Err(Rejection::Busy)
+        }
     })
+}
+
+/// Returns true if the request only reads, or carries the CSRF token of the caller's session.
+fn passes_csrf_check<B>(request: &Request<B>, caller: &Caller) -> bool {
+    if request_guard::is_read_only(request.method()) {
+        return true;
+    }
+
+    let token = request.headers().get(request_guard::CSRF_TOKEN);
+    let expected = caller.session().map(BrowserSession::csrf_token);
+    token.map(HeaderValue::as_bytes) == expected.as_ref().map(String::as_bytes)
 }
 
 /// Authenticates a form submission, which carries the session's CSRF token in a field. `is_secure`

@@ -60,6 +60,7 @@ impl DirectUrls {
     ) -> Result<Value> {
         let file_id = params.text("fileId").and_then(|id| id.parse::<u64>().ok());
         let file_id = file_id.ok_or_else(|| Error::invalid("fileId: expected a number"))?;
+
         let has_file = move |project: &ProjectHandle| {
             project
                 .drive
@@ -67,12 +68,13 @@ impl DirectUrls {
                 .is_ok_and(|node| node.is_file())
         };
         let projects = api.enter_all(caller).await?;
-        if !api
+        let exists = api
             .run(caller, move |_, _| Ok(projects.iter().any(has_file)))
-            .await?
-        {
+            .await?;
+        if !exists {
             return Err(Error::not_found("there is no such file"));
         }
+
         let secret = new_secret(Random(api.settings().random));
         self.add(&secret, caller.clone(), file_id, Instant::now());
         Ok(json!({ "url": format!("{server_url}{PREFIX}{secret}") }))
@@ -97,6 +99,7 @@ impl DirectUrls {
         if !is_read || !services.callers().revalidate(&caller).unwrap_or(false) {
             return false;
         }
+
         *request.uri_mut() = format!("{BY_ID_PREFIX}{file_id}")
             .parse()
             .expect("digits are valid in a path");

@@ -41,19 +41,13 @@ pub(crate) fn with_format(uri: &Uri, headers: &HeaderMap) -> Uri {
     let is_json = headers
         .get(header::ACCEPT)
         .is_some_and(|value| value.as_bytes().starts_with(b"application/json"));
-    let with_json_format = || {
-        format!(
-            "{}?format=json&{}",
-            uri.path(),
-            uri.query().unwrap_or_default()
-        )
-        .parse()
-        .ok()
-    };
-    is_json
-        .then(with_json_format)
-        .flatten()
-        .unwrap_or_else(|| uri.clone())
+    if !is_json {
+        return uri.clone();
+    }
+
+    let query = uri.query().unwrap_or_default();
+    let url = format!("{}?format=json&{query}", uri.path());
+    url.parse().unwrap_or_else(|_| uri.clone())
 }
 
 /// Wraps `data` in an envelope, in the format that the URL requests.
@@ -93,14 +87,12 @@ fn with_message(uri: &Uri, status: StatusCode, message: &str, data: Value) -> Re
     };
     let meta = serde_json::json!({ "status": status_text, "statuscode": code, "message": message });
     let body = serde_json::json!({ "ocs": { "meta": meta, "data": data } });
-    if uri
-        .query()
-        .unwrap_or_default()
-        .split('&')
-        .any(|pair| pair == "format=json")
-    {
+
+    let query = uri.query().unwrap_or_default();
+    if query.split('&').any(|pair| pair == "format=json") {
         return json(status, &body);
     }
+
     let mut out = XmlWriter::document_without_encoding(RESPONSE_BYTES);
     write_value(&body, &mut out);
     (
@@ -114,12 +106,16 @@ fn with_message(uri: &Uri, status: StatusCode, message: &str, data: Value) -> Re
 /// Writes a JSON value as XML, using object keys as element names.
 fn write_value(value: &Value, out: &mut XmlWriter) {
     match value {
-        Value::Object(fields) => fields
-            .iter()
-            .for_each(|(name, value)| write_element(name, value, out)),
-        Value::Array(values) => values
-            .iter()
-            .for_each(|value| write_element("element", value, out)),
+        Value::Object(fields) => {
+            for (name, value) in fields {
+                write_element(name, value, out);
+            }
+        }
+        Value::Array(values) => {
+            for value in values {
+                write_element("element", value, out);
+            }
+        }
         Value::Bool(value) => out.text(if *value { "1" } else { "" }),
         Value::String(text) => out.text(text),
         Value::Number(number) => out.text(&number.to_string()),
@@ -144,8 +140,8 @@ mod tests {
             &serde_json::json!({ "a": [1, "<\u{1}"], "b": true, "c": {}, "d": null }),
             &mut out,
         );
-        let expected = "<?xml version=\"1.0\"?>\n<a><element>1</element><element>&lt;\u{fffd}</element></a>\
-                        <b>1</b><c></c><d></d>";
+        let expected = "<?xml version=\"1.0\"?>\n<a><element>1</element>\
+                        <element>&lt;\u{fffd}</element></a><b>1</b><c></c><d></d>";
         assert_eq!(out.finish(), expected);
     }
 

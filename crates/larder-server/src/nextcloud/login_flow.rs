@@ -114,12 +114,14 @@ impl LoginFlows {
 
     /// Grants the client access as `caller`. Returns false if the client is no longer waiting.
     fn grant(&self, flow: &str, caller: &Caller, now: Instant) -> bool {
-        let approve = |pending: &mut PendingClient| pending.granted_by = Some(caller.clone());
-        self.0
-            .find(now, |pending| {
-                pending.awaits_grant(flow).then(|| approve(pending))
-            })
-            .is_some()
+        let granted = self.0.find(now, |pending| {
+            if !pending.awaits_grant(flow) {
+                return None;
+            }
+            pending.granted_by = Some(caller.clone());
+            Some(())
+        });
+        granted.is_some()
     }
 
     /// If access has been granted, removes the client and returns it with the user who granted
@@ -155,6 +157,7 @@ pub(crate) async fn begin(
     let server = pages.guard.server_url(&request, client);
     let submitted = SubmittedForm::read(request.into_body()).await;
     let [device, replaces] = ["device", "replaces"].map(|name| submitted.as_ref()?.field(name));
+
     let kind = if device.is_some() {
         TokenKind::Device
     } else {
@@ -170,6 +173,7 @@ pub(crate) async fn begin(
     let [poll, flow] = pages
         .logins
         .begin(pending, Instant::now(), pages.auth.random);
+
     let endpoint = format!("{server}/index.php/login/v2/poll");
     let page = format!("{server}/index.php/login/v2/flow/{flow}");
     let response = json!({ "poll": { "token": poll, "endpoint": endpoint }, "login": page });
@@ -186,12 +190,14 @@ pub(crate) async fn poll(
     let Some(form) = SubmittedForm::read(request.into_body()).await else {
         return StatusCode::BAD_REQUEST.into_response();
     };
+
     let granted = form
         .field("token")
         .and_then(|token| pages.logins.take(&token, Instant::now()));
     let Some((caller, pending)) = granted else {
         return envelope::json(StatusCode::NOT_FOUND, &json!([]));
     };
+
     match new_token(&pages.api, &caller, pending.client.requested_token()).await {
         Ok(secret) => {
             let response =
@@ -240,6 +246,7 @@ pub(crate) async fn grant(
     let Some(submitted) = SubmittedForm::read(body).await else {
         return StatusCode::BAD_REQUEST.into_response();
     };
+
     let services = pages.auth.services();
     let rejected_with = |problem: &str| {
         form_page(
@@ -257,19 +264,18 @@ pub(crate) async fn grant(
         };
         caller
     } else {
-        match pages
+        let login = form::parse_login(&submitted);
+        let result = pages
             .auth
-            .log_in(
-                form::parse_login(&submitted),
-                &parts.headers,
-                client.address,
-            )
-            .await
-        {
+            .log_in(login, &parts.headers, client.address)
+            .await;
+        match result {
             Ok(caller) => caller,
             Err(rejection) => {
-                return form::problem(&rejection)
-                    .map_or_else(|| rejection_response(&rejection), rejected_with);
+                return match form::problem(&rejection) {
+                    Some(problem) => rejected_with(problem),
+                    None => rejection_response(&rejection),
+                };
             }
         }
     };
@@ -277,6 +283,7 @@ pub(crate) async fn grant(
         client: Some(describe_client(client.address, &parts.headers)),
         ..caller
     };
+
     // Check now that the token can be issued, because the user may have too many and clients do not
     // display errors.
     let token_request = pending.requested_token();
@@ -291,6 +298,7 @@ pub(crate) async fn grant(
     {
         return rejected_with(&escape_html(error.message()));
     }
+
     if pages.logins.grant(flow, &caller, Instant::now()) {
         granted(&pending)
     } else {
@@ -353,7 +361,8 @@ fn alternative_logins(services: &Services, page: &Uri, caller: Option<&Caller>) 
         let user = escape_html(&caller.user);
         let token = caller.session()?.csrf_token();
         Some(format!(
-            "<form method=\"post\">\n<input type=\"hidden\" name=\"csrf_token\" value=\"{token}\">\n\
+            "<form method=\"post\">\n\
+             <input type=\"hidden\" name=\"csrf_token\" value=\"{token}\">\n\
              <button>Allow access as {user}</button>\n</form>\n"
         ))
     });
@@ -368,8 +377,8 @@ fn form_page(
 ) -> Response {
     let ClientInfo { name, address, .. } = client;
     let content = format!(
-        "<h1>Allow access to your files?</h1>\n{}<p>An application at {address} is requesting access. It \
-         identifies itself as <code>{}</code>. Continue only if you just started it \
+        "<h1>Allow access to your files?</h1>\n{}<p>An application at {address} is requesting \
+         access. It identifies itself as <code>{}</code>. Continue only if you just started it \
          yourself.</p>\n{alternatives}{}",
         form::alert(problem),
         escape_html(name),
@@ -386,8 +395,8 @@ fn granted(client: &ClientInfo) -> Response {
         "is now a device on"
     };
     let content = format!(
-        "<h1>Access allowed</h1>\n<p><code>{name}</code> {outcome} your account. You can close this page. \
-         <code>larder access list</code> shows all app passwords and devices.</p>\n"
+        "<h1>Access allowed</h1>\n<p><code>{name}</code> {outcome} your account. You can close \
+         this page. <code>larder access list</code> shows all app passwords and devices.</p>\n"
     );
     page(StatusCode::OK, &content)
 }

@@ -13,10 +13,12 @@ use crate::auth::rejection::rejection_response;
 use crate::auth::sender;
 use crate::proxy::Client;
 use crate::proxy::request_client::describe_client;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::{any, get, post};
 use axum::{Extension, Router};
+use http::request::Parts;
 use http::{Method, StatusCode, header};
 use larder_api_common::Api;
 use larder_core::{Error, percent};
@@ -77,6 +79,7 @@ async fn call(
     let server_url = pages.guard.server_url(&request, client);
     let (mut parts, body) = request.into_parts();
     parts.uri = envelope::with_format(&parts.uri, &parts.headers);
+    // The name of the call follows a prefix such as `/ocs/v2.php/`.
     let name = parts
         .uri
         .path()
@@ -84,6 +87,7 @@ async fn call(
         .nth(3)
         .unwrap_or_default()
         .trim_end_matches('/');
+
     if parts.method == Method::GET && name == "cloud/capabilities" {
         let has_credentials = parts.headers.contains_key(header::AUTHORIZATION);
         let may_share = has_credentials
@@ -96,6 +100,7 @@ async fn call(
             capabilities(may_share, &server_url),
         );
     }
+
     let caller = match sender::caller(&pages.auth, &parts.headers, client.address).await {
         Ok(caller) => Caller {
             client: Some(describe_client(client.address, &parts.headers)),
@@ -103,13 +108,33 @@ async fn call(
         },
         Err(rejection) => return rejection_response(&rejection),
     };
-    let result = match (parts.method.as_str(), name) {
-        ("GET", name) if name == "cloud/user" || is_own_user_record(name, &caller) => {
-            pages.api.run(&caller, user).await
+
+    match user_call(&pages, &caller, name, &parts, body, server_url).await {
+        Ok(Some(data)) => response(&parts.uri, StatusCode::OK, data),
+        Ok(None) => response(&parts.uri, StatusCode::NOT_FOUND, json!([])),
+        Err(error) => envelope::failure(&parts.uri, &error),
+    }
+}
+
+/// Runs the OCS call `name` for an authenticated user. Returns `None` if there is no such call.
+async fn user_call(
+    pages: &NextcloudPages,
+    caller: &Caller,
+    name: &str,
+    parts: &Parts,
+    body: Body,
+    server_url: String,
+) -> larder_core::Result<Option<Value>> {
+    let api = &pages.api;
+    // Clients send this header, but other sites' pages cannot. Requiring it keeps those pages from
+    // exhausting the user's app passwords, for example.
+    let is_from_client = parts.headers.contains_key("ocs-apirequest");
+
+    let data = match (parts.method.as_str(), name) {
+        ("GET", name) if name == "cloud/user" || is_own_user_record(name, caller) => {
+            api.run(caller, user).await?
         }
-        // Require this header, which clients send but other sites' pages cannot, so that those
-        // pages cannot exhaust the user's app passwords.
-        ("GET", "core/getapppassword") if parts.headers.contains_key("ocs-apirequest") => {
+        ("GET", "core/getapppassword") if is_from_client => {
             let agent = parts
                 .headers
                 .get(header::USER_AGENT)
@@ -118,61 +143,38 @@ async fn call(
                 kind: TokenKind::App,
                 ..NewToken::device(agent.unwrap_or_default())
             };
-            let secret = login_flow::new_token(&pages.api, &caller, token_request).await;
-            secret.map(|secret| json!({ "apppassword": secret }))
+            let secret = login_flow::new_token(api, caller, token_request).await?;
+            json!({ "apppassword": secret })
         }
-        ("DELETE", "core/apppassword") => log_out(&pages.api, &caller).await,
-        ("POST", direct::API_PATH) => match Params::read(&parts.uri, body).await {
-            Ok(params) => {
-                pages
-                    .direct_urls
-                    .create(&pages.api, &caller, &params, &server_url)
-                    .await
-            }
-            Err(error) => Err(error),
-        },
-        ("GET", search::PROVIDERS) => Ok(search::providers()),
-        ("GET", search::FILE_SEARCH) => match Params::read(&parts.uri, body).await {
-            Ok(params) => {
-                pages
-                    .api
-                    .run(&caller, move |services, by| {
-                        search::files(services, by, &params, &server_url)
-                    })
-                    .await
-            }
-            Err(error) => Err(error),
-        },
-        (method, name)
-            if name.starts_with(shares::API_PATH)
-                && parts.headers.contains_key("ocs-apirequest") =>
-        {
-            let link_id = name[shares::API_PATH.len()..]
-                .trim_start_matches('/')
-                .to_owned();
-            match Params::read(&parts.uri, body).await {
-                Ok(params) => {
-                    share(
-                        &pages.api,
-                        &caller,
-                        ShareCall {
-                            method: method.to_owned(),
-                            link_id,
-                            params,
-                            server_url,
-                        },
-                    )
-                    .await
-                }
-                Err(error) => Err(error),
-            }
+        ("DELETE", "core/apppassword") => log_out(api, caller).await?,
+        ("POST", direct::API_PATH) => {
+            let params = Params::read(&parts.uri, body).await?;
+            pages
+                .direct_urls
+                .create(api, caller, &params, &server_url)
+                .await?
         }
-        _ => return response(&parts.uri, StatusCode::NOT_FOUND, json!([])),
+        ("GET", search::PROVIDERS) => search::providers(),
+        ("GET", search::FILE_SEARCH) => {
+            let params = Params::read(&parts.uri, body).await?;
+            api.run(caller, move |services, by| {
+                search::files(services, by, &params, &server_url)
+            })
+            .await?
+        }
+        (method, name) if name.starts_with(shares::API_PATH) && is_from_client => {
+            let link_id = name[shares::API_PATH.len()..].trim_start_matches('/');
+            let call = ShareCall {
+                method: method.to_owned(),
+                link_id: link_id.to_owned(),
+                params: Params::read(&parts.uri, body).await?,
+                server_url,
+            };
+            share(api, caller, call).await?
+        }
+        _ => return Ok(None),
     };
-    match result {
-        Ok(data) => response(&parts.uri, StatusCode::OK, data),
-        Err(error) => envelope::failure(&parts.uri, &error),
-    }
+    Ok(Some(data))
 }
 
 /// Runs a share link call.
@@ -199,6 +201,7 @@ fn capabilities(may_share: bool, server_url: &str) -> Value {
         "extendedSupport": false,
     });
     let push_url = server_url.replacen("http", "ws", 1) + push::PATH;
+
     json!({
         "version": version,
         "capabilities": {
@@ -256,6 +259,7 @@ fn user(services: &Services, caller: &Caller) -> larder_core::Result<Value> {
         // -3 means that there is no quota, or that it is not shown.
         _ => json!({ "quota": -3 }),
     };
+
     Ok(json!({
         "id": name,
         "display-name": display_name,

@@ -30,16 +30,15 @@ pub(crate) fn resolve_target<B>(request: &mut Request<B>) -> Option<UrlTarget> {
 fn file_url(uri: &Uri) -> Option<Uri> {
     let path = uri.path().strip_prefix("/index.php").unwrap_or(uri.path());
     let query = uri.query().unwrap_or_default();
+
     let url = if let Some(rest) = path.strip_prefix(THUMBNAIL_PREFIX) {
-        let [width, height, file] =
-            <[&str; 3]>::try_from(rest.splitn(3, '/').collect::<Vec<_>>()).ok()?;
+        let (width, rest) = rest.split_once('/')?;
+        let (height, file) = rest.split_once('/')?;
         format!("/remote.php/webdav/{file}?x={width}&y={height}")
     } else if CORE_PATHS.contains(&path) {
         let query_param = |name: &str| {
             let mut pairs = query.split('&').filter_map(|pair| pair.split_once('='));
-            pairs
-                .find(|(key, _)| *key == name)
-                .map(|(_, query_param)| query_param)
+            pairs.find(|(key, _)| *key == name).map(|(_, value)| value)
         };
         match (query_param("fileId"), query_param("file")) {
             (Some(id), _) => format!("{}{id}?{query}", urls::BY_ID_PREFIX),
@@ -60,6 +59,7 @@ fn file_url(uri: &Uri) -> Option<Uri> {
     } else {
         return None;
     };
+
     url.parse::<PathAndQuery>().ok().map(Uri::from)
 }
 

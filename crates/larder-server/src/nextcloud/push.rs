@@ -79,15 +79,15 @@ pub(crate) async fn open(
     request: Request,
 ) -> Response {
     let (head, _) = request.into_parts();
-    let upgrade = match Upgrade::from_request(&head)
-        .and_then(|upgrade| upgrade.ok_or_else(upgrade_required))
-    {
-        Ok(upgrade) => upgrade,
+    let upgrade = match Upgrade::from_request(&head) {
+        Ok(Some(upgrade)) => upgrade,
+        Ok(None) => return upgrade_required().into_response().map(Body::new),
         Err(failure) => return failure.into_response().map(Body::new),
     };
     let Some(permit) = pages.anonymous_sockets.try_acquire(client.address) else {
         return rejection_response(&Rejection::Busy);
     };
+
     let api = pages.api.clone();
     let serve = move |mut socket: Socket| async move {
         let login = timeout(
@@ -122,6 +122,7 @@ async fn log_in(
         header::AUTHORIZATION,
         HeaderValue::try_from(basic).expect("base64 is valid in a header"),
     );
+
     let try_later = || CloseReason::Close(CloseCode::Again);
     let caller = match sender::caller(&pages.auth, &headers, client.address).await {
         Ok(caller) => caller,
@@ -133,13 +134,14 @@ async fn log_in(
         }
         Err(_) => return Err(try_later()),
     };
+
     let slot = Arc::new(pages.api.acquire_slot(&caller).map_err(|_| try_later())?);
     connection
         .charge_to(&caller.user, caller.token().map(|token| token.id.as_str()))
         .map_err(|_| try_later())?;
-    let api = pages.api.clone();
+
     Ok(PushStream {
-        api,
+        api: pages.api.clone(),
         caller,
         slot,
         projects: Vec::new(),
@@ -177,11 +179,13 @@ impl PushStream {
             tracing::debug!(%error, "push stream closed");
             CloseReason::Close(CloseCode::Away)
         };
+
         let mut access_changes = self.api.services().records().access_changes();
         // Subscribe first. The client syncs once it is authenticated, and must not miss later
         // changes.
         self.follow_projects().await.map_err(close)?;
         socket.send(Message::text("authenticated")).await?;
+
         let changed = self.changed.clone();
         let mut next = Instant::now();
         loop {
@@ -202,8 +206,12 @@ impl PushStream {
                     false
                 }
             };
-            if needs_access_check && self.follow_projects().await.map_err(close)? {
-                changed.notify_one();
+
+            if needs_access_check {
+                let has_restarted = self.follow_projects().await.map_err(close)?;
+                if has_restarted {
+                    changed.notify_one();
+                }
             }
         }
     }
@@ -211,23 +219,26 @@ impl PushStream {
     /// Restarts the tasks if the caller's projects have changed or a task has failed, and returns
     /// whether it did. Fails with `Denied` if the caller's credentials are no longer valid.
     async fn follow_projects(&mut self) -> Result<bool> {
-        if !self
+        let is_valid = self
             .api
             .run(&self.caller, |services, caller| {
                 services.callers().revalidate(caller)
             })
-            .await?
-        {
+            .await?;
+        if !is_valid {
             return Err(Error::denied("the credentials are no longer valid"));
         }
+
         let handles = self.api.enter_all(&self.caller).await?;
         let projects: Vec<_> = handles
             .iter()
             .map(|handle| (handle.number, handle.name.clone(), handle.role))
             .collect();
-        if projects == self.projects && self.tasks.try_join_next().is_none() {
+        let has_failed_task = self.tasks.try_join_next().is_some();
+        if projects == self.projects && !has_failed_task {
             return Ok(false);
         }
+
         self.projects = projects;
         self.tasks = JoinSet::new();
         for handle in handles {

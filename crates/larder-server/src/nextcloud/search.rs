@@ -49,6 +49,7 @@ pub(crate) fn files(
     };
     let offset = number("cursor").unwrap_or_default().min(MAX_OFFSET);
     let end = offset + number("limit").unwrap_or(DEFAULT_LIMIT).clamp(1, MAX_LIMIT);
+
     let mut entries = Vec::new();
     let mut count = 0;
     for project in services.access().visible_projects(caller)?.iter() {
@@ -56,6 +57,7 @@ pub(crate) fn files(
             .access()
             .open_project(caller, &project.id, ProjectAction::Read)?;
         let drive = rules::filtered_drive(&project.drive, caller)?;
+
         let mut after = None;
         while count < end {
             let page = drive.search().by_name(&text, after.as_ref(), end - count)?;
@@ -68,10 +70,14 @@ pub(crate) fn files(
             }
         }
     }
+
     let cursor = (count == end && end <= MAX_OFFSET).then_some(end);
-    Ok(
-        json!({ "name": TITLE, "isPaginated": cursor.is_some(), "entries": entries, "cursor": cursor }),
-    )
+    Ok(json!({
+        "name": TITLE,
+        "isPaginated": cursor.is_some(),
+        "entries": entries,
+        "cursor": cursor,
+    }))
 }
 
 fn entry_json(
@@ -83,11 +89,13 @@ fn entry_json(
     let (folder, name) = full_path.rsplit_once('/').unwrap_or_default();
     let segments: Vec<String> = folder.split('/').map(percent::encoded).collect();
     let name_prefix = if node.is_folder() { "/" } else { "?open=" };
+    let app_path = segments.join("/") + name_prefix + &percent::encoded(name);
     let id = file_id_from_node(node.id, id_offset(project));
+
     json!({
         "title": name,
         "subline": folder.trim_start_matches('/'),
-        "resourceUrl": format!("{server}/p{}{name_prefix}{}", segments.join("/"), percent::encoded(name)),
+        "resourceUrl": format!("{server}/p{app_path}"),
         "thumbnailUrl": format!("{server}/index.php/core/preview?fileId={id}&x=64&y=64"),
         "icon": if node.is_folder() { "icon-folder" } else { "" },
         "rounded": false,

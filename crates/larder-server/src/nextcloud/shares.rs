@@ -72,6 +72,7 @@ impl ShareCall {
         if self.params.is_set("shared_with_me") {
             return Ok(json!([]));
         }
+
         let requested_path = self.params.text("path").map(DrivePath::parse).transpose()?;
         let lists_children = self.params.is_set("subfiles");
         let is_wanted = |link: &&LinkWithPath| match &requested_path {
@@ -92,27 +93,25 @@ impl ShareCall {
     fn add(&self, services: &Services, caller: &Caller) -> Result<Value> {
         if self.params.text("shareType") != Some(LINK_SHARE_TYPE.to_string()) {
             return Err(Error::invalid(
-                "this server only shares through links: to add people to the project, use a browser",
+                "this server only shares through links: to add people to the project, use a \
+                 browser",
             ));
         }
+
         let full_path = DrivePath::parse(self.params.text("path").unwrap_or_default())?;
         let (project, names) = full_path
             .names()
             .split_first()
             .ok_or_else(|| Error::invalid("path: missing"))?;
-        let ShareUpdate {
-            kind,
-            expires,
-            password,
-            ..
-        } = self.requested_update()?;
+        let settings = self.requested_update()?;
         let new_share = NewShare {
             path: DrivePath::from(names.to_vec()).to_text(),
-            kind,
-            expires: expires.flatten(),
-            password: password.flatten(),
+            kind: settings.kind,
+            expires: settings.expires.flatten(),
+            password: settings.password.flatten(),
             ..NewShare::default()
         };
+
         let (link, _) = retry(|| {
             services
                 .shares()
@@ -132,30 +131,37 @@ impl ShareCall {
         if self.params.is_set("hideDownload") {
             return Err(Error::invalid("downloads cannot be disabled for a link"));
         }
-        let non_empty = |name| {
-            self.params
-                .text(name)
-                .map(|text| Some(text).filter(|text| !text.is_empty()))
+
+        let permissions = match self.params.text("permissions").as_deref() {
+            None | Some("") => None,
+            Some(text) => Some(
+                text.parse::<u8>()
+                    .map_err(|_| Error::invalid("permissions: expected a number"))?,
+            ),
         };
-        let permissions = non_empty("permissions")
-            .flatten()
-            .map(|text| text.parse::<u8>())
-            .transpose();
-        let kind =
-            match permissions.map_err(|_| Error::invalid("permissions: expected a number"))? {
-                Some(bits) if bits & CREATE == 0 => Some(ShareKind::Read),
-                Some(bits) if bits & READ == 0 => Some(ShareKind::Upload),
-                Some(_) => Some(ShareKind::Both),
-                None if self.params.is_set("publicUpload") => Some(ShareKind::Both),
-                None => self.params.text("publicUpload").map(|_| ShareKind::Read),
-            };
-        let expires = non_empty("expireDate")
-            .map(|day| day.as_deref().map(end_of_day).transpose())
-            .transpose()?;
+        let kind = match permissions {
+            Some(bits) if bits & CREATE == 0 => Some(ShareKind::Read),
+            Some(bits) if bits & READ == 0 => Some(ShareKind::Upload),
+            Some(_) => Some(ShareKind::Both),
+            None if self.params.is_set("publicUpload") => Some(ShareKind::Both),
+            None => self.params.text("publicUpload").map(|_| ShareKind::Read),
+        };
+
+        let expires = match self.params.text("expireDate").as_deref() {
+            None => None,
+            Some("") => Some(None),
+            Some(day) => Some(Some(end_of_day(day)?)),
+        };
+        let password = match self.params.text("password") {
+            None => None,
+            Some(password) if password.is_empty() => Some(None),
+            Some(password) => Some(Some(password)),
+        };
+
         Ok(ShareUpdate {
             kind,
             expires,
-            password: non_empty("password"),
+            password,
             ..ShareUpdate::default()
         })
     }
@@ -164,10 +170,10 @@ impl ShareCall {
     fn link(&self, services: &Services, caller: &Caller) -> Result<LinkWithPath> {
         let mut links = own_links(services, caller)?;
         links.retain(|link| numeric_id(&link.share).to_string() == self.link_id);
-        links
-            .pop()
-            .filter(|_| links.is_empty())
-            .ok_or_else(|| Error::not_found("there is no such link"))
+        if links.len() != 1 {
+            return Err(Error::not_found("there is no such link"));
+        }
+        Ok(links.remove(0))
     }
 
     fn to_json(&self, LinkWithPath { share, full_path }: &LinkWithPath) -> Value {
@@ -179,10 +185,16 @@ impl ShareCall {
             ..
         } = share;
         let secret = link.as_ref().and_then(|link| link.rsplit('/').next());
-        let permissions =
-            u8::from(kind.allows_read()) * READ + u8::from(kind.allows_upload()) * CREATE;
+        let mut permissions = 0;
+        if kind.allows_read() {
+            permissions |= READ;
+        }
+        if kind.allows_upload() {
+            permissions |= CREATE;
+        }
         // Clients detect a password from the `password` and `share_with` fields.
         let password = share.password.then_some("redacted");
+
         json!({
             "id": numeric_id(share).to_string(),
             "share_type": LINK_SHARE_TYPE,
@@ -220,6 +232,7 @@ fn own_links(services: &Services, caller: &Caller) -> Result<Vec<LinkWithPath>> 
         let full_path = names.cloned().collect::<Vec<Name>>().into();
         Some(LinkWithPath { share, full_path })
     };
+
     let mut links = Vec::new();
     let mut after = None;
     for _ in 0..MAX_PAGES {

@@ -145,13 +145,15 @@ impl ChunkedUploads<'_> {
             let message = format!("upload URL: expected at most {MAX_LISTED_PATH_BYTES} bytes");
             return Err(Error::invalid(message));
         }
-        let parts = move |services: &Services, caller: &Caller| {
+
+        let list_parts = move |services: &Services, caller: &Caller| {
             let status = services.uploads().find_numbered(caller, &name)?;
             services
                 .uploads()
                 .numbered_parts(caller, &status.upload.id())
         };
-        let parts = self.api.run(&self.caller, parts).await?;
+        let parts = self.api.run(&self.caller, list_parts).await?;
+
         let path = format!("{}{}", self.base_path, uri.path());
         let reserved_bytes = listing_bytes(MAX_ESCAPED_BYTES * path.len(), parts.len());
         let mut reservation = self.api.reserve(&self.caller, reserved_bytes).await?;
@@ -160,6 +162,7 @@ impl ChunkedUploads<'_> {
         // Keep the memory reserved until the response has been sent, because a client that does not
         // read the response keeps it in memory.
         let text = Arc::new(reservation).attach(text);
+
         let media = [(
             header::CONTENT_TYPE,
             HeaderValue::from_static("application/xml; charset=utf-8"),
@@ -198,6 +201,7 @@ impl ChunkedUploads<'_> {
         let size_bytes = total_length(&head.headers)?;
         let id = self.find(name).await?.upload.id();
         let names = files.names(&path).unwrap_or_default();
+
         let request = Request::from_parts(to_put_request(head, &path)?, ());
         let FilesRoot { prefix, .. } = &files;
         let requested_projects = self.dav.nextcloud_projects(&request, prefix);
@@ -214,6 +218,7 @@ impl ChunkedUploads<'_> {
             .dav
             .for_nextcloud(&service, prefix)
             .with_base_path(self.base_path);
+
         let services = self.services.clone();
         let caller = self.caller.clone();
         let upload = id.clone();
@@ -225,6 +230,7 @@ impl ChunkedUploads<'_> {
         let response = service
             .publish(request.into_parts().0, user, account_check, content)
             .await;
+
         if response.status().is_success() {
             let finished = self
                 .api
@@ -234,7 +240,10 @@ impl ChunkedUploads<'_> {
                 .await;
             if let Err(error) = finished {
                 // The file has been published, and its parts will expire on their own.
-                tracing::debug!(%error, "failed to report a finished upload or to remove its parts");
+                tracing::debug!(
+                    %error,
+                    "failed to report a finished upload or to remove its parts"
+                );
             }
         }
         Ok(response.map(Body::new))
@@ -256,19 +265,18 @@ fn to_put_request(mut head: Parts, path: &str) -> Result<Parts> {
     head.uri = path
         .parse()
         .map_err(|_| Error::invalid("Destination: expected a path"))?;
-    MOVE_ONLY_HEADERS
-        .iter()
-        .for_each(|name| drop(head.headers.remove(*name)));
+    for name in MOVE_ONLY_HEADERS {
+        head.headers.remove(name);
+    }
+
     if let Some(hash) = head.headers.remove("x-content-hash") {
         let checksum = HeaderValue::from_bytes(&[b"SHA256:", hash.as_bytes()].concat());
         let checksum = checksum.map_err(|_| Error::invalid("X-Content-Hash: expected a hash"))?;
         head.headers.entry("oc-checksum").or_insert(checksum);
     }
-    if head
-        .headers
-        .remove("overwrite")
-        .is_some_and(|value| value == "F")
-    {
+
+    let overwrite = head.headers.remove("overwrite");
+    if overwrite.is_some_and(|value| value == "F") {
         head.headers
             .insert(header::IF_NONE_MATCH, HeaderValue::from_static("*"));
     }
@@ -293,11 +301,10 @@ fn total_length(headers: &HeaderMap) -> Result<Option<u64>> {
 /// show `00001` as `1`, and a client may replace the part under either name.
 fn part_number(part: &str) -> Result<u64> {
     let digits = part.split('-').next().unwrap_or_default();
-    let number = digits
-        .parse()
-        .ok()
-        .filter(|_| digits.bytes().all(|digit| digit.is_ascii_digit()));
-    number.ok_or_else(|| Error::invalid(format!("{part}: expected a part number")))
+    match digits.parse() {
+        Ok(number) if digits.bytes().all(|digit| digit.is_ascii_digit()) => Ok(number),
+        _ => Err(Error::invalid(format!("{part}: expected a part number"))),
+    }
 }
 
 /// Returns an upper bound on the size of a listing of `parts` parts whose URL path takes
@@ -312,6 +319,7 @@ fn listing(path: &str, parts: &[NumberedPart]) -> Bytes {
     let mut out = XmlWriter::document(listing_bytes(path.len(), parts.len()));
     out.open_with("d:multistatus", [("d".into(), "DAV:")].into_iter());
     out.end_line();
+
     write_response(&mut out, &format!("{folder}/"), |out| {
         out.open("d:resourcetype");
         out.empty("d:collection");
@@ -325,6 +333,7 @@ fn listing(path: &str, parts: &[NumberedPart]) -> Bytes {
             out.element("d:getcontentlength", &size_bytes.to_string());
         });
     }
+
     out.close();
     out.end_line();
     out.finish()
@@ -394,12 +403,15 @@ mod tests {
                 size_bytes: 7,
             }],
         );
-        let expected = "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n<d:multistatus xmlns:d=\"DAV:\">\n\
-            <d:response><d:href>/u/a&amp;b/</d:href><d:propstat><d:prop><d:resourcetype><d:collection/>\
-            </d:resourcetype></d:prop><d:status>HTTP/1.1 200 OK</d:status></d:propstat></d:response>\n\
-            <d:response><d:href>/u/a&amp;b/3</d:href><d:propstat><d:prop><d:resourcetype/>\
-            <d:getcontentlength>7</d:getcontentlength></d:prop><d:status>HTTP/1.1 200 OK</d:status>\
-            </d:propstat></d:response>\n</d:multistatus>\n";
+        let expected = "<?xml version=\"1.0\" encoding=\"utf-8\"?>\n\
+            <d:multistatus xmlns:d=\"DAV:\">\n\
+            <d:response><d:href>/u/a&amp;b/</d:href><d:propstat><d:prop>\
+            <d:resourcetype><d:collection/></d:resourcetype>\
+            </d:prop><d:status>HTTP/1.1 200 OK</d:status></d:propstat></d:response>\n\
+            <d:response><d:href>/u/a&amp;b/3</d:href><d:propstat><d:prop>\
+            <d:resourcetype/><d:getcontentlength>7</d:getcontentlength>\
+            </d:prop><d:status>HTTP/1.1 200 OK</d:status></d:propstat></d:response>\n\
+            </d:multistatus>\n";
         assert_eq!(text, expected);
     }
 

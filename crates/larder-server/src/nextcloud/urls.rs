@@ -1,6 +1,7 @@
 //! Parses the WebDAV URLs used by Nextcloud clients. Source: the "Basic APIs" page of Nextcloud's
 //! WebDAV documentation.
 
+use crate::proxy::base_path::is_under;
 use crate::proxy::rewrite::split_origin;
 use http::{HeaderMap, HeaderValue, Uri};
 use larder_dav::HistoryTarget;
@@ -76,10 +77,7 @@ impl FilesRoot {
 
 /// Returns the resource that `path` refers to, or `None` if it is not a Nextcloud WebDAV path.
 pub(crate) fn parse_target(path: &str) -> Option<UrlTarget> {
-    if path
-        .strip_prefix(LEGACY_FILES_PREFIX)
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
-    {
+    if is_under(path, LEGACY_FILES_PREFIX) {
         return Some(UrlTarget::Files(FilesRoot {
             prefix: LEGACY_FILES_PREFIX.to_owned(),
             user: None,
@@ -94,33 +92,32 @@ pub(crate) fn parse_target(path: &str) -> Option<UrlTarget> {
             history,
         }));
     }
+
+    // All other paths continue with `KIND/USER`.
     let (kind, rest) = path.strip_prefix(DAV_PREFIX)?.split_once('/')?;
-    let encoded = rest.split('/').next().filter(|user| !user.is_empty())?;
-    let user = decode(encoded)?;
-    let root = |history| {
-        let prefix = path[..path.len() - rest.len() + encoded.len()].to_owned();
-        Some(UrlTarget::Files(FilesRoot {
-            prefix,
-            user: Some(user.clone()),
-            history,
-        }))
-    };
-    match kind {
-        "files" => root(None),
-        "trashbin" | "versions" => {
-            root(Some(history_target(kind, &names(&rest[encoded.len()..])?)?))
-        }
+    let encoded_user = rest.split('/').next().filter(|user| !user.is_empty())?;
+    let user = decode(encoded_user)?;
+    let below_user = &rest[encoded_user.len()..];
+
+    let history = match kind {
+        "files" => None,
+        "trashbin" | "versions" => Some(history_target(kind, &names(below_user)?)?),
         "uploads" => {
-            let mut names = names(&rest[encoded.len()..])?.into_iter();
+            let mut names = names(below_user)?.into_iter();
             let name = names.next()?;
             let part = names.next();
-            names
-                .next()
-                .is_none()
-                .then_some(UrlTarget::Upload(UploadUrl { user, name, part }))
+            if names.next().is_some() {
+                return None;
+            }
+            return Some(UrlTarget::Upload(UploadUrl { user, name, part }));
         }
-        _ => None,
-    }
+        _ => return None,
+    };
+    Some(UrlTarget::Files(FilesRoot {
+        prefix: path[..path.len() - below_user.len()].to_owned(),
+        user: Some(user),
+        history,
+    }))
 }
 
 /// Returns the trash item or version that is identified by `names`, the path segments after the

@@ -71,6 +71,7 @@ impl KeySet {
         let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).map_err(|_| malformed);
         let (signed, signature) = token.rsplit_once('.').ok_or(malformed)?;
         let (header, payload) = signed.split_once('.').ok_or(malformed)?;
+
         let header: Header = serde_json::from_slice(&decode(header)?).map_err(|_| malformed)?;
         let algorithm = Algorithm::from_name(&header.alg);
         let algorithm = algorithm.ok_or(TokenError::Invalid(
@@ -80,6 +81,7 @@ impl KeySet {
         if header.crit.is_some() {
             return Err(TokenError::Invalid("the token requires an extension"));
         }
+
         let signature = decode(signature)?;
         for key in &self.keys {
             if header.matches_key(key)

@@ -123,6 +123,7 @@ async fn finish(
     let is_secure = pages.guard.is_secure(client, &headers);
     let secret = cookie::login_secret(&headers, is_secure).unwrap_or_default();
     let state = field(query, "state").unwrap_or_default();
+
     let matches_request = |login: &BrowserLogin| {
         login.secret == secret
             && matches!(&login.stage, Stage::AtProvider(pending) if pending.state == state)
@@ -140,6 +141,7 @@ async fn finish(
     let Some(code) = field(query, "code") else {
         return expired_page();
     };
+
     let links_by_email = pages.provider.settings.links_by_email;
     let client_info = describe_client(client.address, &headers);
     let identify = move |provider: &Provider, services: &Services| {
@@ -153,6 +155,7 @@ async fn finish(
             .log_in_with_identity(&identity, links_by_email)?;
         Ok((identity, session))
     };
+
     match pages.call(identify).await {
         Ok((_, Some((_, session)))) => pages.complete_login(&return_to, &session, is_secure),
         Ok((identity, None)) => {
@@ -193,21 +196,16 @@ async fn link(
     let Some(submitted) = SubmittedForm::read(body).await else {
         return StatusCode::BAD_REQUEST.into_response();
     };
-    let name = submitted
-        .field("name")
-        .filter(|_| pages.provider.settings.allows_sign_up);
-    let link_target = match name {
-        Some(name) => LinkTarget::New(name),
-        None => {
-            match pages
+
+    let link_target = match submitted.field("name") {
+        Some(name) if pages.provider.settings.allows_sign_up => LinkTarget::New(name),
+        _ => {
+            let login = form::parse_login(&submitted);
+            let result = pages
                 .auth
-                .log_in(
-                    form::parse_login(&submitted),
-                    &parts.headers,
-                    client.address,
-                )
-                .await
-            {
+                .log_in(login, &parts.headers, client.address)
+                .await;
+            match result {
                 Ok(caller) => {
                     let client_info = describe_client(client.address, &parts.headers);
                     LinkTarget::Existing(Box::new(Caller {
@@ -216,14 +214,15 @@ async fn link(
                     }))
                 }
                 Err(rejection) => {
-                    let show_form =
-                        |problem| pages.link_page(StatusCode::FORBIDDEN, &identity, problem);
-                    return form::problem(&rejection)
-                        .map_or_else(|| rejection_response(&rejection), show_form);
+                    return match form::problem(&rejection) {
+                        Some(problem) => pages.link_page(StatusCode::FORBIDDEN, &identity, problem),
+                        None => rejection_response(&rejection),
+                    };
                 }
             }
         }
     };
+
     let linked_identity = identity.clone();
     let link_and_log_in = move |_: &Provider, services: &Services| {
         match &link_target {
@@ -238,6 +237,7 @@ async fn link(
             .logins()
             .log_in_with_identity(&linked_identity, false)
     };
+
     match pages.call(link_and_log_in).await {
         Ok(Some((_, session))) => {
             pages
@@ -311,10 +311,12 @@ impl ProviderPages {
         } else {
             ""
         };
+
         let content = format!(
-            "<h1>Link {label} to your account here</h1>\n{}<p>{label} knows you as <code>{name}</code>, \
-             which is not linked to a user on this server yet. Enter your name and password for this \
-             server once. After that, you can log in with just {label}.</p>\n{}{sign_up}",
+            "<h1>Link {label} to your account here</h1>\n{}<p>{label} knows you as \
+             <code>{name}</code>, which is not linked to a user on this server yet. Enter your \
+             name and password for this server once. After that, you can log in with just \
+             {label}.</p>\n{}{sign_up}",
             form::alert(problem),
             form::html("Link and log in"),
         );

@@ -170,6 +170,7 @@ impl Provider {
         let mut discovered = self.discovered(false)?;
         let tokens = self.exchange_code(&discovered.metadata, code, &pending.verifier);
         let tokens = tokens.map_err(|error| unconfirmed_error().with_source(error))?;
+
         let validate = |discovered: &Discovered| {
             self.validator(discovered).validate_id_token(
                 &tokens.id_token,
@@ -185,6 +186,7 @@ impl Provider {
         }
         let mut person =
             validated.map_err(|error| unconfirmed_error().with_source(error.reason()))?;
+
         // Some providers leave the email address out of the ID token, so request it from the
         // UserInfo endpoint. A failure is not fatal, because a user who is already linked does not
         // need an address to log in.
@@ -197,11 +199,13 @@ impl Provider {
             let request = Request::get(endpoint).header(header::AUTHORIZATION, bearer);
             match self.user_info(&discovered, request, &person.subject) {
                 Ok(info) => {
-                    (person.email, person.is_email_verified) = (info.email, info.is_email_verified)
+                    person.email = info.email;
+                    person.is_email_verified = info.is_email_verified;
                 }
                 Err(error) => tracing::warn!(%error, "logging in without an email address"),
             }
         }
+
         let Person {
             subject,
             email,
@@ -211,12 +215,10 @@ impl Provider {
         let label = name
             .or_else(|| email.clone())
             .unwrap_or_else(|| subject.clone());
-        let email = email.filter(|_| is_email_verified);
-        let issuer = discovered.metadata.issuer.clone();
         Ok(VerifiedIdentity {
-            issuer,
+            issuer: discovered.metadata.issuer.clone(),
             subject,
-            email,
+            email: if is_email_verified { email } else { None },
             label,
             client: None,
         })
@@ -290,11 +292,13 @@ impl Provider {
             .body(Bytes::from(body));
         let request =
             request.map_err(|error| Error::invalid("invalid endpoint").with_source(error))?;
+
         let url = request.uri().clone();
         let response = Handle::current().block_on(self.http.fetch(request, REQUEST_TIMEOUT))?;
         if response.status() == StatusCode::OK {
             return Ok(response.into_body());
         }
+
         // Include the `error` and `error_description` fields, which tell the operator what is
         // wrong, such as the client secret (RFC 6749 § 5.2).
         let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
@@ -343,6 +347,7 @@ impl ProviderSettings {
             ("code_verifier", verifier),
             ("redirect_uri", &self.redirect_url),
         ];
+
         // RFC 6749 § 2.3.1 requires the client ID and the secret to be percent-encoded before they
         // are joined.
         match &self.client_secret {
@@ -363,6 +368,7 @@ impl ProviderSettings {
             }
             None => fields.push(("client_id", &self.client_id)),
         }
+
         (request, form(&fields))
     }
 }
@@ -412,8 +418,9 @@ mod tests {
         assert_eq!(
             settings(None).authorization_url(&metadata.expect("the metadata is valid"), &pending),
             "https://id.example/a?p=1&response_type=code&client_id=a%3Ab\
-             &redirect_uri=https%3A%2F%2Fd.example%2Fc&scope=openid%20email%20profile&state=s&nonce=n\
-             &code_challenge=E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM&code_challenge_method=S256"
+             &redirect_uri=https%3A%2F%2Fd.example%2Fc&scope=openid%20email%20profile\
+             &state=s&nonce=n&code_challenge=E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM\
+             &code_challenge_method=S256"
         );
     }
 

@@ -91,19 +91,20 @@ fn parse_address(text: &str) -> Option<IpAddr> {
     if let Ok(address) = text.parse::<IpAddr>() {
         return Some(address.to_canonical());
     }
+
     if let Some(rest) = text.strip_prefix('[') {
         let (inside, port) = rest.split_once(']')?;
         let is_port = port.is_empty()
             || port
                 .strip_prefix(':')
                 .is_some_and(|port| port.parse::<u16>().is_ok());
-        return is_port.then(|| {
-            inside
-                .parse::<Ipv6Addr>()
-                .ok()
-                .map(|v6| IpAddr::V6(v6).to_canonical())
-        })?;
+        if !is_port {
+            return None;
+        }
+        let address: Ipv6Addr = inside.parse().ok()?;
+        return Some(IpAddr::V6(address).to_canonical());
     }
+
     text.parse::<SocketAddrV4>()
         .ok()
         .map(|socket| IpAddr::V4(*socket.ip()))

@@ -62,23 +62,26 @@ impl FromStr for Network {
                 "invalid address or network {text:?}: expected 127.0.0.1 or 10.0.0.0/8"
             ))
         };
-        let (address, prefix_len) = text
-            .split_once('/')
-            .map_or((text, None), |(address, prefix_len)| {
-                (address, Some(prefix_len))
-            });
+
+        let (address, prefix_len) = match text.split_once('/') {
+            Some((address, prefix_len)) => (address, Some(prefix_len)),
+            None => (text, None),
+        };
         let address = address
             .trim()
             .parse::<IpAddr>()
             .map_err(|_| invalid())?
             .to_canonical();
+
         let max_bits = if address.is_ipv4() { 32 } else { 128 };
-        let prefix_len = prefix_len.map_or(Ok(max_bits), |prefix_len| {
-            prefix_len.trim().parse().map_err(|_| invalid())
-        })?;
+        let prefix_len = match prefix_len {
+            Some(digits) => digits.trim().parse().map_err(|_| invalid())?,
+            None => max_bits,
+        };
         if prefix_len > max_bits {
             return Err(invalid());
         }
+
         Ok(Self {
             address,
             prefix_len,
@@ -135,6 +138,7 @@ impl TrustedProxies {
                 is_local,
             };
         }
+
         // If the list contains trusted proxies only, the first of them sent the request itself.
         let mut client = Client {
             address: peer,

@@ -51,6 +51,7 @@ impl FromStr for PublicUrl {
         if text.contains(['@', '?', '#']) {
             return Err(invalid());
         }
+
         let base_path: BasePath = uri.path().parse()?;
         let url = format!("{scheme}://{host}{}", base_path.as_str());
         Ok(Self {

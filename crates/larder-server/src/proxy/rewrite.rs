@@ -17,6 +17,7 @@ pub(crate) fn strip_base_path<B>(
     if let Some(uri) = strip_from_uri(request.uri(), &base) {
         *request.uri_mut() = uri;
     }
+
     for (name, value) in request.headers_mut() {
         if name != "destination" && name != "if" {
             continue;
@@ -24,6 +25,7 @@ pub(crate) fn strip_base_path<B>(
         let Ok(text) = std::str::from_utf8(value.as_bytes()) else {
             continue;
         };
+
         // In an If header, each `<` is followed by a URL or a lock token.
         let urls: Vec<String> = text
             .split('<')
@@ -33,6 +35,7 @@ pub(crate) fn strip_base_path<B>(
             *value = converted;
         }
     }
+
     if base != BasePath::default() {
         request.extensions_mut().insert(base);
     }

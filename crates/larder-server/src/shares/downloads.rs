@@ -114,13 +114,17 @@ impl DownloadCounter {
                 let Ok(bytes) = frame?.into_data() else {
                     return Ok(None);
                 };
-                let is_over_half = !downloads.is_counted(&download)
-                    && downloads.add_sent_bytes(download.content, bytes.len() as u64)
-                        > size_bytes / 2;
-                if let Some(count) = count.take_if(|_| is_over_half)
-                    && !count().await?
-                {
-                    return Err(BoxError::from("the link has no downloads left"));
+
+                if !downloads.is_counted(&download) {
+                    let sent_bytes = downloads.add_sent_bytes(download.content, bytes.len() as u64);
+                    if sent_bytes > size_bytes / 2
+                        && let Some(count) = count.take()
+                    {
+                        let is_allowed = count().await?;
+                        if !is_allowed {
+                            return Err(BoxError::from("the link has no downloads left"));
+                        }
+                    }
                 }
                 Ok(Some((bytes, (body, count))))
             }

@@ -127,6 +127,7 @@ impl Shares {
                     .map(Body::new);
             }
         };
+
         let guest = Caller::guest(link.clone());
         Span::current().record("user", guest.user.as_str());
         let is_admitted = match connection.charge_to(&guest.user, None) {
@@ -135,13 +136,15 @@ impl Shares {
                     .is_admitted(&link, request.headers(), client.address)
                     .await
             }
-            charged => charged.map(|()| true),
+            Ok(()) => Ok(true),
+            Err(rejection) => Err(rejection),
         };
         let caller = match is_admitted {
             Ok(true) => Ok(guest),
             Ok(false) => Err(AuthError::Unknown),
             Err(rejection) => Err(device_token::rejection(&rejection)),
         };
+
         let account_check = self.account_check(&link);
         connection.access.depend_on(account_check.clone());
         request.extensions_mut().insert(
@@ -178,24 +181,25 @@ impl Shares {
         if let Err(rejection) = connection.charge_to(&account, None) {
             return Ok(rejection_response(&rejection));
         }
+
         let queue = self.service.queue(&link.id);
         let (share_target, sender) = {
             let services = self.auth.services().clone();
             let link = link.clone();
             let open = move || {
-                Ok::<_, Error>((
-                    services.shares().open(&link)?,
-                    services.accounts().display_name(&link.creator)?,
-                ))
+                let target = services.shares().open(&link)?;
+                let sender = services.accounts().display_name(&link.creator)?;
+                Ok::<_, Error>((target, sender))
             };
             queue.call(open).await?
         };
+
         if link.password_hash.is_some() {
-            match self
+            let is_admitted = self
                 .passwords
                 .is_admitted(&link, request.headers(), client.address)
-                .await
-            {
+                .await;
+            match is_admitted {
                 // If the user navigates back to the password form, the browser submits it again
                 // even though it is already admitted. The arm with `prompt` handles that
                 // submission.
@@ -207,6 +211,7 @@ impl Shares {
                 Err(rejection) => return Ok(rejection_response(&rejection)),
             }
         }
+
         let account_check = self.account_check(&link);
         connection.access.depend_on(account_check.clone());
         if is_visit(&request) {
@@ -218,6 +223,7 @@ impl Shares {
             };
             queue.call(record_visit).await?;
         }
+
         let ShareTarget {
             drive,
             id_offset,
@@ -238,6 +244,7 @@ impl Shares {
             upload_bytes_left,
             has_download_limit: link.downloads_left.is_some(),
         };
+
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
         if !link.kind.allows_upload() || (link.kind.allows_read() && is_read) {
             return self.show(request, shared, &link, client.address).await;
@@ -245,6 +252,7 @@ impl Shares {
         if upload_bytes_left == 0 {
             return Ok(upload_page::limit_reached_page());
         }
+
         let meter = {
             let services = self.auth.services().clone();
             let link = link.clone();
@@ -270,28 +278,33 @@ impl Shares {
         let is_get = request.method() == Method::GET;
         let (parts, _) = request.into_parts();
         let mut response = self.service.show(parts, shared).await.map(Body::new);
-        let download_key = downloads::download_key(link, address, response.headers());
-        let is_allowed = match link.downloads_left {
-            _ if response.status() == StatusCode::NOT_FOUND => false,
-            None => true,
-            Some(remaining) => match download_key {
-                Some(download) if self.downloads.is_counted(&download) => true,
-                Some(download) if is_get && remaining > 0 => {
-                    response = self.count_download(response, download, link);
-                    true
-                }
-                _ => remaining > 0,
-            },
-        };
-        match download_key {
-            _ if !is_allowed => Err(Error::not_found("not found")),
-            // The expiry wraps the body that counts the download, so the download is counted first.
-            // Counting would fail once the parcel has expired.
-            Some(download) if is_get && link.parcel_version.is_some() => {
-                Ok(self.expire_after_download(response, download, link))
-            }
-            _ => Ok(response),
+
+        if response.status() == StatusCode::NOT_FOUND {
+            return Err(Error::not_found("not found"));
         }
+
+        // A download that has already been counted may continue even if it was the last one.
+        let download_key = downloads::download_key(link, address, response.headers());
+        if let Some(remaining) = link.downloads_left
+            && !download_key.is_some_and(|download| self.downloads.is_counted(&download))
+        {
+            if remaining == 0 {
+                return Err(Error::not_found("not found"));
+            }
+            if is_get && let Some(download) = download_key {
+                response = self.count_download(response, download, link);
+            }
+        }
+
+        // The expiry wraps the body that counts the download, so the download is counted first.
+        // Counting would fail once the parcel has expired.
+        if is_get
+            && link.parcel_version.is_some()
+            && let Some(download) = download_key
+        {
+            response = self.expire_after_download(response, download, link);
+        }
+        Ok(response)
     }
 
     /// Wraps a response so that the parcel (a one-time link) expires once the client has received
@@ -305,6 +318,7 @@ impl Shares {
         let services = self.auth.services().clone();
         let link = link.clone();
         let queue = self.service.queue(&link.id);
+
         let (parts, body) = response.into_parts();
         let body = self.downloads.clone().notify_when_complete(
             body,
@@ -314,7 +328,9 @@ impl Shares {
                 let services = services.clone();
                 let link = link.clone();
                 // If this fails, the parcel still expires at its regular time.
-                queue.spawn_detached(move || drop(services.shares().expire_parcel(&link)));
+                queue.spawn_detached(move || {
+                    let _ = services.shares().expire_parcel(&link);
+                });
             },
         );
         Response::from_parts(parts, body)
@@ -379,8 +395,8 @@ fn secret_in_path(path: &str) -> &str {
 /// Returns the page for any invalid link or path. It is always the same, so it does not reveal
 /// which links have existed.
 fn invalid_link_page() -> Response {
-    let content = "<h1>This link does not work</h1>\n<p>It may have expired or be incomplete. Ask the sender for a \
-         new link.</p>\n";
+    let content = "<h1>This link does not work</h1>\n<p>It may have expired or be incomplete. Ask \
+         the sender for a new link.</p>\n";
     html::page(StatusCode::NOT_FOUND, content)
 }
 

@@ -129,12 +129,11 @@ impl LinkPasswords {
         if self.verified.lock().contains(cache_key.as_bytes()) {
             return Ok(());
         }
+
         let link_clone = link.clone();
         let check = move |services: &Services| {
-            Ok(services
-                .shares()
-                .check_password(&link_clone, &password)?
-                .then_some(()))
+            let is_correct = services.shares().check_password(&link_clone, &password)?;
+            Ok(is_correct.then_some(()))
         };
         let checked = self
             .auth
@@ -146,6 +145,7 @@ impl LinkPasswords {
                 .record_share_failure(link, &describe_client(client, headers));
         }
         checked?;
+
         let mut cache = self.verified.lock();
         if cache.len() >= MAX_CACHED_PASSWORDS {
             cache.clear();
@@ -182,8 +182,8 @@ impl LinkPasswords {
         };
         let cookies = [PREFIX, API_PREFIX].map(|prefix| {
             let cookie = format!(
-                "{COOKIE}={value}; Path={base}{prefix}/{secret}; Max-Age={COOKIE_LIFETIME_S}; HttpOnly; \
-                 SameSite=Strict{secure}"
+                "{COOKIE}={value}; Path={base}{prefix}/{secret}; Max-Age={COOKIE_LIFETIME_S}; \
+                 HttpOnly; SameSite=Strict{secure}"
             );
             (header::SET_COOKIE, cookie)
         });

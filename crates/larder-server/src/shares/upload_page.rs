@@ -42,25 +42,20 @@ pub(crate) async fn response(
         Method::PUT => true,
         Method::GET | Method::HEAD | Method::POST => return Err(Error::not_found("not found")),
         _ => {
-            return Ok((
-                StatusCode::METHOD_NOT_ALLOWED,
-                [(header::ALLOW, ALLOWED_METHODS)],
-            )
-                .into_response());
+            let allow = [(header::ALLOW, ALLOWED_METHODS)];
+            return Ok((StatusCode::METHOD_NOT_ALLOWED, allow).into_response());
         }
     };
+
     // Reject partial and encoded bodies, because storing them as they are would not produce the
     // file that the client intends.
-    if [header::CONTENT_RANGE, header::CONTENT_ENCODING]
-        .iter()
-        .any(|name| head.headers.contains_key(name))
+    if head.headers.contains_key(header::CONTENT_RANGE)
+        || head.headers.contains_key(header::CONTENT_ENCODING)
     {
-        return Ok((
-            StatusCode::BAD_REQUEST,
-            "expected a complete file without a content encoding\n",
-        )
-            .into_response());
+        let message = "expected a complete file without a content encoding\n";
+        return Ok((StatusCode::BAD_REQUEST, message).into_response());
     }
+
     let content_type = head
         .headers
         .get(header::CONTENT_TYPE)
@@ -73,12 +68,10 @@ pub(crate) async fn response(
     if !is_put {
         return Ok(receive_form(&folder, &content_type, body).await);
     }
+
     let Some(name) = folder.name().cloned() else {
-        return Ok((
-            StatusCode::BAD_REQUEST,
-            "the URL must end with / or with the file name\n",
-        )
-            .into_response());
+        let message = "the URL must end with / or with the file name\n";
+        return Ok((StatusCode::BAD_REQUEST, message).into_response());
     };
     Ok(match folder.add(name, body).await {
         Ok(name) => (StatusCode::CREATED, format!("{name}\n")).into_response(),
@@ -88,8 +81,8 @@ pub(crate) async fn response(
 
 /// Returns the response for a link that has reached its upload limit.
 pub(crate) fn limit_reached_page() -> Response {
-    let content = "<h1>This link accepts no more files</h1>\n<p>It has reached its upload limit. Ask the sender for \
-         a new link.</p>\n";
+    let content = "<h1>This link accepts no more files</h1>\n<p>It has reached its upload limit. \
+         Ask the sender for a new link.</p>\n";
     page(StatusCode::FORBIDDEN, content)
 }
 
@@ -101,6 +94,7 @@ async fn receive_form(folder: &DropFolder, content_type: &str, body: RequestBody
         Ok(form) => form,
         Err(error) => return bad_request(error),
     };
+
     let mut added = 0;
     loop {
         let name = match form.next_file().await {
@@ -116,11 +110,9 @@ async fn receive_form(folder: &DropFolder, content_type: &str, body: RequestBody
         }
         added += 1;
     }
-    (
-        StatusCode::SEE_OTHER,
-        [(header::LOCATION, format!("?{ADDED_PARAM}{added}"))],
-    )
-        .into_response()
+
+    let location = format!("?{ADDED_PARAM}{added}");
+    (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response()
 }
 
 /// Returns the page for a form in which the file `name` was rejected, after `added` files had been

@@ -133,6 +133,7 @@ fn read(files: &TlsFiles, challenges: &Arc<Challenges>) -> Result<LoadedCertific
         hex::encode(&Sha256::digest(&chain[0])[..])
     );
     let validity = Validity::parse(&chain[0]);
+
     let key = PrivateKeyDer::from_pem_file(&files.key)
         .map_err(|e| invalid(&files.key_setting, format!("{}: {e}", files.key.display())))?;
     #[expect(
@@ -144,6 +145,7 @@ fn read(files: &TlsFiles, challenges: &Arc<Challenges>) -> Result<LoadedCertific
         let [cert, key] = [&files.cert, &files.key].map(|file| file.display());
         invalid(&files.cert_setting, format!("{cert} and {key}: {e}"))
     })?;
+
     let certificates = Certificates {
         server: Arc::new(certified_key),
         challenges: challenges.clone(),
@@ -154,6 +156,7 @@ fn read(files: &TlsFiles, challenges: &Arc<Challenges>) -> Result<LoadedCertific
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(certificates));
     config.alpn_protocols = vec![b"http/1.1".to_vec(), ACME_ALPN_PROTOCOL.to_vec()];
+
     Ok(LoadedCertificate {
         config: Arc::new(config),
         fingerprint,

@@ -113,7 +113,8 @@ impl Renewal {
                     failures += 1;
                     let wait = retry_delay(failures, (self.jitter)());
                     let hint = error.hint();
-                    tracing::warn!(%error, hint, retry_s = wait.as_secs(), "failed to renew the certificate");
+                    let retry_s = wait.as_secs();
+                    tracing::warn!(%error, hint, retry_s, "failed to renew the certificate");
                     wait
                 }
             };
@@ -146,8 +147,12 @@ impl Renewal {
         let is_current = record.fingerprint == self.tls.fingerprint()
             && record.directory == self.settings.directory
             && record.domains == self.settings.domains;
-        let validity = self.tls.validity().filter(|_| is_current)?;
-        validity
+        if !is_current {
+            return None;
+        }
+
+        self.tls
+            .validity()?
             .time_until_due(Clock::system().now())
             .map(|remaining| remaining.min(CHECK_INTERVAL))
     }
@@ -159,11 +164,12 @@ impl Renewal {
             domains, directory, ..
         } = &self.settings;
         let settings = self.settings.clone();
-        let client = move || HttpClient::confined(&settings.directory, settings.trust_anchors);
-        let client = run_blocking(client).await?;
-        let mut record = match record.filter(|record| record.directory == *directory) {
-            Some(record) => record,
-            None => {
+        let new_client = move || HttpClient::confined(&settings.directory, settings.trust_anchors);
+        let client = run_blocking(new_client).await?;
+
+        let mut record = match record {
+            Some(record) if record.directory == *directory => record,
+            _ => {
                 let account = order::register(client.clone(), &self.settings).await;
                 let account = account.map_err(|error| self.order_error(error))?;
                 let directory = directory.clone();
@@ -176,6 +182,7 @@ impl Renewal {
                 self.save(None, record).await?
             }
         };
+
         let ordered = order::order(
             client,
             record.account.clone(),
@@ -186,21 +193,16 @@ impl Renewal {
         self.tls.challenges.lock().clear();
         if ordered.as_ref().is_err_and(is_unknown_account) {
             // A private CA may have lost its data, so make the next attempt register again.
-            self.save(
-                None,
-                Record {
-                    directory: String::new(),
-                    ..record.clone()
-                },
-            )
-            .await?;
+            let unregistered = Record {
+                directory: String::new(),
+                ..record.clone()
+            };
+            self.save(None, unregistered).await?;
         }
+
+        let certificate = ordered.map_err(|error| self.order_error(error))?;
         record.domains.clone_from(domains);
-        self.save(
-            Some(ordered.map_err(|error| self.order_error(error))?),
-            record,
-        )
-        .await
+        self.save(Some(certificate), record).await
     }
 
     /// If there is a new certificate, saves it and starts using it. Then saves the record.
@@ -226,10 +228,12 @@ impl Renewal {
         let AcmeSettings {
             domains, directory, ..
         } = &self.settings;
-        let order_error = Error::unavailable(format!("no certificate from {directory}")).with_hint(format!(
+        let hint = format!(
             "port 443 of {} must reach this server, and this server must be able to reach the CA",
             domains.join(" and ")
-        ));
+        );
+        let order_error =
+            Error::unavailable(format!("no certificate from {directory}")).with_hint(hint);
         match error {
             instant_acme::Error::Other(cause) => order_error.with_source(cause),
             cause => order_error.with_source(cause),
@@ -239,7 +243,10 @@ impl Renewal {
 
 /// Returns true if the CA does not know the account.
 fn is_unknown_account(error: &instant_acme::Error) -> bool {
-    matches!(error, instant_acme::Error::Api(problem) if problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT))
+    match error {
+        instant_acme::Error::Api(problem) => problem.r#type.as_deref() == Some(UNKNOWN_ACCOUNT),
+        _ => false,
+    }
 }
 
 /// Returns the delay after `failures` consecutive failures. `jitter` picks a value within a range,

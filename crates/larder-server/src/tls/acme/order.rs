@@ -82,12 +82,14 @@ pub(crate) async fn order(
     let account = builder
         .from_credentials(serde_json::from_value(credentials)?)
         .await?;
+
     let names: Vec<Identifier> = domains.iter().cloned().map(Identifier::Dns).collect();
     let mut order = account.new_order(&NewOrder::new(&names)).await?;
     prepare_challenges(&mut order, challenges).await?;
     if order.poll_ready(&POLL_POLICY).await? != OrderStatus::Ready {
         return Err(rejection_reason(&mut order).await);
     }
+
     let key = order.finalize().await?;
     let chain = order.poll_certificate(&POLL_POLICY).await?;
     Ok(format!("{key}\n{chain}"))
@@ -102,6 +104,7 @@ async fn prepare_challenges(order: &mut Order, challenges: &Challenges) -> Resul
         if authorization.status == AuthorizationStatus::Valid {
             continue;
         }
+
         let challenge = authorization.challenge(ChallengeType::TlsAlpn01);
         let mut challenge = challenge.ok_or(Error::Unsupported("the tls-alpn-01 challenge"))?;
         let name = challenge.identifier().to_string();
