@@ -68,12 +68,18 @@ impl Chunker {
 
     /// Returns the next complete chunk and its id, or `None` if more bytes are needed.
     pub fn next_chunk(&mut self) -> Option<(ChunkId, Bytes)> {
-        (self.pending.len() >= MAX_BYTES).then(|| self.split())
+        if self.pending.len() < MAX_BYTES {
+            return None;
+        }
+        Some(self.split())
     }
 
     /// Drains the end of the stream. Each call returns one remaining chunk, then `None`.
     pub fn finish(&mut self) -> Option<(ChunkId, Bytes)> {
-        (!self.pending.is_empty()).then(|| self.split())
+        if self.pending.is_empty() {
+            return None;
+        }
+        Some(self.split())
     }
 
     fn split(&mut self) -> (ChunkId, Bytes) {

@@ -64,6 +64,7 @@ impl QueuedEntry {
                 } => (None, Some(was)),
                 _ => (None, None),
             };
+
             new_bytes = new_bytes.saturating_add(new.map_or(0, |root| root.allocated_bytes));
             old_bytes = old_bytes.saturating_add(old.map_or(0, |root| root.allocated_bytes));
         }

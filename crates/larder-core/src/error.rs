@@ -349,9 +349,11 @@ impl Error {
     /// default is omitted if the message already suggests a command in backquotes.
     pub fn hint(&self) -> Option<&str> {
         let mentions_command = self.message.contains('`');
-        self.hint
-            .as_deref()
-            .or_else(|| self.kind.hint().filter(|_| !mentions_command))
+        match self.hint.as_deref() {
+            Some(hint) => Some(hint),
+            None if mentions_command => None,
+            None => self.kind.hint(),
+        }
     }
 }
 

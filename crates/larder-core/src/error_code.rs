@@ -54,8 +54,10 @@ error_codes! {
     Locked = "locked", "Another client has locked the file.";
     Conflict = "conflict", "The state has changed since the caller read it.";
     NoSpace = "no-space", "The disk is full.";
-    QuotaExceeded = "quota-exceeded", "A quota is used up. `max`, if present, is the quota in bytes.";
-    RateLimited = "rate-limited", "The caller has sent too many requests, or too many wrong passwords.";
+    QuotaExceeded = "quota-exceeded",
+        "A quota is used up. `max`, if present, is the quota in bytes.";
+    RateLimited = "rate-limited",
+        "The caller has sent too many requests, or too many wrong passwords.";
     OutOfMemory = "out-of-memory", "There is not enough memory at the moment.";
     Unavailable = "unavailable", "The resource is temporarily unavailable.";
     Corrupt = "corrupt", "Stored data is damaged.";
@@ -69,21 +71,25 @@ error_codes! {
         "The password is correct, but the user must also send a one-time code.";
     SecondFactorWrong = "second-factor-wrong",
         "The one-time code that confirms a new second factor is wrong.";
-    RecentLoginRequired = "recent-login-required", "The session is too old for this change. Log in again.";
+    RecentLoginRequired = "recent-login-required",
+        "The session is too old for this change. Log in again.";
     CsrfTokenRequired = "csrf-token-required",
         "A change made with a session cookie needs the X-CSRF-Token header.";
-    PasswordLength = "password-length", "A new password must be between `min` and `max` bytes long.";
+    PasswordLength = "password-length",
+        "A new password must be between `min` and `max` bytes long.";
     NameTaken = "name-taken", "Another project is already called `name`.";
     RoleRequired = "role-required", "The caller's role in the project does not allow this.";
     UserNotFound = "user-not-found", "No user has this name.";
     AlreadyMember = "already-member", "The user is already a member of the project.";
     LastOwner = "last-owner", "The change would leave a project without an owner.";
-    LinkExpired = "link-expired", "The link has expired, has been used or revoked, or never existed.";
+    LinkExpired = "link-expired",
+        "The link has expired, has been used or revoked, or never existed.";
     LinkFull = "link-full", "The upload link has already received its limit of `max` files.";
     LinkTrafficLimit = "link-traffic-limit", "The link has used up its budget for offloaded files.";
 
     // The change feed.
-    ServerRestored = "server-restored", "The server was restored from a backup that is older than the cursor.";
+    ServerRestored = "server-restored",
+        "The server was restored from a backup that is older than the cursor.";
 
     // Rooms and transfers.
     RoomNotFound = "room-not-found", "No open room has this code.";
@@ -94,14 +100,17 @@ error_codes! {
     RoomClosed = "room-closed", "The room was closed, or has expired.";
     TransferRejected = "transfer-rejected", "The receiver declined the offer.";
     TransferCancelled = "transfer-cancelled", "A user stopped the transfer.";
-    TransferExpired = "transfer-expired", "The transfer was not accepted, resumed or finished in time.";
+    TransferExpired = "transfer-expired",
+        "The transfer was not accepted, resumed or finished in time.";
     TransferFailed = "transfer-failed",
         "The sender or the receiver gave up, for example because a disk is full.";
     SourceFailed = "source-failed", "No source could send the correct content.";
-    SourceUnreachable = "source-unreachable", "No device that has the file could be reached in time.";
+    SourceUnreachable = "source-unreachable",
+        "No device that has the file could be reached in time.";
 
     // Commands.
-    UnknownCommand = "unknown-command", "Command line only: the running process is a different version.";
+    UnknownCommand = "unknown-command",
+        "Command line only: the running process is a different version.";
     Interrupted = "interrupted", "Command line only: a signal stopped the command.";
 }
 

@@ -169,15 +169,17 @@ impl LazyManifest {
         let end = from + self.parts[from..].partition_point(|part| part.start < range.end);
         let mut expanded = Vec::with_capacity(end - from);
         let mut entry_count = self.entry_count;
+
         for part in &self.parts[from..end] {
-            let body = match &part.content {
-                PartContent::Page(page, _) => read(&page.id)?,
-                PartContent::Loaded(_) => None,
-            };
-            let (PartContent::Page(page, depth), Some(body)) = (&part.content, body) else {
+            let PartContent::Page(page, depth) = &part.content else {
                 expanded.push(part.clone());
                 continue;
             };
+            let Some(body) = read(&page.id)? else {
+                expanded.push(part.clone());
+                continue;
+            };
+
             let children = manifest::decode_page(&body, page.len_bytes)?;
             entry_count += children.len();
             if entry_count > max {
@@ -187,6 +189,7 @@ impl LazyManifest {
             }
             append_parts(&children, depth - 1, part.start, &mut expanded);
         }
+
         self.parts.splice(from..end, expanded);
         self.entry_count = entry_count;
         Ok(())
@@ -198,6 +201,8 @@ impl LazyManifest {
             .iter()
             .flat_map(move |part| {
                 let start = part.start;
+                // Exactly one of the two is set. Chaining them gives both cases the same iterator
+                // type.
                 let (loaded, page) = match &part.content {
                     PartContent::Loaded(manifest) => {
                         (Some(manifest.locate(offset.saturating_sub(start))), None)
@@ -210,6 +215,7 @@ impl LazyManifest {
                         })),
                     ),
                 };
+
                 let to_entry = move |located: LocatedExtent| {
                     ManifestEntry::Extent(LocatedExtent {
                         start: start + located.start,
@@ -222,32 +228,29 @@ impl LazyManifest {
 
     /// Returns the complete manifest, or `None` if there are unread pages.
     pub fn manifest(&self) -> Option<Arc<Manifest>> {
-        if let [
-            ManifestPart {
-                content: PartContent::Loaded(manifest),
-                ..
-            },
-        ] = &self.parts[..]
+        if let [part] = &self.parts[..]
+            && let PartContent::Loaded(manifest) = &part.content
         {
             return Some(manifest.clone());
         }
-        if self
+
+        let has_unread_page = self
             .parts
             .iter()
-            .any(|part| matches!(part.content, PartContent::Page(..)))
-        {
+            .any(|part| matches!(part.content, PartContent::Page(..)));
+        if has_unread_page {
             return None;
         }
+
         let mut combined = Manifest::default();
         combined.reserve(self.entry_count);
         for part in &self.parts {
             let PartContent::Loaded(manifest) = &part.content else {
                 return None;
             };
-            manifest
-                .extents()
-                .iter()
-                .for_each(|extent| combined.push(extent.id, extent.len_bytes));
+            for extent in manifest.extents() {
+                combined.push(extent.id, extent.len_bytes);
+            }
         }
         Some(Arc::new(combined))
     }

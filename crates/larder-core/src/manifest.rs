@@ -135,9 +135,9 @@ impl Manifest {
     pub(crate) fn from_extents(extents: &[Extent]) -> Self {
         let mut manifest = Self::default();
         manifest.reserve(extents.len());
-        extents
-            .iter()
-            .for_each(|extent| manifest.push(extent.id, extent.len_bytes));
+        for extent in extents.iter() {
+            manifest.push(extent.id, extent.len_bytes);
+        }
         manifest
     }
 
@@ -276,9 +276,12 @@ fn encode_into(page: &mut Vec<u8>, extents: &[Extent]) {
 /// Returns `Corrupt` unless every extent is at least 1 byte long and their lengths add up to
 /// `len_bytes`.
 fn check_total(extents: &[Extent], len_bytes: u64) -> Result<()> {
-    let sum = extents.iter().try_fold(0u64, |sum, e| {
-        sum.checked_add(e.len_bytes).filter(|_| e.len_bytes > 0)
-    });
+    let sum = extents
+        .iter()
+        .try_fold(0u64, |sum, extent| match extent.len_bytes {
+            0 => None,
+            len => sum.checked_add(len),
+        });
     if sum == Some(len_bytes) {
         return Ok(());
     }

@@ -44,14 +44,18 @@ impl ManifestBuilder {
         if id != ChunkId::HOLE {
             self.allocated_bytes += len_bytes;
         }
-        match self.pending.last_mut() {
-            _ if len_bytes == 0 => return Ok(()),
-            Some(last) if id.is_hole() && last.id == id => {
-                last.len_bytes += len_bytes;
-                return Ok(());
-            }
-            _ => {}
+
+        if len_bytes == 0 {
+            return Ok(());
         }
+        if id.is_hole()
+            && let Some(last) = self.pending.last_mut()
+            && last.id == id
+        {
+            last.len_bytes += len_bytes;
+            return Ok(());
+        }
+
         if self.pending.len() == PAGE_EXTENTS {
             self.flush_page(put)?;
         }

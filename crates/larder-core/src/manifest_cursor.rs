@@ -96,29 +96,27 @@ impl ManifestCursor {
         offset: u64,
         mut read: impl FnMut(&ChunkId) -> Result<Option<Bytes>>,
     ) -> Result<Option<ManifestEntry>> {
+        // Climb to the lowest loaded level that contains the offset, and descend from there.
         while self.levels.len() > 1
-            && !self
-                .levels
-                .last()
-                .is_some_and(|level| level.contains(offset))
+            && let Some(level) = self.levels.last()
+            && !level.contains(offset)
         {
             self.levels.pop();
         }
+
         loop {
             let Some(level) = self.levels.last() else {
                 return Ok(None);
             };
-            let Some(mut located) = level
-                .manifest
-                .locate(offset.saturating_sub(level.start))
-                .next()
-            else {
+            let offset_in_level = offset.saturating_sub(level.start);
+            let Some(mut located) = level.manifest.locate(offset_in_level).next() else {
                 return Ok(None);
             };
             located.start += level.start;
             if self.levels.len() > usize::from(self.depth) {
                 return Ok(Some(ManifestEntry::Extent(located)));
             }
+
             let Some(page) = read(&located.extent.id)? else {
                 return Ok(Some(ManifestEntry::Page(located)));
             };

@@ -65,16 +65,19 @@ impl PageWalk {
         mut visit: impl FnMut(&[Extent], u8) -> Result<bool>,
     ) -> Result<()> {
         root.check()?;
+
         // A stack of pages still to visit.
         let mut stack = Vec::new();
         let mut should_continue = visit(&root.extents, root.depth)?;
         self.push_unvisited(&root.extents, root.depth, &mut stack);
-        while let Some((page, level)) = stack.pop().filter(|_| should_continue) {
+
+        while should_continue && let Some((page, level)) = stack.pop() {
             stop::check()?;
             // The same page may be referenced more than once.
             if !self.seen.insert((page.id, level)) {
                 continue;
             }
+
             let Some(body) = read(&page.id)? else {
                 continue;
             };

@@ -134,12 +134,13 @@ impl OutboxStep {
                 from,
                 to,
                 over,
-            } => {
-                let nodes = [Some(*node), over.as_ref().map(|over| over.0)];
-                (vec![from, to], nodes.into_iter().flatten().collect())
-            }
+            } => match over {
+                Some((replaced, _)) => (vec![from, to], vec![*node, *replaced]),
+                None => (vec![from, to], vec![*node]),
+            },
             OutboxStep::Exchange { a, b } => (vec![&a.0, &b.0], vec![a.1, b.1]),
         };
+
         nodes.extend(names.iter().map(|location| location.0));
         nodes.sort_unstable();
         nodes.dedup();
@@ -253,7 +254,8 @@ impl OutboxStep {
                     ..
                 },
             ) => {
-                (*manifest_root, *mtime) = (new_root.clone(), *new_mtime);
+                *manifest_root = new_root.clone();
+                *mtime = *new_mtime;
                 true
             }
             (
@@ -278,14 +280,16 @@ impl OutboxStep {
             }
             (OutboxStep::Create { node, .. }, OutboxStep::Xattr { name, value, .. }) => {
                 let others = node.xattrs.iter().filter(|(existing, _)| existing != name);
-                let bytes: usize = others.map(|(name, value)| name.len() + value.len()).sum();
-                if bytes + name.len() + value.as_ref().map_or(0, Vec::len) > MAX_CREATE_XATTRS_BYTES
-                {
+                let other_bytes: usize = others.map(|(name, value)| name.len() + value.len()).sum();
+                let new_bytes = name.len() + value.as_ref().map_or(0, Vec::len);
+                if other_bytes + new_bytes > MAX_CREATE_XATTRS_BYTES {
                     return false;
                 }
+
                 node.xattrs.retain(|(existing, _)| existing != name);
-                node.xattrs
-                    .extend(value.clone().map(|value| (name.clone(), value)));
+                if let Some(value) = value {
+                    node.xattrs.push((name.clone(), value.clone()));
+                }
                 true
             }
             _ => false,

@@ -54,14 +54,17 @@ impl WireOutboxEntry {
     /// `Corrupt` for anything that a Larder device would not send.
     pub fn decode(&self) -> Result<OutboxEntry> {
         let is_id = self.op.len() == 32 && self.op.bytes().all(|digit| digit.is_ascii_hexdigit());
-        let id = u128::from_str_radix(&self.op, 16).ok().filter(|_| is_id);
-        let op_id = OpId(id.ok_or_else(|| invalid_input("an invalid operation id"))?);
+        let op_id = match u128::from_str_radix(&self.op, 16) {
+            Ok(id) if is_id => OpId(id),
+            _ => return Err(invalid_input("an invalid operation id")),
+        };
         if self.steps.is_empty() || self.steps.len() > MAX_STEPS {
             return Err(invalid_input("an entry without steps, or with too many"));
         }
         if self.times.len() > MAX_NODE_TIMES {
             return Err(invalid_input("timestamps for too many nodes"));
         }
+
         let steps = self
             .steps
             .iter()

@@ -162,9 +162,9 @@ impl ChunkCall {
         let mut bytes = Vec::with_capacity(12 + self.ids.len() * CHUNK_ID_BYTES);
         bytes.extend_from_slice(&self.number.to_le_bytes());
         bytes.extend_from_slice(&self.node.0.to_le_bytes());
-        self.ids
-            .iter()
-            .for_each(|id| bytes.extend_from_slice(&id.0));
+        for id in &self.ids {
+            bytes.extend_from_slice(&id.0);
+        }
         bytes
     }
 

@@ -96,6 +96,7 @@ impl WireNode {
             NodeContent::Target(bytes) => target = Some(escape_bytes(bytes)),
             NodeContent::Device(number) => device = Some(*number),
         }
+
         Self {
             id: node.id.to_string(),
             kind: kind_name(node.kind).into(),
@@ -145,11 +146,13 @@ impl WireNode {
             draft: false,
             content: self.decode_content(kind)?,
         };
+
         let is_root = node.id == NodeId::ROOT;
         // The root, and only the root, is its own parent.
         if is_root != (node.parent == node.id) || (is_root && !node.is_folder()) {
             return Err(invalid_input("a node outside the tree"));
         }
+
         let damaged = self
             .damaged_xattrs
             .iter()

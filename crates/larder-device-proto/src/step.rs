@@ -145,9 +145,10 @@ pub(super) fn parse_time(text: &Option<String>) -> Result<Option<Timestamp>> {
 impl WireStep {
     /// Encodes `step`.
     pub fn new(step: &OutboxStep) -> Self {
-        let was = |root: &Option<ManifestRoot>| root.as_ref().map(WireManifestRoot::new);
+        let encode_root = |root: &Option<ManifestRoot>| root.as_ref().map(WireManifestRoot::new);
         let nanos =
             |timestamp: Option<Timestamp>| timestamp.map(|timestamp| timestamp.0.to_string());
+
         match step {
             OutboxStep::Create { at, node } => WireStep::Create {
                 at: WireLocation::new(at, None),
@@ -155,12 +156,12 @@ impl WireStep {
             },
             OutboxStep::Content {
                 node,
-                was: expected,
+                was,
                 head: root,
                 mtime,
             } => WireStep::Content {
                 node: node.to_string(),
-                was: was(expected),
+                was: encode_root(was),
                 file: WireManifestRoot::new(root),
                 mtime: mtime.0.to_string(),
             },
@@ -185,11 +186,11 @@ impl WireStep {
             OutboxStep::Unlink {
                 at,
                 node,
-                was: expected,
+                was,
                 what,
             } => WireStep::Unlink {
                 at: WireLocation::new(at, Some(*node)),
-                was: was(expected),
+                was: encode_root(was),
                 what: match what {
                     Removal::File => WireRemoval::File,
                     Removal::Folder => WireRemoval::Folder,
@@ -206,7 +207,7 @@ impl WireStep {
                 to: WireLocation::new(to, None),
                 over: over.as_ref().map(|(node, root)| WireReplacedNode {
                     node: node.to_string(),
-                    was: was(root),
+                    was: encode_root(root),
                 }),
             },
             OutboxStep::Exchange { a, b } => WireStep::Exchange {
@@ -256,22 +257,17 @@ impl WireStep {
                 mtime,
                 btime,
             } => {
-                let uid = *uid;
-                let gid = *gid;
-                let mode = mode.map(|mode| mode & 0o7777);
-                let atime = parse_time(atime)?;
-                let mtime = parse_time(mtime)?;
-                let btime = parse_time(btime)?;
+                let attrs = Attrs {
+                    mode: mode.map(|mode| mode & 0o7777),
+                    uid: *uid,
+                    gid: *gid,
+                    atime: parse_time(atime)?,
+                    mtime: parse_time(mtime)?,
+                    btime: parse_time(btime)?,
+                };
                 OutboxStep::Attrs {
                     node: parse_node_id(node)?,
-                    attrs: Attrs {
-                        mode,
-                        uid,
-                        gid,
-                        atime,
-                        mtime,
-                        btime,
-                    },
+                    attrs,
                 }
             }
             WireStep::Xattr { node, name, value } => {
@@ -308,10 +304,10 @@ impl WireStep {
                 node: from.node()?,
                 from: from.decode()?,
                 to: to.decode()?,
-                over: over
-                    .as_ref()
-                    .map(|over| Ok((parse_node_id(&over.node)?, decode_root(&over.was)?)))
-                    .transpose()?,
+                over: match over {
+                    Some(over) => Some((parse_node_id(&over.node)?, decode_root(&over.was)?)),
+                    None => None,
+                },
             },
             WireStep::Exchange { a, b } => OutboxStep::Exchange {
                 a: (a.decode()?, a.node()?),

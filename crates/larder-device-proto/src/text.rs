@@ -16,10 +16,9 @@ pub fn escape_bytes(bytes: &[u8]) -> String {
                 character => text.push(character),
             }
         }
-        chunk
-            .invalid()
-            .iter()
-            .for_each(|byte| text.push_str(&format!("%{byte:02X}")));
+        for byte in chunk.invalid() {
+            text.push_str(&format!("%{byte:02X}"));
+        }
     }
     text
 }
