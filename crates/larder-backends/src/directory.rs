@@ -119,14 +119,15 @@ impl Directory {
     ) -> Result<T> {
         stop::check()?;
         // This also keeps objects apart from temporary files, whose names begin with a dot.
-        if name
+        let has_invalid_part = name
             .split('/')
-            .any(|part| part.is_empty() || part.starts_with('.'))
-        {
+            .any(|part| part.is_empty() || part.starts_with('.'));
+        if has_invalid_part {
             return Err(Error::invalid(format!(
                 "{name:?} is not a valid object name"
             )));
         }
+
         let not_responding =
             || Error::unavailable(format!("{} is not responding", self.root.path.display()));
         let mut abandoned = self.abandoned.lock();
@@ -141,8 +142,13 @@ impl Directory {
         let name = name.to_owned();
         let thread = std::thread::Builder::new()
             .name("larder-backup".into())
-            .spawn(move || drop(sender.send(root.run(verb, &name, work))))
+            .spawn(move || {
+                let result = root.run(verb, &name, work);
+                // The caller may have given up.
+                let _ = sender.send(result);
+            })
             .map_err(|error| Error::unavailable("cannot start a thread").with_source(error))?;
+
         let deadline = Instant::now() + TIMEOUT;
         let error = loop {
             match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
@@ -159,6 +165,7 @@ impl Directory {
                 break error;
             }
         };
+
         self.abandoned.lock().push(thread);
         Err(error)
     }
@@ -281,6 +288,7 @@ fn open_folders<'a>(
     let Some((path, file_name)) = name.rsplit_once('/') else {
         return Ok((Vec::new(), name));
     };
+
     let mut folders = Vec::new();
     for part in path.split('/') {
         let parent = folders.last().unwrap_or(root);
@@ -290,12 +298,8 @@ fn open_folders<'a>(
                 Err(errno) => return Err(errno.into()),
             }
         }
-        folders.push(openat(
-            parent,
-            part,
-            FOLDER_FLAGS | OFlags::NOFOLLOW,
-            Mode::empty(),
-        )?);
+        let folder = openat(parent, part, FOLDER_FLAGS | OFlags::NOFOLLOW, Mode::empty())?;
+        folders.push(folder);
     }
     Ok((folders, file_name))
 }
@@ -339,11 +343,15 @@ fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 fn store_error(message: String, error: io::Error) -> Error {
     match error.kind() {
         io::ErrorKind::PermissionDenied => Error::denied(message).with_source(error).with_hint(
-            "the directory must belong to the user that runs Larder; for the service, that is `larder`",
+            "the directory must belong to the user that runs Larder; for the service, that is \
+             `larder`",
         ),
-        io::ErrorKind::ReadOnlyFilesystem => Error::unavailable(message)
-            .with_source(error)
-            .with_hint("mount the disk read-write; a sandboxed service also needs it in ReadWritePaths="),
+        io::ErrorKind::ReadOnlyFilesystem => {
+            Error::unavailable(message).with_source(error).with_hint(
+                "mount the disk read-write; a sandboxed service also needs it in \
+                 ReadWritePaths=",
+            )
+        }
         _ => Error::unavailable(message).with_source(error),
     }
 }

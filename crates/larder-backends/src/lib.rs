@@ -21,7 +21,11 @@
 //! use larder_store::log::backup::ObjectStore;
 //!
 //! let url: S3Url = "s3://my-bucket/larder?region=eu-central-1".parse()?;
-//! let credentials = S3Credentials { id: "KEY_ID".into(), secret: "SECRET".into(), session_token: None };
+//! let credentials = S3Credentials {
+//!     id: "KEY_ID".into(),
+//!     secret: "SECRET".into(),
+//!     session_token: None,
+//! };
 //! let bucket = S3::new(&url, credentials)?;
 //!
 //! bucket.put("greeting", Bytes::from_static(b"hello"))?;

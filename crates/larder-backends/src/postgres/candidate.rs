@@ -132,37 +132,41 @@ impl Candidate {
             if is_first {
                 ensure_schema(&connection).await?;
             }
-            if let Some(row) = connection
+            let mut rows = connection
                 .query(READ_DRIVE, &[&name], SHORT_TIMEOUT)
-                .await?
-                .pop()
-            {
+                .await?;
+            if let Some(row) = rows.pop() {
                 return Ok(row);
             }
             connection.query(ADD_DRIVE, &[&name], SHORT_TIMEOUT).await?;
             query_one(&connection, READ_DRIVE, &[&name]).await
         })?;
+
         let has_backup = drive.get::<_, i64>("stop") > 0;
         if has_backup && drive.get::<_, &str>("mark") != self.identity.fingerprint {
             let message = format!(
                 "{}: this drive uses a different backup or different keys",
                 self.database.url
             );
-            let hint = "give all of its servers the same --backup and keys; a separate drive needs its own ?name=";
+            let hint = "give all of its servers the same --backup and keys; a separate drive \
+                        needs its own ?name=";
             return Err(Error::invalid(message).with_hint(hint));
         }
+
         let row = DriveRow {
             epoch: drive.get("generation"),
             token: drive.get("token"),
             heartbeat: drive.get("beat"),
         };
         let now = boot_time();
-        let since = last_observed
-            .filter(|last_observed| last_observed.row == row)
-            .map_or(now, |last_observed| last_observed.since);
+        let since = match last_observed {
+            Some(observed) if observed.row == row => observed.since,
+            _ => now,
+        };
         let is_vacant = row.token.is_empty()
             || drive.get::<_, &str>("seat") == self.identity.instance_lock
             || now - since >= self.identity.times.take_over_after;
+
         self.last_observed = Some(ObservedRow {
             row,
             since,
@@ -182,12 +186,11 @@ impl Candidate {
     /// `Unavailable` if the database is unreachable; `Unsupported` if the schema requires a newer
     /// release.
     pub fn take_over(&mut self, last_epoch: u32, token: [u8; 16]) -> Result<Option<PrimaryLease>> {
-        let Some(ObservedRow { row, .. }) = self
-            .last_observed
-            .take_if(|last_observed| last_observed.is_vacant)
-        else {
+        let vacant = self.last_observed.take_if(|observed| observed.is_vacant);
+        let Some(ObservedRow { row, .. }) = vacant else {
             return Ok(None);
         };
+
         let epoch = u32::try_from(row.epoch.max(last_epoch.into()) + 1);
         let epoch = epoch.map_err(|_| Error::unsupported("the drive has run out of epochs"))?;
         let token = format!("{:032x}", u128::from_be_bytes(token));
@@ -199,6 +202,7 @@ impl Candidate {
             instance_lock,
             times,
         } = self.identity.clone();
+
         let takeover = self.driver.run(async move {
             ensure_schema(&connection).await?;
             let sent_at = boot_time();
@@ -213,13 +217,9 @@ impl Candidate {
                 &host,
                 &instance_lock,
             ];
+            let deadline = Instant::now() + times.give_up_after;
             let mut rows = connection
-                .query_with_retry(
-                    TAKE_OVER,
-                    values,
-                    SHORT_TIMEOUT,
-                    Instant::now() + times.give_up_after,
-                )
+                .query_with_retry(TAKE_OVER, values, SHORT_TIMEOUT, deadline)
                 .await?;
             Ok(rows.pop().map(|row| Takeover {
                 id: row.get("id"),
@@ -230,6 +230,7 @@ impl Candidate {
                 times,
             }))
         })?;
+
         Ok(takeover
             .map(|takeover| PrimaryLease::start(self.driver.clone(), &self.database, takeover)))
     }

@@ -61,7 +61,10 @@ impl Driver {
     {
         let (sender, receiver) = mpsc::channel();
         if let Some(runtime) = &self.0 {
-            runtime.spawn(async move { drop(sender.send(work.await)) });
+            runtime.spawn(async move {
+                let result = work.await;
+                let _ = sender.send(result);
+            });
         }
         move || {
             receiver
@@ -128,15 +131,19 @@ impl Database {
             .connect(self.tls.clone())
             .await
             .map_err(convert_error)?;
+
         let has_warned = Arc::new(AtomicBool::new(false));
         let warned = has_warned.clone();
         let task = tokio::spawn(async move {
             while let Some(Ok(message)) =
                 std::future::poll_fn(|cx| connection.poll_message(cx)).await
             {
-                warned.fetch_or(matches!(message, AsyncMessage::Notice(_)), Ordering::SeqCst);
+                if let AsyncMessage::Notice(_) = message {
+                    warned.store(true, Ordering::SeqCst);
+                }
             }
         });
+
         let session = Session {
             client,
             task: task.abort_handle(),
@@ -230,6 +237,7 @@ impl Connection {
             }
             rows
         };
+
         attempt.await.map_err(|error| {
             database.failures.fetch_add(1, Ordering::Relaxed);
             error.context(&database.url)

@@ -29,7 +29,8 @@ const MIN_BYTES_PER_S: u64 = 512 << 10;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Renews the lease. The condition on the stop column detects a database that has been rolled back.
-const RENEW: &str = "UPDATE larder_drives SET beat = beat + 1 WHERE name = $1 AND token = $2 AND stop >= $3 RETURNING true";
+const RENEW: &str = "UPDATE larder_drives SET beat = beat + 1 \
+    WHERE name = $1 AND token = $2 AND stop >= $3 RETURNING true";
 /// Checks the fencing token and the row order, and inserts the bytes, all in one statement.
 const APPEND: &str = "WITH owned AS (
         UPDATE larder_drives SET stop = $4, beat = beat + 1
@@ -146,7 +147,7 @@ impl PrimaryLease {
             appends: Connection::new(database),
             others: Connection::new(database),
         });
-        drop(driver.spawn(lease.clone().renew_loop()));
+        let _detached = driver.spawn(lease.clone().renew_loop());
         Self { driver, lease }
     }
 
@@ -241,16 +242,15 @@ impl TailStore for PrimaryLease {
                     .await?;
                 Ok(rows)
             })?;
+
             let Some(last) = rows.last() else {
                 return Ok(());
             };
             position = last.get("stop");
             for row in rows {
-                let [start, end] =
-                    ["start", "stop"].map(|name| row.get::<_, i64>(name).cast_unsigned());
                 visit(TailRow {
-                    start,
-                    end,
+                    start: row.get::<_, i64>("start").cast_unsigned(),
+                    end: row.get::<_, i64>("stop").cast_unsigned(),
                     body: row.get("body"),
                 })?;
             }
@@ -311,6 +311,7 @@ impl LeaseState {
             give_up_after,
             ..
         } = self.takeover.times;
+
         while self.end_reason.get().is_none() {
             // Sleep in short intervals and check the lease's age each time, because the sleep timer
             // stops while the machine is suspended.
@@ -318,6 +319,7 @@ impl LeaseState {
             if self.age() < renew_interval || self.end_reason.get().is_some() {
                 continue;
             }
+
             let sent_at = boot_time();
             let params: Params<'_> = &[
                 &self.database.url.name,
@@ -332,10 +334,12 @@ impl LeaseState {
                 Err(error) if self.age() >= give_up_after => {
                     return Err(self.step_down(&error.to_string()));
                 }
-                Err(error) if !self.is_unreachable.swap(true, Ordering::Relaxed) => {
-                    tracing::warn!(%error, "lease renewal failed")
+                Err(error) => {
+                    let was_unreachable = self.is_unreachable.swap(true, Ordering::Relaxed);
+                    if !was_unreachable {
+                        tracing::warn!(%error, "lease renewal failed");
+                    }
                 }
-                Err(_) => {}
             }
         }
         Ok(())

@@ -66,15 +66,17 @@ impl std::error::Error for PlainPassword {}
 
 impl Connector {
     pub(super) fn new(url: &PostgresUrl) -> larder_core::Result<Self> {
-        let password = url.hosts[0]
-            .get_password()
-            .filter(|_| matches!(url.tls, TlsMode::Unverified));
+        let password = match url.tls {
+            TlsMode::Unverified => url.hosts[0].get_password(),
+            _ => None,
+        };
         let forbidden_message = password.map(|password| {
             let length = 4 + password.len() as u32 + 1;
             [b"p", &length.to_be_bytes()[..], password, b"\0"]
                 .concat()
                 .into()
         });
+
         Ok(Self {
             tls: Arc::new(url.tls.client_config()?).into(),
             ssl_mode: url.ssl_mode,
@@ -109,6 +111,7 @@ impl TlsConnect<Socket> for Handshake {
             ssl_mode,
             forbidden_message,
         } = self.connector;
+
         Box::pin(async move {
             if ssl_mode != SslMode::Disable {
                 socket.write_all(&SSL_REQUEST).await?;
@@ -127,6 +130,7 @@ impl TlsConnect<Socket> for Handshake {
                     return Err(io::Error::other("the server does not support TLS"));
                 }
             }
+
             Ok(Stream {
                 transport: Box::new(socket),
                 certificate_hash: None,

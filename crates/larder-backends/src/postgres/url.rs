@@ -54,6 +54,7 @@ impl FromStr for PostgresUrl {
                 "expected postgres://USER@HOST/DATABASE, with %XX for special characters",
             )
         };
+
         let rest = ["postgres://", "postgresql://"]
             .iter()
             .find_map(|scheme| text.strip_prefix(scheme));
@@ -67,6 +68,7 @@ impl FromStr for PostgresUrl {
         if rest.contains('@') || hosts.split(',').any(str::is_empty) {
             return Err(invalid_url());
         }
+
         let mut name = DEFAULT_NAME;
         let mut mode = "prefer";
         let mut roots = None;
@@ -79,15 +81,16 @@ impl FromStr for PostgresUrl {
                 _ => other_parameters.push(parameter),
             }
         }
-        if name.is_empty()
-            || !name
-                .bytes()
-                .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-        {
+
+        let has_valid_characters = name
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte));
+        if name.is_empty() || !has_valid_characters {
             return Err(Error::invalid(
                 "name: expected letters, digits, dots, hyphens and underscores",
             ));
         }
+
         let (ssl_mode, tls) = parse_ssl_mode(mode, roots)?;
         let hosts = hosts.split(',').map(|host| {
             let url = format!(
@@ -97,6 +100,7 @@ impl FromStr for PostgresUrl {
             let mut config = url
                 .parse::<Config>()
                 .map_err(|e| invalid_url().with_source(e))?;
+
             let is_local = config
                 .get_hosts()
                 .iter()
@@ -115,6 +119,7 @@ impl FromStr for PostgresUrl {
                 .application_name("larder");
             Ok(config)
         });
+
         Ok(Self {
             hosts: hosts.collect::<Result<_>>()?,
             tls,

@@ -165,17 +165,15 @@ pub(super) async fn exchange(
         .map_err(transport_error)?
         .into_parts();
     deadline.extend(Duration::ZERO);
+
     let wanted = match (head.status, range) {
         (StatusCode::OK | StatusCode::NO_CONTENT, None) => 0..u64::MAX,
         // The store ignored the range and sent the whole object, so the range is extracted here.
         (StatusCode::OK, Some(range)) => range,
         (StatusCode::PARTIAL_CONTENT, Some(range)) => {
             let start = format!("bytes {}-", range.start);
-            if !head
-                .headers
-                .get(CONTENT_RANGE)
-                .is_some_and(|sent| sent.as_bytes().starts_with(start.as_bytes()))
-            {
+            let sent_range = head.headers.get(CONTENT_RANGE);
+            if !sent_range.is_some_and(|sent| sent.as_bytes().starts_with(start.as_bytes())) {
                 return Err(Error::unavailable(
                     "the store returned the wrong range of the object",
                 ));
@@ -187,13 +185,11 @@ pub(super) async fn exchange(
         }
         _ => {
             let body = read(body, 0..MAX_ERROR_BODY_BYTES, &deadline).await?;
-            return Ok(S3Response::Rejected(Rejection::new(
-                head.status,
-                &head.headers,
-                &body,
-            )));
+            let rejection = Rejection::new(head.status, &head.headers, &body);
+            return Ok(S3Response::Rejected(rejection));
         }
     };
+
     Ok(S3Response::Success(read(body, wanted, &deadline).await?))
 }
 
@@ -204,6 +200,7 @@ async fn read(mut body: ResponseBody, wanted: Range<u64>, deadline: &Deadline) -
     if announced > MAX_BODY_BYTES {
         return Err(too_long());
     }
+
     let mut bytes = BytesMut::with_capacity(announced.saturating_sub(wanted.start) as usize);
     body.set_limit(MAX_BODY_BYTES);
     let mut position = 0;
@@ -219,6 +216,7 @@ async fn read(mut body: ResponseBody, wanted: Range<u64>, deadline: &Deadline) -
             }
         };
         deadline.extend(Duration::ZERO);
+
         let offset =
             |absolute: u64| absolute.saturating_sub(position).min(data.len() as u64) as usize;
         bytes.extend_from_slice(&data[offset(wanted.start)..offset(wanted.end)]);
@@ -233,7 +231,10 @@ fn transport_error(error: TransportError) -> Error {
     let error: &(dyn std::error::Error + 'static) = &*error;
     if let Some(reason) = UntrustedCertificate::from_transport_error(error) {
         return Error::unavailable(format!("the store's certificate is not trusted: {reason}"))
-            .with_hint("if you trust the CA that signed it, set SSL_CERT_FILE to the CA's certificate file");
+            .with_hint(
+                "if you trust the CA that signed it, set SSL_CERT_FILE to the CA's \
+                 certificate file",
+            );
     }
     let causes = std::iter::successors(Some(error), |error| error.source());
     let cause = causes.last().map(ToString::to_string).unwrap_or_default();

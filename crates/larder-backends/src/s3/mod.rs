@@ -98,6 +98,7 @@ impl S3 {
     pub fn new(url: &S3Url, credentials: S3Credentials) -> Result<Self> {
         let signer = url.signer()?;
         let client = exchange::new_client(signer.base_url().scheme() == "https")?;
+
         let S3Credentials {
             id,
             secret,
@@ -107,6 +108,7 @@ impl S3 {
             Some(token) => Credentials::new_with_token(id, secret, token),
             None => Credentials::new(id, secret),
         };
+
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(THREADS)
             .thread_name("s3")
@@ -114,6 +116,7 @@ impl S3 {
             .build()
             .map_err(|error| Error::io("start the S3 client", error))?;
         let handle = runtime.handle().clone();
+
         Ok(Self {
             url: url.clone(),
             signer,
@@ -153,6 +156,7 @@ impl S3 {
             Action::Get(_) if was_working => self.stall_timeout / FIRST_GET_TIMEOUT_DIVISOR,
             _ => self.stall_timeout,
         };
+
         let mut delay = FIRST_RETRY_DELAY;
         // Time spent transferring does not count, or a slow connection would never get a second
         // attempt.
@@ -169,12 +173,16 @@ impl S3 {
                 ),
                 Err(error) => (error, true),
             };
+
             stop::check()?;
             idle_time += deadline.idle_time();
             if !is_transient || idle_time >= retry_time {
-                self.is_working.fetch_and(!is_transient, Ordering::Relaxed);
+                if is_transient {
+                    self.is_working.store(false, Ordering::Relaxed);
+                }
                 return Err(error.context(format_args!("bucket {}", self.signer.name())));
             }
+
             tracing::debug!(%error, name, "retrying request");
             self.block_on(async move { tokio::time::sleep(delay).await }, None)?;
             idle_time += delay;
@@ -183,6 +191,7 @@ impl S3 {
                 first_timeout = self.stall_timeout.min(first_timeout * 2);
             }
         };
+
         self.is_working.store(true, Ordering::Relaxed);
         Ok(found)
     }
@@ -193,6 +202,7 @@ impl S3 {
             Request::builder().header(USER_AGENT, concat!("larder/", env!("CARGO_PKG_VERSION")));
         let mut upload = Bytes::new();
         let mut wanted = None;
+
         let url = match action {
             Action::Put { body, md5 } => {
                 upload = body.clone();
@@ -221,6 +231,7 @@ impl S3 {
                     .sign(SIGNATURE_LIFETIME)
             }
         };
+
         let request = request
             .uri(url.as_str())
             .body(UploadBody::new(upload, deadline));
@@ -239,9 +250,12 @@ impl S3 {
         deadline: Option<&Deadline>,
     ) -> Result<T> {
         let (sender, receiver) = mpsc::sync_channel(1);
-        let task = self
-            .handle
-            .spawn(async move { drop(sender.send(work.await)) });
+        let task = self.handle.spawn(async move {
+            let result = work.await;
+            // The caller may have given up.
+            let _ = sender.send(result);
+        });
+
         let error = loop {
             match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
                 Ok(result) => return Ok(result),
@@ -257,6 +271,7 @@ impl S3 {
                 break error;
             }
         };
+
         task.abort();
         Err(error)
     }

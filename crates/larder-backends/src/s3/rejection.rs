@@ -35,12 +35,14 @@ impl Rejection {
             .filter(|code| is_name(code))
             .unwrap_or_default();
         let message = element(&body, "Message").unwrap_or_default();
+
         let region = headers
             .get("x-amz-bucket-region")
             .and_then(|value| value.to_str().ok());
         let region = region
             .or_else(|| element(&body, "Region"))
             .filter(|region| is_name(region));
+
         let is_clock_skew = code == "RequestTimeTooSkewed"
             || CLOCK_SKEW_PHRASES
                 .iter()
@@ -52,6 +54,7 @@ impl Rejection {
             || ["storage cap exceeded", "quota is reached"]
                 .iter()
                 .any(|phrase| message.contains(phrase));
+
         Self {
             status,
             code: code.to_owned(),
@@ -83,27 +86,34 @@ impl Rejection {
         let unavailable = |message: &str| Error::unavailable(format!("{message} ({response})"));
         let denied = |message: &str| Error::denied(format!("{message} ({response})"));
         let other_region = self.region.as_deref().filter(|other| *other != region);
+
         match (self.code.as_str(), other_region) {
             _ if self.is_full => unavailable("the bucket is full").with_hint(
-                "raise its quota, or delete expired restore points with `larder backup prune --force`",
+                "raise its quota, or delete expired restore points with \
+                 `larder backup prune --force`",
             ),
             _ if self.is_transient() => unavailable("the store is busy or has failed"),
             ("NoSuchBucket", _) => unavailable("the bucket does not exist")
                 .with_hint("create it, or correct its name in the URL"),
             ("ExpiredToken" | "InvalidToken" | "TokenRefreshRequired", _) => {
-                denied("the session token is no longer valid")
-                    .with_hint("set a new AWS_SESSION_TOKEN, or use an access key that does not expire")
+                let hint = "set a new AWS_SESSION_TOKEN, or use an access key that does not expire";
+                denied("the session token is no longer valid").with_hint(hint)
             }
-            ("InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => denied("the credentials are wrong")
-                .with_hint("check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
-            _ if self.is_clock_skew => unavailable("the clocks of this machine and the store differ")
-                .with_hint("set the clock, for example with `timedatectl set-ntp true`"),
+            ("InvalidAccessKeyId" | "SignatureDoesNotMatch", _) => {
+                denied("the credentials are wrong")
+                    .with_hint("check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+            }
+            _ if self.is_clock_skew => {
+                unavailable("the clocks of this machine and the store differ")
+                    .with_hint("set the clock, for example with `timedatectl set-ntp true`")
+            }
             // AWS also returns 403 for a missing object if the key is not allowed to list the
             // bucket.
-            _ if matches!(self.status.as_u16(), 401 | 403) => denied("the store denies access").with_hint(
-                "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; the key needs s3:GetObject, \
-                 s3:PutObject, s3:DeleteObject and s3:ListBucket",
-            ),
+            _ if matches!(self.status.as_u16(), 401 | 403) => {
+                let hint = "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; the key needs \
+                            s3:GetObject, s3:PutObject, s3:DeleteObject and s3:ListBucket";
+                denied("the store denies access").with_hint(hint)
+            }
             // MinIO answers an upload that is signed for another region with `MissingFields`.
             (code, Some(other))
                 if self.status.is_redirection()

@@ -105,6 +105,7 @@ impl FromStr for S3Url {
         };
         let (path, options) = rest.split_once('?').unwrap_or((rest, ""));
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+
         if bucket.contains(':') && path.contains('@') {
             return Err(credentials_error());
         }
@@ -113,6 +114,7 @@ impl FromStr for S3Url {
                 "a bucket name may contain only letters, digits, dots and hyphens",
             ));
         }
+
         let prefix = prefix.trim_end_matches(|last: char| last == '/' || last.is_whitespace());
         if prefix.len() > MAX_PREFIX_BYTES || !(prefix.is_empty() || is_path(prefix)) {
             return Err(invalid(
@@ -125,6 +127,7 @@ impl FromStr for S3Url {
                 "a prefix cannot contain &, = or #, and options follow a question mark",
             ));
         }
+
         let mut url = Self {
             bucket: bucket.into(),
             prefix: prefix.into(),
@@ -145,12 +148,13 @@ impl FromStr for S3Url {
                 }
                 _ => {
                     return Err(invalid(
-                        "the only options are endpoint, region and addressing (virtual or path), and each \
-                         may appear once",
+                        "the only options are endpoint, region and addressing (virtual or path), \
+                         and each may appear once",
                     ));
                 }
             }
         }
+
         url.signer()?;
         Ok(url)
     }
@@ -222,8 +226,8 @@ fn is_path(text: &str) -> bool {
 
 fn invalid(message: &str) -> Error {
     Error::invalid(message).with_hint(
-        "use s3://BUCKET/PREFIX?region=REGION for AWS, or s3://BUCKET/PREFIX?endpoint=https://HOST for \
-         other stores",
+        "use s3://BUCKET/PREFIX?region=REGION for AWS, or \
+         s3://BUCKET/PREFIX?endpoint=https://HOST for other stores",
     )
 }
 
