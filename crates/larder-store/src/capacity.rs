@@ -220,18 +220,20 @@ impl Capacity {
     /// Waits up to `max_wait` for eviction `number` to finish. Returns true if it did.
     fn wait_for_eviction(&self, number: u64, max_wait: Duration) -> bool {
         let mut state = self.state.lock();
-        let may_wait_long = max_wait > MAX_FETCH_WAIT && state.local_waiters < MAX_LOCAL_WAITERS;
-        let wait = if may_wait_long {
-            max_wait
-        } else {
-            max_wait.min(MAX_FETCH_WAIT)
-        };
-        state.local_waiters += usize::from(may_wait_long);
         let is_pending = |state: &mut CapacityState| {
             state.last_finished_eviction < number && !state.is_shut_down
         };
-        self.changed.wait_while_for(&mut state, is_pending, wait);
-        state.local_waiters -= usize::from(may_wait_long);
+
+        if max_wait > MAX_FETCH_WAIT && state.local_waiters < MAX_LOCAL_WAITERS {
+            state.local_waiters += 1;
+            self.changed
+                .wait_while_for(&mut state, is_pending, max_wait);
+            state.local_waiters -= 1;
+        } else {
+            let wait = max_wait.min(MAX_FETCH_WAIT);
+            self.changed.wait_while_for(&mut state, is_pending, wait);
+        }
+
         state.last_finished_eviction >= number
     }
 }
@@ -315,9 +317,9 @@ impl ChunkStore for CapacityStore {
     }
 
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
-        chunks
-            .iter()
-            .for_each(|(id, _)| self.capacity.lru.touch(id));
+        for (id, _) in chunks {
+            self.capacity.lru.touch(id);
+        }
         if self.waits_for_capacity {
             self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
         }
@@ -329,7 +331,9 @@ impl ChunkStore for CapacityStore {
         // A fetch skips chunks that are already stored and relies on them, so they count as used
         // from now on.
         if self.waits_for_capacity {
-            ids.iter().for_each(|id| self.capacity.lru.touch(id));
+            for id in ids {
+                self.capacity.lru.touch(id);
+            }
         }
         self.store.missing(ids)
     }

@@ -179,8 +179,10 @@ pub trait ChunkStore: Send + Sync {
     /// # Errors
     /// `NoSpace` if they do not fit; any error from statvfs(2).
     fn check_space(&self, len: u64) -> Result<()> {
-        self.available_bytes()?
-            .map_or(Ok(()), |free| check_fits(len, free))
+        match self.available_bytes()? {
+            Some(free) => check_fits(len, free),
+            None => Ok(()),
+        }
     }
 
     /// Records that this project's commits may reference chunks that belong to another project, so

@@ -41,9 +41,11 @@ pub fn compress(body: &[u8]) -> Option<Vec<u8>> {
         &body[from..from + SAMPLE_BYTES]
     };
     let pooled = COMPRESSORS.lock().pop();
-    let mut compressor = pooled
-        .map_or_else(|| Compressor::new(ZSTD_LEVEL), Ok)
-        .ok()?;
+    let mut compressor = match pooled {
+        Some(compressor) => compressor,
+        None => Compressor::new(ZSTD_LEVEL).ok()?,
+    };
+
     let compressed = match try_compress(&mut compressor, sample) {
         Some(_) if sample.len() < body.len() => try_compress(&mut compressor, body),
         compressed => compressed,
@@ -70,9 +72,11 @@ pub fn decompress(compressed: &[u8], max_bytes: usize) -> Result<Vec<u8>> {
         .filter(|len| *len <= max_bytes)
         .ok_or_else(corrupt)?;
     let pooled = DECOMPRESSORS.lock().pop();
-    let mut decompressor = pooled
-        .map_or_else(Decompressor::new, Ok)
-        .map_err(|e| corrupt().with_source(e))?;
+    let mut decompressor = match pooled {
+        Some(decompressor) => decompressor,
+        None => Decompressor::new().map_err(|e| corrupt().with_source(e))?,
+    };
+
     let body = decompressor
         .decompress(compressed, len)
         .map_err(|e| corrupt().with_source(e))?;

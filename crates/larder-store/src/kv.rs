@@ -14,6 +14,16 @@ pub struct WriteBatch {
     pub changes: Vec<CatalogChange>,
 }
 
+impl WriteBatch {
+    /// Creates a batch that adds nothing to the change feed.
+    pub(crate) fn from_edits(edits: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> Self {
+        Self {
+            edits,
+            changes: Vec::new(),
+        }
+    }
+}
+
 /// A key and its value.
 pub type KeyValue = (Vec<u8>, Vec<u8>);
 

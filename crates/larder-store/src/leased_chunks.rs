@@ -39,7 +39,9 @@ impl LeasedChunks {
         if listed.len() > MAX_LISTED_CHUNKS {
             let chunks = std::mem::take(listed);
             self.large_leases.insert(lease);
-            chunks.into_iter().for_each(|chunk| self.set_bit(chunk));
+            for chunk in chunks {
+                self.set_bit(chunk);
+            }
         }
     }
 
@@ -59,16 +61,22 @@ impl LeasedChunks {
     /// Removes a lease. Returns true if it had chunks.
     pub(crate) fn release(&mut self, lease: u64) -> bool {
         let chunks = self.listed.remove(&lease).unwrap_or_default();
-        let had_chunks = self.large_leases.remove(&lease) || !chunks.is_empty();
+        let was_large = self.large_leases.remove(&lease);
+        let had_chunks = was_large || !chunks.is_empty();
+
         if let Some(released_during_sweep) = &mut self.released_during_sweep {
             released_during_sweep.extend(chunks);
             if released_during_sweep.len() > MAX_LISTED_CHUNKS {
-                let chunks = std::mem::take(released_during_sweep);
-                chunks.into_iter().for_each(|chunk| self.set_bit(chunk));
+                for chunk in std::mem::take(released_during_sweep) {
+                    self.set_bit(chunk);
+                }
             }
         }
+
         self.free_unused_bitmap();
-        self.release_count += u64::from(had_chunks);
+        if had_chunks {
+            self.release_count += 1;
+        }
         had_chunks
     }
 
@@ -86,7 +94,9 @@ impl LeasedChunks {
     /// Forgets the chunks of released leases.
     pub(crate) fn end_sweep(&mut self) {
         let released = self.released_during_sweep.take().unwrap_or_default();
-        self.release_count += u64::from(!released.is_empty() || !self.bitmap.is_empty());
+        if !released.is_empty() || !self.bitmap.is_empty() {
+            self.release_count += 1;
+        }
         self.free_unused_bitmap();
     }
 

@@ -119,8 +119,10 @@ impl<K: Kv> ProjectKv<K> {
 
 impl<K: Kv> Kv for ProjectKv<K> {
     fn get(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
-        self.to_outer_key(key)
-            .map_or(Ok(None), |key| self.kv.get(&key))
+        match self.to_outer_key(key) {
+            Some(key) => self.kv.get(&key),
+            None => Ok(None),
+        }
     }
 
     fn scan(&self, prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Result<Vec<KeyValue>> {

@@ -58,7 +58,8 @@ impl SpaceShortage {
     /// Reports that a chunk was rejected for lack of space.
     pub(crate) fn report_full(&self) {
         let mut state = self.state.lock();
-        (state.is_short, state.is_requested) = (true, true);
+        state.is_short = true;
+        state.is_requested = true;
         self.changed.notify_all();
     }
 
@@ -81,7 +82,8 @@ impl SpaceShortage {
     /// Reports that a collection begins.
     pub(crate) fn begin_collection(&self) -> CollectionGuard<'_> {
         let mut state = self.state.lock();
-        (state.is_running, state.released_bytes) = (true, 0);
+        state.is_running = true;
+        state.released_bytes = 0;
         CollectionGuard(self)
     }
 
@@ -98,6 +100,7 @@ impl SpaceShortage {
         if state.finished_collections != finished_collections {
             return true;
         }
+
         let may_help = state.is_running || state.released_bytes >= len;
         let will_run = state.has_collector
             && !state.is_shut_down
@@ -105,8 +108,10 @@ impl SpaceShortage {
         if !may_help || !will_run || state.waiting_writers >= MAX_WAITERS {
             return false;
         }
+
         state.is_requested |= state.released_bytes >= len;
         self.changed.notify_all();
+
         state.waiting_writers += 1;
         let is_pending = |state: &mut ShortageState| {
             state.finished_collections == finished_collections && !state.is_shut_down
@@ -115,6 +120,7 @@ impl SpaceShortage {
             .changed
             .wait_while_for(&mut state, is_pending, MAX_WAIT);
         state.waiting_writers -= 1;
+
         if wait_result.timed_out() {
             state.timed_out_at = Some(finished_collections);
         }

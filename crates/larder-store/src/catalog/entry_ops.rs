@@ -15,6 +15,7 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
     // Nodes that need no `Alive` check, because an earlier step creates, restores or already checks
     // them. The check is expensive: it reads all of a node's ancestors while other commits wait.
     let mut known_alive = HashSet::new();
+
     for entry in entries {
         if !entry.times.is_empty() {
             let touched: HashSet<NodeId> = entry
@@ -30,6 +31,7 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
                 .collect();
             ops.push(Op::SetTimes(times));
         }
+
         let mut changes = Vec::new();
         for step in &entry.steps {
             match step {
@@ -37,20 +39,26 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
                 OutboxStep::Undelete { node, .. } => known_alive.insert(*node),
                 _ => false,
             };
+
             let (preconditions, step_ops) = step_to_ops(step.clone());
-            let is_needed =
-                |expect: &Expect| !matches!(expect, Expect::Alive(id) if !known_alive.insert(*id));
-            ops.extend(preconditions.into_iter().filter(is_needed).map(Op::Expect));
+            for expect in preconditions {
+                let is_needed = match &expect {
+                    Expect::Alive(id) => known_alive.insert(*id),
+                    _ => true,
+                };
+                if is_needed {
+                    ops.push(Op::Expect(expect));
+                }
+            }
             changes.extend(step_ops);
         }
         ops.extend(changes);
+
         // An unlink or move may have removed a folder from the tree.
-        let is_move = |step: &OutboxStep| step.touched().names.len() > 1;
-        if entry
-            .steps
-            .iter()
-            .any(|step| matches!(step, OutboxStep::Unlink { .. }) || is_move(step))
-        {
+        let removes_name = entry.steps.iter().any(|step| {
+            matches!(step, OutboxStep::Unlink { .. }) || step.touched().names.len() > 1
+        });
+        if removes_name {
             known_alive.clear();
         }
     }
@@ -66,19 +74,20 @@ pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
             was,
             head: root,
             mtime,
-        } => (
-            [Expect::Alive(node)]
-                .into_iter()
-                .chain(was.map(|was| Expect::Content(node, was)))
-                .collect(),
-            vec![Op::SetContent {
+        } => {
+            let mut expect = vec![Expect::Alive(node)];
+            if let Some(was) = was {
+                expect.push(Expect::Content(node, was));
+            }
+            let op = Op::SetContent {
                 node,
                 root,
                 mtime,
                 interim: None,
                 base: None,
-            }],
-        ),
+            };
+            (expect, vec![op])
+        }
         OutboxStep::Attrs { node, attrs } => (
             vec![Expect::Alive(node)],
             vec![Op::SetAttrs { node, attrs }],
@@ -106,15 +115,11 @@ pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
             what,
         } => {
             let mut expect = vec![Expect::Name(parent, name.clone(), Some(node))];
-            expect.extend(was.map(|was| Expect::Content(node, was)));
-            (
-                expect,
-                vec![Op::Unlink {
-                    parent,
-                    name,
-                    mode: what.into(),
-                }],
-            )
+            if let Some(was) = was {
+                expect.push(Expect::Content(node, was));
+            }
+            let mode = what.into();
+            (expect, vec![Op::Unlink { parent, name, mode }])
         }
         OutboxStep::Rename {
             node,
@@ -125,30 +130,23 @@ pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
             let mut expect = vec![
                 Expect::Name(from.0, from.1.clone(), Some(node)),
                 Expect::Alive(to.0),
+                Expect::Name(to.0, to.1.clone(), over.as_ref().map(|(id, _)| *id)),
             ];
-            expect.push(Expect::Name(
-                to.0,
-                to.1.clone(),
-                over.as_ref().map(|over| over.0),
-            ));
-            expect.extend(over.and_then(|(id, was)| Some(Expect::Content(id, was?))));
-            (
-                expect,
-                vec![Op::Rename {
-                    from,
-                    to,
-                    replace: Replace::Posix,
-                }],
-            )
+            if let Some((id, Some(was))) = over {
+                expect.push(Expect::Content(id, was));
+            }
+            let replace = Replace::Posix;
+            (expect, vec![Op::Rename { from, to, replace }])
         }
         OutboxStep::Exchange {
             a: (a, first),
             b: (b, second),
         } => {
-            let expect = [(&a, first), (&b, second)];
-            let expect = expect
-                .map(|(location, node)| Expect::Name(location.0, location.1.clone(), Some(node)));
-            (expect.to_vec(), vec![Op::Exchange { a, b }])
+            let expect = vec![
+                Expect::Name(a.0, a.1.clone(), Some(first)),
+                Expect::Name(b.0, b.1.clone(), Some(second)),
+            ];
+            (expect, vec![Op::Exchange { a, b }])
         }
         OutboxStep::Undelete { node, to } => {
             (vec![Expect::Alive(to.0)], vec![Op::Revive { node, to }])
@@ -175,6 +173,7 @@ fn create_ops((parent, name): Location, source: NodeWithXattrs) -> Vec<Op> {
         mtime: Some(node.mtime),
         draft: false,
     };
+
     let mut ops = vec![Op::Create {
         parent,
         name,

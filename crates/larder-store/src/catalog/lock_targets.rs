@@ -37,6 +37,7 @@ pub fn changed_nodes(catalog: &dyn Catalog, op: &Op) -> Vec<ChangedNode> {
         });
         std::iter::once(shallow(parent)).chain(node)
     };
+
     match op {
         Op::Create { parent, .. } | Op::Link { parent, .. } => vec![shallow(*parent)],
         Op::Unlink { parent, name, .. } => entry(*parent, name).collect(),
@@ -127,7 +128,7 @@ impl LockHolder {
         if catalog.locks().is_empty() {
             return Ok(());
         }
-        let mut checked = HashSet::new();
+
         let mut parents = HashMap::new();
         let mut cached_parent = |current: NodeId| -> Result<Option<NodeId>> {
             if let Some(parent) = parents.get(&current) {
@@ -137,20 +138,14 @@ impl LockHolder {
             parents.insert(current, parent);
             Ok(parent)
         };
-        for ChangedNode {
-            node,
-            affects_descendants,
-            ..
-        } in ops.iter().flat_map(|op| changed_nodes(catalog, op))
-        {
-            if checked.insert((node, affects_descendants)) {
-                let ancestor_ids = walk_up(node, &mut cached_parent)?;
-                catalog.locks().read(self.uptime).check(
-                    self,
-                    node,
-                    affects_descendants,
-                    &ancestor_ids,
-                )?;
+
+        let mut checked = HashSet::new();
+        for changed in ops.iter().flat_map(|op| changed_nodes(catalog, op)) {
+            let deep = changed.affects_descendants;
+            if checked.insert((changed.node, deep)) {
+                let ancestor_ids = walk_up(changed.node, &mut cached_parent)?;
+                let locks = catalog.locks().read(self.uptime);
+                locks.check(self, changed.node, deep, &ancestor_ids)?;
             }
         }
         Ok(())

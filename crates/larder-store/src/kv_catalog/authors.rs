@@ -24,27 +24,29 @@ struct LastChange {
 /// Returns the author of the changes made at `time`.
 pub(super) fn author_at(kv: &dyn Kv, time: Timestamp) -> Result<Author> {
     let found = kv.scan(keys::AUTHORS, Some(&keys::before_author(time)), 1)?;
-    found
-        .first()
-        .map_or_else(|| Ok(Author::default()), |(_, value)| keys::decode(value))
+    match found.first() {
+        Some((_, value)) => keys::decode(value),
+        None => Ok(Author::default()),
+    }
 }
 
 /// Records the commit's author, both at the commit time and at the timestamps that the commit set
 /// on nodes.
 pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Result<()> {
-    let is_tree_change = |change: &CatalogChange| {
+    let changes_tree = txn.committed.changes.iter().any(|change| {
         !matches!(
             change,
             CatalogChange::Record { .. } | CatalogChange::Lock(_)
         )
-    };
-    if !txn.committed.changes.iter().any(is_tree_change) {
+    });
+    if !changes_tree {
         return Ok(());
     }
-    let last: Option<LastChange> = txn
-        .read(keys::LAST_CHANGE)?
-        .map(|bytes| keys::decode(&bytes))
-        .transpose()?;
+
+    let last: Option<LastChange> = match txn.read(keys::LAST_CHANGE)? {
+        Some(bytes) => Some(keys::decode(&bytes)?),
+        None => None,
+    };
     let author = txn.author.take();
     if last.is_none() && author.is_none() {
         // This is a mirror. Its server tracks the authors.
@@ -55,6 +57,7 @@ pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Res
         at: Timestamp(i64::MIN),
         author: Author::default(),
     });
+
     times.push(txn.at);
     times.sort_unstable();
     times.dedup();
@@ -71,6 +74,7 @@ pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Res
             author: author.clone(),
         };
     }
+
     txn.write(keys::LAST_CHANGE.to_vec(), Some(keys::encode(&last)));
     Ok(())
 }

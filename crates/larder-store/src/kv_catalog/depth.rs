@@ -97,12 +97,14 @@ impl Txn<'_> {
         {
             return Ok(());
         }
+
         let mut folders = vec![(node.id, node.nlink, depth + 1)];
         let mut seen = HashSet::new();
         while let Some((folder, nlink, level)) = folders.pop() {
             if level > MAX_FOLDER_DEPTH {
                 return Err(too_deep(name));
             }
+
             // The link count of a deleted folder does not say how many subfolders it has.
             let mut remaining_subfolders = if nlink == 0 {
                 u32::MAX
@@ -111,12 +113,10 @@ impl Txn<'_> {
             };
             let prefix = keys::entries(folder);
             let mut pages = paginate_pages(|last: Option<&KeyValue>| {
-                self.pairs_after(
-                    &prefix,
-                    last.map_or(&prefix[..], |(key, _)| key.as_slice()),
-                    PAGE_SIZE,
-                )
+                let after = last.map_or(&prefix[..], |(key, _)| key.as_slice());
+                self.pairs_after(&prefix, after, PAGE_SIZE)
             });
+
             while remaining_subfolders > 0
                 && let Some(page) = pages.next()
             {

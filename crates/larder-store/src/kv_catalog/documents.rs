@@ -69,19 +69,23 @@ pub fn document_id(catalog: &dyn Catalog, node: NodeId) -> Result<Option<NodeId>
 /// Returns the document id of `node`, and the operations that must be committed before the id is
 /// stored. They fail with `Conflict` if the node has been renamed in the meantime.
 pub fn track(catalog: &dyn Catalog, node: &Node) -> Result<(NodeId, Vec<Op>)> {
-    let id = document_id(catalog, node.id)?.map_or_else(|| catalog.new_id(), Ok)?;
+    let id = match document_id(catalog, node.id)? {
+        Some(id) => id,
+        None => catalog.new_id()?,
+    };
     if !node.is_file() || catalog.record(TABLE, &node_key(node.id))?.is_some() {
         return Ok((id, Vec::new()));
     }
-    let location = node
-        .name
-        .clone()
-        .filter(|_| node.nlink > 0)
-        .map(|name| (node.parent, name));
+
+    let location = match &node.name {
+        Some(name) if node.nlink > 0 => Some((node.parent, name.clone())),
+        _ => None,
+    };
     let mut ops = Vec::new();
     if let Some((parent, name)) = location.clone() {
         ops.push(Op::Expect(Expect::Name(parent, name, Some(node.id))));
     }
+
     let mut set = |key, value| {
         ops.push(Op::SetRecord {
             table: TABLE,
@@ -109,26 +113,24 @@ pub(super) fn follow_changes(txn: &mut Txn<'_>) -> Result<()> {
     if txn.committed.changes.is_empty() || txn.record(TABLE, ANY_TRACKED)?.is_none() {
         return Ok(());
     }
+
     let changes = std::mem::take(&mut txn.committed.changes);
     for (index, change) in changes.iter().enumerate() {
         let outcome = match change {
-            CatalogChange::Unlinked { parent, name, node } => name_lost(
-                txn,
-                *node,
-                (*parent, name.clone()),
-                changed_at(txn, *node, index),
-                &changes[index + 1..],
-            ),
-            CatalogChange::Linked { parent, name, node } => name_taken(
-                txn,
-                *node,
-                (*parent, name.clone()),
-                changed_at(txn, *node, index),
-            ),
+            CatalogChange::Unlinked { parent, name, node } => {
+                let at = changed_at(txn, *node, index);
+                let later_changes = &changes[index + 1..];
+                name_lost(txn, *node, (*parent, name.clone()), at, later_changes)
+            }
+            CatalogChange::Linked { parent, name, node } => {
+                let at = changed_at(txn, *node, index);
+                name_taken(txn, *node, (*parent, name.clone()), at)
+            }
             _ => Ok(()),
         };
         ignore_damage(outcome)?;
     }
+
     txn.committed.changes = changes;
     Ok(())
 }
@@ -155,14 +157,13 @@ fn name_lost(
     let Some(mut document) = load(txn, node)? else {
         return Ok(());
     };
-    if document
-        .location
-        .as_ref()
-        .is_some_and(|own| *own != location)
+    if let Some(own) = &document.location
+        && *own != location
     {
         // This was another hard link.
         return Ok(());
     }
+
     document.location = after
         .iter()
         .take(MAX_RENAME_CHANGES)
@@ -174,6 +175,7 @@ fn name_lost(
             } if *moved == node => Some((*parent, name.clone())),
             _ => None,
         });
+
     // A backup can have any name if the editor deletes it afterward.
     for vacated in &document.vacated {
         if let Some(successor) = vacated.successor
@@ -185,14 +187,16 @@ fn name_lost(
             return hand_over(txn, document.id, node, successor, vacated.location.clone());
         }
     }
+
     // The next file with a backup's name may be the backup of an unrelated file.
-    if document
+    let was_backup = document
         .vacated
         .iter()
-        .any(|vacated| is_backup_name(&location.1, &vacated.location.1))
-    {
+        .any(|vacated| is_backup_name(&location.1, &vacated.location.1));
+    if was_backup {
         return store(txn, node, &document);
     }
+
     document
         .vacated
         .retain(|vacated| vacated.location != location);
@@ -201,6 +205,7 @@ fn name_lost(
     {
         release_name(txn, node, &oldest.location)?;
     }
+
     txn.write(name_key(&location), Some(node.0.to_be_bytes().to_vec()));
     let vacated = VacatedName {
         location,
@@ -227,17 +232,17 @@ fn name_taken(
         own.location.get_or_insert(location);
         return store(txn, id, &own);
     }
+
     let Some(previous) = txn.read(&name_key(&location))? else {
         return Ok(());
     };
     let previous = keys::decode_id(&previous)?;
     // A draft is reported again when it is published.
-    let Some(file) = txn
-        .find_node(id)?
-        .filter(|node| node.is_file() && !node.draft)
-    else {
-        return Ok(());
+    let file = match txn.find_node(id)? {
+        Some(node) if node.is_file() && !node.draft => node,
+        _ => return Ok(()),
     };
+
     txn.write(name_key(&location), None);
     let Some(mut document) = load(txn, previous)? else {
         return Ok(());
@@ -249,6 +254,7 @@ fn name_taken(
     else {
         return Ok(());
     };
+
     // A new file took the name when it was created, however long it then took to write and upload.
     let is_new = txn.node_before(id)?.is_none_or(|before| before.draft);
     let is_in_time = is_near(vacated.changed_at, changed_at)
@@ -256,11 +262,12 @@ fn name_taken(
     if !is_in_time || vacated.author != txn.author {
         return Ok(());
     }
-    if document
-        .location
-        .as_ref()
-        .is_none_or(|(_, name)| is_backup_name(name, &location.1))
-    {
+
+    let completes_save = match &document.location {
+        Some((_, name)) => is_backup_name(name, &location.1),
+        None => true,
+    };
+    if completes_save {
         return hand_over(txn, document.id, previous, id, location);
     }
     vacated.successor = Some(id);

@@ -25,35 +25,35 @@ pub(super) fn drop_drafts(catalog: &KvCatalog, at: Timestamp) -> Result<()> {
     if super::is_mirror(&*catalog.kv)? {
         return Ok(());
     }
+
     loop {
         let drafts = catalog.kv.scan(keys::DRAFTS, None, PAGE_SIZE)?;
         if drafts.is_empty() {
             return Ok(());
         }
-        let ops = drafts
-            .iter()
-            .map(|(key, _)| {
-                let node = catalog.node(keys::decode_id(&key[1..])?)?;
-                if node.is_folder() {
-                    return Ok(Op::Discard { node: node.id });
-                }
-                let name = node
-                    .name
-                    .ok_or_else(|| Error::corrupt("draft without a name"))?;
-                Ok(Op::Unlink {
+
+        let mut ops = Vec::new();
+        for (key, _) in &drafts {
+            let node = catalog.node(keys::decode_id(&key[1..])?)?;
+            if node.is_folder() {
+                ops.push(Op::Discard { node: node.id });
+            } else if let Some(name) = node.name {
+                ops.push(Op::Unlink {
                     parent: node.parent,
                     name,
                     mode: Unlink::File,
-                })
-            })
-            .collect::<Result<_>>()?;
-        let durability = Durability::Process;
+                });
+            } else {
+                return Err(Error::corrupt("draft without a name"));
+            }
+        }
+
         catalog.commit(Commit {
             at,
             op_id: None,
             preconditions: Vec::new(),
             ops,
-            durability,
+            durability: Durability::Process,
         })?;
     }
 }
@@ -71,12 +71,15 @@ impl Txn<'_> {
     /// Turns a folder into a draft by unlinking its name. The history of the name is kept.
     pub(super) fn conceal(&mut self, id: NodeId) -> Result<()> {
         let mut node = self.node(id)?;
-        let name = node
-            .name
-            .clone()
-            .filter(|_| node.is_folder() && !node.draft && node.nlink > 0);
-        let name =
-            name.ok_or_else(|| Error::invalid(format!("node {id} is not a folder with a name")))?;
+        let name = match &node.name {
+            Some(name) if node.is_folder() && !node.draft && node.nlink > 0 => name.clone(),
+            _ => {
+                return Err(Error::invalid(format!(
+                    "node {id} is not a folder with a name"
+                )));
+            }
+        };
+
         self.record_former_name(node.parent, &name, &node, self.at);
         self.unlink_entry(node.parent, name, &node)?;
         self.write(keys::draft(id), Some(WAS_LINKED.to_vec()));
@@ -103,9 +106,11 @@ impl Txn<'_> {
     /// no user has ever seen it, so the next purge deletes it regardless of history retention.
     pub(super) fn discard(&mut self, id: NodeId) -> Result<()> {
         let mut node = self.node(id)?;
-        let name = node.name.clone().filter(|_| node.draft && node.is_folder());
-        let name =
-            name.ok_or_else(|| Error::invalid(format!("node {id} is not a draft folder")))?;
+        let name = match &node.name {
+            Some(name) if node.draft && node.is_folder() => name.clone(),
+            _ => return Err(Error::invalid(format!("node {id} is not a draft folder"))),
+        };
+
         let was_linked = self.was_linked(id)?;
         self.write(keys::draft(id), None);
         node.draft = false;
@@ -116,6 +121,7 @@ impl Txn<'_> {
             name: name.clone(),
             node: id,
         });
+
         if was_linked {
             // This runs at startup, possibly before the clock is set. A time in the past would make
             // the purge delete the folder too early.
@@ -131,13 +137,14 @@ impl Txn<'_> {
     /// Takes a deleted node out of the history, so that the next purge deletes it.
     pub(super) fn expire(&mut self, id: NodeId) -> Result<()> {
         let node = self.node(id)?;
-        let name = node
-            .name
-            .clone()
-            .filter(|_| node.nlink == 0 && node.parent != NodeId::NOWHERE);
-        let name = name.ok_or_else(|| Error::invalid(format!("node {id} is not deleted")))?;
-        let deletions = self.deletion_keys(&node, node.parent, &name)?;
-        deletions.into_iter().for_each(|key| self.write(key, None));
+        let name = match &node.name {
+            Some(name) if node.nlink == 0 && node.parent != NodeId::NOWHERE => name.clone(),
+            _ => return Err(Error::invalid(format!("node {id} is not deleted"))),
+        };
+
+        for key in self.deletion_keys(&node, node.parent, &name)? {
+            self.write(key, None);
+        }
         self.mark_for_purge(node, name)
     }
 
@@ -175,6 +182,7 @@ impl Txn<'_> {
         if old.is_expired() {
             return Err(missing());
         }
+
         let content = NodeContent::File(ManifestRoot::default());
         let tombstone = OldVersion {
             node: Node {
@@ -185,6 +193,7 @@ impl Txn<'_> {
             ended_at: old.ended_at,
         };
         self.write(key, Some(keys::encode(&tombstone)));
+
         // Operations that started before this commit may still be reading or restoring this
         // version. Keep it as an interim content, so that the purge waits for them to finish.
         let old = OldVersion {
@@ -277,11 +286,13 @@ impl Txn<'_> {
         };
         let is_in_tree =
             |folder| depth_in_tree(folder, find_unseen_node).map(|depth| depth.is_some());
+
         // Try the newest name first. It is usually reachable, and a file may have thousands of
         // names.
         if file.name.is_some() && is_in_tree(file.parent)? {
             return Ok(false);
         }
+
         let mut count = 0;
         for (folder, name) in self.links(file.id)? {
             // The link record may be stale if the file lost this name while it was the file's only

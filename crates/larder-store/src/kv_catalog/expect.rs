@@ -16,20 +16,21 @@ pub(super) fn validate(commit: &Commit) -> Result<()> {
         .iter()
         .filter(|op| matches!(op, Op::Put(_) | Op::Remove { .. }))
         .count();
-    if record_op_count == 0
-        && !commit
-            .preconditions
-            .iter()
-            .any(|expect| matches!(expect, Expect::RecordVersion { .. }))
-    {
+    let expects_record = commit
+        .preconditions
+        .iter()
+        .any(|expect| matches!(expect, Expect::RecordVersion { .. }));
+    if record_op_count == 0 && !expects_record {
         return Ok(());
     }
+
     if record_op_count > MAX_RECORD_OPS || commit.preconditions.len() > MAX_RECORD_EXPECTS {
         return Err(Error::invalid(format!(
-            "commit changes more than {MAX_RECORD_OPS} records, or has more than {MAX_RECORD_EXPECTS} \
-             preconditions"
+            "commit changes more than {MAX_RECORD_OPS} records, or has more than \
+             {MAX_RECORD_EXPECTS} preconditions"
         )));
     }
+
     for expect in &commit.preconditions {
         let Expect::RecordVersion {
             table,
@@ -39,11 +40,11 @@ pub(super) fn validate(commit: &Commit) -> Result<()> {
         else {
             continue;
         };
-        if !commit
+        let is_put = commit
             .ops
             .iter()
-            .any(|op| matches!(op, Op::Put(new) if new.table == *table && new.key == *key))
-        {
+            .any(|op| matches!(op, Op::Put(new) if new.table == *table && new.key == *key));
+        if !is_put {
             return Err(Error::invalid(format!(
                 "commit expects a record in {table:?} to be absent, but does not put it"
             )));
@@ -78,6 +79,7 @@ pub(super) fn check(txn: &mut Txn<'_>, expect: &Expect) -> Result<()> {
         // and `locks` modules.
         Expect::WithinQuota(_) | Expect::Unlocked(_) => true,
     };
+
     if holds {
         Ok(())
     } else {

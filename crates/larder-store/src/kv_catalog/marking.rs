@@ -72,31 +72,30 @@ impl KvCatalog {
                 mark_live(project, id, retention != ChunkRetention::HostedAndKept)
             })
         };
+
         self.for_each_in_all_projects(keys::RECORD_ROOTS, |project, value| {
             let root = versioned_records::decode_root(value)?;
-            mark(
-                project,
-                &root,
-                hosted.mark_upload_referenced(project, &root)?,
-            )
+            let retention = hosted.mark_upload_referenced(project, &root)?;
+            mark(project, &root, retention)
         })?;
+
         for kind in CONTENT_PREFIXES {
             self.for_each_in_all_projects(kind, |project, value| {
-                match decode_node(kind, value)?.manifest_root() {
-                    Some(root) => mark(project, root, hosted.mark_referenced(project, root)?),
-                    None => Ok(()),
+                if let Some(root) = decode_node(kind, value)?.manifest_root() {
+                    let retention = hosted.mark_referenced(project, root)?;
+                    mark(project, root, retention)?;
                 }
+                Ok(())
             })?;
         }
+
         // Scan the outbox last, because local content that was replaced by the server's has moved
         // there by now.
         self.for_each_unsent(|root| {
-            mark(
-                ProjectNumber::HOME,
-                root,
-                hosted.mark_referenced(ProjectNumber::HOME, root)?,
-            )
+            let retention = hosted.mark_referenced(ProjectNumber::HOME, root)?;
+            mark(ProjectNumber::HOME, root, retention)
         })?;
+
         Ok(pages.values().map(|pages| pages.unreadable_pages).sum())
     }
 
@@ -162,8 +161,9 @@ impl KvCatalog {
     ) -> Result<HashSet<u64>> {
         let mut unsent = HashSet::new();
         self.mark_local_content(chunks, changed, None, &mut |id| {
-            _ = unsent.insert(id.prefix())
+            unsent.insert(id.prefix());
         })?;
+
         // An earlier version shares most of its chunks with the current version, which has been
         // sent. The server has those shared chunks, so remove them from the set.
         let mut edited = HashSet::new();
@@ -173,16 +173,17 @@ impl KvCatalog {
                 Ok(true)
             })?;
         }
+
         let mut sent = PageMarker::new(chunks, true);
-        for node in edited
-            .difference(changed)
-            .filter_map(|id| crate::Catalog::node(self, *id).ok())
-        {
-            if let Some(root) = node
-                .manifest_root()
-                .filter(|_| !node.draft && node.nlink > 0)
+        for id in edited.difference(changed) {
+            if let Ok(node) = crate::Catalog::node(self, *id)
+                && !node.draft
+                && node.nlink > 0
+                && let Some(root) = node.manifest_root()
             {
-                sent.mark(root, &mut |id: &ChunkId| _ = unsent.remove(&id.prefix()))?;
+                sent.mark(root, &mut |id: &ChunkId| {
+                    unsent.remove(&id.prefix());
+                })?;
             }
         }
         Ok(unsent)
@@ -202,6 +203,7 @@ impl KvCatalog {
             local_pages.mark(&versioned_records::decode_root(value)?, &mut mark_live)?;
             Ok(true)
         })?;
+
         self.for_each_pair(keys::NODES, |_, value| {
             let node: Node = keys::decode(value)?;
             let Some(root) = node.manifest_root() else {
@@ -215,6 +217,7 @@ impl KvCatalog {
             }
             Ok(true)
         })?;
+
         for prefix in [keys::VERSIONS, keys::INTERIMS] {
             self.for_each_pair(prefix, |_, value| {
                 if let Some(root) = keys::decode::<OldVersion>(value)?.node.manifest_root() {
@@ -223,6 +226,7 @@ impl KvCatalog {
                 Ok(true)
             })?;
         }
+
         // Scan the outbox last, because content can move there from nodes during the scan, just as
         // it can move to the history.
         self.for_each_unsent(|root| local_pages.mark(root, &mut mark_live))?;

@@ -157,18 +157,15 @@ impl KvCatalog {
             draft: false,
             content: NodeContent::None,
         };
+
         let mut totals = self.totals.lock();
         totals.add(&root);
         let edits = vec![
             (keys::node(root.id), Some(keys::encode(&root))),
             (keys::TOTALS.to_vec(), Some(totals.encode())),
         ];
-        self.kv
-            .apply(WriteBatch {
-                edits,
-                changes: Vec::new(),
-            })
-            .map(drop)
+        self.kv.apply(WriteBatch::from_edits(edits))?;
+        Ok(())
     }
 
     /// Returns the index.
@@ -196,17 +193,15 @@ impl KvCatalog {
             )));
         }
         expect::validate(&commit)?;
+
         let durability = commit.durability;
         let purge_list = self.purge_backlog.take(&*self.kv, &commit.ops, commit.at)?;
         let (committed, position) = self.run_within_quota(commit, |commit, quota| {
-            self.execute(
-                Txn::new(&*self.kv, commit.at, &purge_list, hooks),
-                commit,
-                quota,
-                apply,
-            )
+            let txn = Txn::new(&*self.kv, commit.at, &purge_list, hooks);
+            self.execute(txn, commit, quota, apply)
         })?;
         self.purge_backlog.put_back(purge_list, committed.purged);
+
         if durability == Durability::Power {
             self.kv.wait_durable(position)?;
         }
@@ -228,6 +223,7 @@ impl KvCatalog {
         let mut totals = self.totals.lock();
         let mut deleted_files = self.deleted_files.lock();
         txn.totals = *totals;
+
         if let Some(op_id) = commit.op_id {
             let key = keys::operation(op_id);
             if txn.read(&key)?.is_some() {
@@ -235,21 +231,23 @@ impl KvCatalog {
             }
             txn.write(key, Some(keys::encode(&commit.at)));
         }
+
         locks::check_locks(self, &commit)?;
-        commit
-            .preconditions
-            .iter()
-            .try_for_each(|expect| expect::check(&mut txn, expect))?;
+        for precondition in &commit.preconditions {
+            expect::check(&mut txn, precondition)?;
+        }
         apply(&mut txn, commit.ops)?;
         let Some(deletions) = deleted_files.check(&txn, &totals, quota)? else {
             return Ok(None);
         };
+
         documents::follow_changes(&mut txn)?;
         let times = times::apply_accepted(&mut txn)?;
         authors::record_author(&mut txn, times)?;
         let locks = locks::lock_changes(self, &mut txn)?;
         let project = versioned_records::feed_project(&txn, self.kv.project())?;
         txn.totals.next_id = self.next_id.load(Ordering::Relaxed);
+
         let (batch, new_totals, committed) = txn.finish();
         if batch.edits.is_empty() {
             return Ok(Some((committed, 0)));
@@ -263,9 +261,11 @@ impl KvCatalog {
         } else {
             self.kv.apply_for(project, batch)?
         };
+
         *totals = new_totals;
-        self.node_commits
-            .fetch_add(changes_nodes.into(), Ordering::Release);
+        if changes_nodes {
+            self.node_commits.fetch_add(1, Ordering::Release);
+        }
         locks::apply_lock_changes(self, locks, &committed.changes);
         deleted_files.add(deletions);
         Ok(Some((committed, position)))
@@ -306,27 +306,27 @@ impl Catalog for KvCatalog {
     }
 
     fn names(&self, id: NodeId) -> Result<Vec<Location>> {
-        let Node {
-            nlink,
-            parent,
-            name,
-            ..
-        } = self.node(id)?;
-        let newest = name.filter(|_| nlink > 0).map(|name| (parent, name));
-        let has_other_links = nlink > u32::from(newest.is_some());
-        let mut names = Vec::from_iter(newest);
+        let node = self.node(id)?;
+        let mut names = Vec::new();
+        if node.nlink > 0
+            && let Some(newest) = node.name
+        {
+            names.push((node.parent, newest));
+        }
+
+        let has_other_links = node.nlink as usize > names.len();
         if has_other_links {
             for (key, _) in self.kv.scan(&keys::links(id), None, usize::MAX)? {
                 let (parent, name) = keys::parse_link(&key)?;
                 // The link record may be stale if the file lost this name while it was the file's
                 // only name.
-                if self.kv.get(&keys::entry(parent, &name))?.as_deref()
-                    == Some(&id.0.to_be_bytes()[..])
-                {
+                let entry = self.kv.get(&keys::entry(parent, &name))?;
+                if entry.is_some_and(|entry| entry == id.0.to_be_bytes()) {
                     names.push((parent, name));
                 }
             }
         }
+
         names.sort_unstable();
         names.dedup();
         Ok(names)

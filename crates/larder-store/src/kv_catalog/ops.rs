@@ -22,6 +22,7 @@ impl Txn<'_> {
         if !matches!(op, Op::Create { .. } | Op::SetXattr { .. }) {
             self.depths.clear();
         }
+
         match op {
             Op::Expect(expect) => expect::check(self, &expect),
             Op::Create { parent, name, node } => self.create(parent, name, *node),
@@ -102,33 +103,37 @@ impl Txn<'_> {
         } else {
             self.check_reachable(parent)?
         }
-        // This catalog assigns the ids of range 0 itself, so ids at or above `next_id` are unused.
-        let is_local_range = new_node.id.0 >> RANGE_BITS == 0;
-        let may_exist = !is_local_range || new_node.id.0 < self.totals.next_id;
         if new_node.kind == NodeKind::Folder {
             self.check_depth(parent, &name, new_node.id)?;
         }
+
+        // This catalog assigns the ids of range 0 itself, so ids at or above `next_id` are unused.
+        let is_local_range = new_node.id.0 >> RANGE_BITS == 0;
+        let may_exist = !is_local_range || new_node.id.0 < self.totals.next_id;
         if may_exist && self.exists(new_node.id)? {
             return Err(Error::invalid(format!(
                 "node id {} is already in use",
                 new_node.id
             )));
         }
+
         if is_local_range && new_node.kind == NodeKind::Folder {
             self.record_new_folder(new_node.id);
         }
         let node = new_node.into_node(parent, name.clone(), self.at);
-        node.manifest_root().map_or(Ok(()), check_size)?;
+        if let Some(root) = node.manifest_root() {
+            check_size(root)?;
+        }
+
         if node.draft {
             self.write(keys::draft(node.id), Some(Vec::new()));
         }
         self.totals.add(&node);
         self.save(&node);
         if has_name {
-            self.link_entry(parent, name, &node)
-        } else {
-            Ok(())
+            self.link_entry(parent, name, &node)?;
         }
+        Ok(())
     }
 
     fn link(&mut self, id: NodeId, parent: NodeId, name: Name) -> Result<()> {
@@ -144,6 +149,7 @@ impl Txn<'_> {
             let message = format!("{name}: the file already has {MAX_LINKS} hard links");
             return Err(Error::new(ErrorKind::TooManyLinks, message));
         }
+
         node.nlink += 1;
         if let Some(previous_name) = &node.name {
             self.write(keys::link(id, node.parent, previous_name), Some(Vec::new()));
@@ -151,6 +157,7 @@ impl Txn<'_> {
         node.parent = parent;
         node.name = Some(name.clone());
         self.save_changed(node.clone())?;
+
         if self.is_local {
             self.retire_deletions(parent, &name, &node, false)?;
         }
@@ -248,10 +255,11 @@ impl Txn<'_> {
             self.folder(to.0)?;
         }
         let node = self.lookup(from.0, &from.1)?;
-        let target = self
-            .entry(to.0, &to.1)?
-            .map(|id| self.node(id))
-            .transpose()?;
+        let target = match self.entry(to.0, &to.1)? {
+            Some(id) => Some(self.node(id)?),
+            None => None,
+        };
+
         // A rename within one folder can neither create a cycle nor increase the depth.
         if changes_folder && node.is_folder() {
             self.check_not_inside(to.0, node.id)?;
@@ -268,11 +276,13 @@ impl Txn<'_> {
             }
             self.check_replace(&node, target, &to.1, replace)?;
         }
+
         self.record_former_name(from.0, &from.1, &node, self.at);
         self.unlink_entry(from.0, from.1, &node)?;
         if let Some(target) = target {
             self.detach(to.0, to.1.clone(), target)?;
         }
+
         // Read again: removing the target may have changed the node if it was inside the target.
         let mut node = self.node(node.id)?;
         node.parent = to.0;
@@ -322,14 +332,14 @@ impl Txn<'_> {
     }
 
     fn exchange(&mut self, a: Location, b: Location) -> Result<()> {
-        let mut first = self.lookup(a.0, &a.1)?;
-        let mut second = self.lookup(b.0, &b.1)?;
+        let first = self.lookup(a.0, &a.1)?;
+        let second = self.lookup(b.0, &b.1)?;
         if first.id == second.id {
             return Ok(());
         }
-        [a.0, b.0]
-            .into_iter()
-            .try_for_each(|folder| self.check_reachable(folder))?;
+
+        self.check_reachable(a.0)?;
+        self.check_reachable(b.0)?;
         if first.is_folder() {
             self.check_not_inside(b.0, first.id)?;
             self.check_move_depth(&first, Some(a.0), b.0, &b.1)?;
@@ -338,13 +348,16 @@ impl Txn<'_> {
             self.check_not_inside(a.0, second.id)?;
             self.check_move_depth(&second, Some(b.0), a.0, &a.1)?;
         }
+
         self.record_former_name(a.0, &a.1, &first, self.at);
         self.record_former_name(b.0, &b.1, &second, self.at);
         self.unlink_entry(a.0, a.1.clone(), &first)?;
         self.unlink_entry(b.0, b.1.clone(), &second)?;
+
         // Read both nodes again, because one may be the parent of the other, in which case
         // unlinking has changed it.
-        (first, second) = (self.node(first.id)?, self.node(second.id)?);
+        let mut first = self.node(first.id)?;
+        let mut second = self.node(second.id)?;
         for (node, (parent, name)) in [(&mut first, b), (&mut second, a)] {
             node.parent = parent;
             node.name = Some(name.clone());
@@ -368,6 +381,7 @@ impl Txn<'_> {
             return Err(Error::invalid(format!("node {id} is not a file")));
         };
         check_size(&root)?;
+
         if !node.draft && *old != root {
             let is_interim = interim.is_some_and(|interim| interim == *old);
             let key = if is_interim {
@@ -378,15 +392,14 @@ impl Txn<'_> {
             // A device's version numbers can repeat, and empty content must not displace content
             // that exists nowhere else.
             if old.size_bytes > 0 || self.read(&key)?.is_none() {
-                self.write(
-                    key,
-                    Some(keys::encode(&OldVersion {
-                        node: node.clone(),
-                        ended_at: self.at,
-                    })),
-                );
+                let version = OldVersion {
+                    node: node.clone(),
+                    ended_at: self.at,
+                };
+                self.write(key, Some(keys::encode(&version)));
             }
         }
+
         if node.draft {
             node.draft = false;
             self.write(keys::draft(id), None);
@@ -399,6 +412,7 @@ impl Txn<'_> {
                 });
             }
         }
+
         self.totals.replace(Some(old), Some(&root));
         node.content = NodeContent::File(root);
         node.mtime = mtime;
@@ -430,6 +444,7 @@ impl Txn<'_> {
             Err(error) if error.kind() == ErrorKind::Corrupt => true,
             value => value?.is_some(),
         };
+
         let display_name = String::from_utf8_lossy(name);
         if value.as_ref().is_some_and(|v| v.len() > MAX_XATTR_BYTES) || name.is_empty() {
             return Err(Error::invalid(format!(
@@ -441,6 +456,7 @@ impl Txn<'_> {
                 "attribute {display_name}: name over {MAX_XATTR_NAME_BYTES} bytes"
             )));
         }
+
         if exists && mode == XattrMode::Create && value.is_some() {
             return Err(Error::exists(format!(
                 "attribute {display_name} already exists"
@@ -451,6 +467,7 @@ impl Txn<'_> {
                 "attribute {display_name} not found"
             )));
         }
+
         self.write(key, value);
         self.save_changed(node)?;
         self.report(CatalogChange::Attrs(id));

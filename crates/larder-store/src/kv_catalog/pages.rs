@@ -106,9 +106,10 @@ impl<'a> PageMarker<'a> {
         mark_live: &mut impl FnMut(&ChunkId),
     ) -> Result<()> {
         let mut stack = Vec::new();
-        root.extents
-            .iter()
-            .for_each(|extent| self.push_page(extent, root.depth, &mut stack));
+        for extent in root.extents.iter() {
+            self.push_page(extent, root.depth, &mut stack);
+        }
+
         while let Some((page, level)) = stack.pop() {
             let mut children = Vec::new();
             match self.chunks.get(&page) {
@@ -118,6 +119,7 @@ impl<'a> PageMarker<'a> {
                 }
                 Err(error) => return Err(error),
             }
+
             let ids: Vec<ChunkId> = children
                 .iter()
                 .map(|e| e.id)
@@ -126,9 +128,10 @@ impl<'a> PageMarker<'a> {
             if self.chunks.missing(&ids)?.len() < ids.len() {
                 mark_live(&page);
             }
-            children
-                .iter()
-                .for_each(|extent| self.push_page(extent, level - 1, &mut stack));
+
+            for extent in &children {
+                self.push_page(extent, level - 1, &mut stack);
+            }
         }
         Ok(())
     }

@@ -50,18 +50,19 @@ impl PurgeBacklog {
             else {
                 continue;
             };
+
             let mut remaining = std::mem::take(&mut *self.0.lock());
             while let Some(key) = remaining.deleted.front()
                 && kv.get(key)?.is_none()
             {
                 remaining.deleted.pop_front();
             }
+
             let is_exhausted = remaining.versions.is_empty() && remaining.deleted.is_empty();
-            if !is_exhausted
-                && remaining
-                    .cutoffs
-                    .is_some_and(|cutoff| cutoff.0 <= before && cutoff.1 <= interim_before)
-            {
+            let is_still_expired = remaining
+                .cutoffs
+                .is_some_and(|cutoff| cutoff.0 <= before && cutoff.1 <= interim_before);
+            if !is_exhausted && is_still_expired {
                 return Ok(PurgeList { limit, ..remaining });
             }
             return Ok(PurgeList {
@@ -92,6 +93,7 @@ fn find_expired(
 ) -> Result<PurgeList> {
     let mut versions = Vec::new();
     let mut deleted = Vec::new();
+
     collect_expired(kv, keys::INTERIMS, &mut versions, |old: OldVersion| {
         old.ended_at < interim_before
     })?;
@@ -101,6 +103,7 @@ fn find_expired(
     collect_expired(kv, keys::DELETED, &mut deleted, |deletion: Deleted| {
         deletion.at < before
     })?;
+
     collect_expired(kv, keys::UNLINKED, &mut versions, |deletion: Deleted| {
         deletion.at < before
     })?;
@@ -113,6 +116,7 @@ fn find_expired(
     collect_expired(kv, keys::ARRIVALS, &mut versions, |arrival: Arrival| {
         arrival.at < before && !corrects_recent_btime(kv, &arrival, before)
     })?;
+
     let op_id_cutoff = before.min(Timestamp(at.0.saturating_sub(OP_ID_RETENTION_NS)));
     collect_expired(
         kv,
@@ -121,6 +125,7 @@ fn find_expired(
         |applied_at: Timestamp| applied_at < op_id_cutoff,
     )?;
     versions.extend(expired_authors(kv, before, at)?);
+
     let cutoffs = Some((before, interim_before));
     Ok(PurgeList {
         cutoffs,

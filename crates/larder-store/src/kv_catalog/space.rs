@@ -100,19 +100,22 @@ impl KvCatalog {
             pages,
             claim,
         };
+
+        // The order matters, because a chunk counts only for the first use that claims it.
         let current_bytes = scan.claim_files(self, Status::Current)?;
         let (version_bytes, largest_histories) = scan.claim_versions(self, Status::Current)?;
-        let deleted_bytes = scan.claim_files(self, Status::Deleted)?
-            + scan.claim_versions(self, Status::Deleted)?.0;
+        let deleted_file_bytes = scan.claim_files(self, Status::Deleted)?;
+        let (deleted_version_bytes, _) = scan.claim_versions(self, Status::Deleted)?;
         let mut upload_bytes = 0;
         self.for_each_in_all_projects(keys::RECORD_ROOTS, |_, value| {
             upload_bytes += scan.claim_content(&versioned_records::decode_root(value)?)?;
             Ok(())
         })?;
+
         Ok(ReferencedSpace {
             current_bytes,
             version_bytes,
-            deleted_bytes,
+            deleted_bytes: deleted_file_bytes + deleted_version_bytes,
             upload_bytes,
             largest_histories,
         })
@@ -169,8 +172,11 @@ impl SpaceScan<'_> {
                     bytes: 0,
                 });
             }
-            if let Some(tally) = tally.as_mut().filter(|tally| tally.node.is_some())
-                && let Some(root) = old.node.manifest_root().filter(|root| root.size_bytes > 0)
+
+            if let Some(tally) = &mut tally
+                && tally.node.is_some()
+                && let Some(root) = old.node.manifest_root()
+                && root.size_bytes > 0
             {
                 let bytes = self.claim_content(root)?;
                 tally.versions += 1;
@@ -179,6 +185,7 @@ impl SpaceScan<'_> {
             }
             stop::check()
         })?;
+
         self.rank(tally, &mut largest)?;
         Ok((total_bytes, largest))
     }
@@ -194,9 +201,11 @@ impl SpaceScan<'_> {
         else {
             return Ok(());
         };
-        let min_bytes = largest
-            .get(MAX_HISTORIES - 1)
-            .map_or(MIN_HISTORY_BYTES, |last| last.bytes + 1);
+
+        let min_bytes = match largest.get(MAX_HISTORIES - 1) {
+            Some(last) => last.bytes + 1,
+            None => MIN_HISTORY_BYTES,
+        };
         if bytes >= min_bytes
             && let Some(path) = self.path(project, &node)?
         {
@@ -270,6 +279,7 @@ impl SpaceScan<'_> {
                 _ => break Status::Purged,
             }
         };
+
         for (id, is_deleted) in walked.into_iter().rev() {
             if is_deleted {
                 status = status.max(Status::Deleted);

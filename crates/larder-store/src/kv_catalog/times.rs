@@ -15,11 +15,11 @@ use std::collections::HashSet;
 /// Accepts the timestamps of nodes that are still in the state the device last saw.
 pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<()> {
     let next_change = txn.committed.changes.len();
-    txn.device_ctimes.extend(
-        device_times
-            .iter()
-            .map(|times| ((times.node, next_change), times.ctime)),
-    );
+    for times in &device_times {
+        txn.device_ctimes
+            .insert((times.node, next_change), times.ctime);
+    }
+
     let max_ctime = txn.at.0.saturating_add(MAX_CLOCK_SKEW_NS);
     let mut seen = HashSet::new();
     for times in device_times {
@@ -27,6 +27,7 @@ pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<
         if !seen.insert(times.node) || times.ctime.0 > max_ctime {
             continue;
         }
+
         let before = txn.find_node(times.node)?;
         let is_unchanged = before
             .as_ref()

@@ -152,6 +152,7 @@ impl<'a> Txn<'a> {
             .map(|(k, _)| k.clone())
             .take(limit)
             .collect();
+
         let mut stored = paginate(|last: Option<&Vec<u8>>| {
             self.kv
                 .keys(prefix, last.map(Vec::as_slice), super::PAGE_SIZE)
@@ -160,7 +161,9 @@ impl<'a> Txn<'a> {
             && let Some(key) = stored.next()
         {
             let key = key?;
-            found.extend((!self.edits.contains_key(&key)).then_some(key));
+            if !self.edits.contains_key(&key) {
+                found.push(key);
+            }
         }
         Ok(found)
     }
@@ -172,11 +175,12 @@ impl<'a> Txn<'a> {
         let mut after = after.to_vec();
         loop {
             let page = self.kv.scan(prefix, Some(&after), limit)?;
-            let end = page
-                .last()
-                .filter(|_| page.len() == limit)
-                .map(|(last, _)| last.clone());
+            let end = match page.last() {
+                Some((last, _)) if page.len() == limit => Some(last.clone()),
+                _ => None,
+            };
             let mut found: BTreeMap<Vec<u8>, Vec<u8>> = page.into_iter().collect();
+
             let pending = self
                 .edits
                 .range::<[u8], _>((Bound::Excluded(&after[..]), Bound::Unbounded));
@@ -188,6 +192,7 @@ impl<'a> Txn<'a> {
                     None => found.remove(key),
                 };
             }
+
             match end {
                 Some(end) if found.is_empty() => after = end,
                 _ => return Ok(found.into_iter().collect()),
@@ -257,11 +262,10 @@ impl<'a> Txn<'a> {
         }
         let folder_prefix = keys::entries(parent);
         let end = if self.free_names.start.starts_with(&folder_prefix) {
-            let next = self.kv.scan(&folder_prefix, Some(&key), 1)?.pop();
-            next.map_or_else(
-                || keys::entries(NodeId(parent.0.saturating_add(1))),
-                |(next, _)| next,
-            )
+            match self.kv.scan(&folder_prefix, Some(&key), 1)?.pop() {
+                Some((next, _)) => next,
+                None => keys::entries(NodeId(parent.0.saturating_add(1))),
+            }
         } else {
             // For a single name, a lookup is cheaper than a scan.
             [&key[..], &[0]].concat()
@@ -314,7 +318,9 @@ impl<'a> Txn<'a> {
 
     /// Saves a node whose attributes or content changed, with a new version and ctime.
     pub(super) fn save_changed(&mut self, mut node: Node) -> Result<()> {
-        if let Some(hooks) = self.hooks.filter(|_| self.is_local) {
+        if self.is_local
+            && let Some(hooks) = self.hooks
+        {
             hooks.before_local_change(self, &node)?;
         }
         node.version += 1;

@@ -37,6 +37,7 @@ impl LockIndex {
         if blocking.is_empty() {
             return Ok(());
         }
+
         let permitted = self.count_permitted(holder, node, deep, ancestors);
         // Each exclusive lock requires its token. For shared locks, the token of one is enough.
         // Source: RFC 4918 § 7.
@@ -66,15 +67,18 @@ impl LockIndex {
             permitted
                 .extend(self.within_among(tokens().chain(self.exempt_tokens(&holder.user)), node));
         }
+
         // Remove duplicates. A token may be presented twice, and both searches find a lock that is
         // on the node itself.
         permitted.sort_by(|a, b| a.lock.token.cmp(&b.lock.token));
         permitted.dedup_by(|a, b| a.lock.token == b.lock.token);
+
         let mut counts = LockCounts::default();
-        let own_locks = permitted
-            .iter()
-            .filter(|held| held.lock.user == holder.user);
-        own_locks.for_each(|held| counts.add(LockCounts::from_lock(&held.lock)));
+        for held in permitted {
+            if held.lock.user == holder.user {
+                counts.add(LockCounts::from_lock(&held.lock));
+            }
+        }
         counts
     }
 

@@ -161,22 +161,20 @@ impl LockIndex {
     pub(super) fn insert(&mut self, held: HeldLock, ancestors: &[NodeId]) {
         let root = held.lock.root;
         let counts = LockCounts::from_lock(&held.lock);
+
         // Repair the parent chain in case a move was not reported, so that no node ends up in two
         // chains.
+        let mut node = root;
         for (depth, parent) in ancestors.iter().enumerate() {
-            let node = if depth == 0 {
-                root
-            } else {
-                ancestors[depth - 1]
-            };
-            if self
-                .nodes
-                .get(&node)
-                .is_some_and(|entry| entry.parent != node && entry.parent != *parent)
+            if let Some(entry) = self.nodes.get(&node)
+                && entry.parent != node
+                && entry.parent != *parent
             {
                 self.reparent(node, &ancestors[depth..]);
             }
+            node = *parent;
         }
+
         self.attach(root, ancestors, counts);
         let entry = self
             .nodes
@@ -188,6 +186,7 @@ impl LockIndex {
         } else {
             entry.shallow.add(counts)
         }
+
         // The lock may have expired while it was being renewed.
         self.expired.retain(|token| *token != held.lock.token);
         self.tokens_by_user
@@ -315,12 +314,13 @@ impl LockIndex {
         top: NodeId,
     ) -> Vec<&HeldLock> {
         let mut cache = HashMap::from([(top, true)]);
-        let mut is_within = |held: &&HeldLock| {
+        let mut within = Vec::new();
+        for held in tokens.filter_map(|token| self.find(token)) {
             let mut current = held.lock.root;
             let mut path = Vec::new();
-            let found = loop {
-                if let Some(found) = cache.get(&current) {
-                    break *found;
+            let is_within = loop {
+                if let Some(is_within) = cache.get(&current) {
+                    break *is_within;
                 }
                 path.push(current);
                 match self.nodes.get(&current) {
@@ -328,13 +328,13 @@ impl LockIndex {
                     _ => break false,
                 }
             };
-            cache.extend(path.into_iter().map(|folder| (folder, found)));
-            found
-        };
-        tokens
-            .filter_map(|token| self.find(token))
-            .filter(|held| is_within(held))
-            .collect()
+
+            cache.extend(path.into_iter().map(|folder| (folder, is_within)));
+            if is_within {
+                within.push(held);
+            }
+        }
+        within
     }
 
     /// Returns the tokens of the locks on `top` and below it.

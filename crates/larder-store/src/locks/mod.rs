@@ -75,12 +75,9 @@ impl LockTable {
     pub fn load(&self, locks: Vec<LockWithAncestors>) {
         let mut index = self.index.write();
         *index = LockIndex::default();
-        locks.into_iter().for_each(
-            |LockWithAncestors {
-                 held: lock,
-                 ancestors,
-             }| index.insert(lock, &ancestors),
-        );
+        for lock in locks {
+            index.insert(lock.held, &lock.ancestors);
+        }
         self.update_flag(&index);
     }
 
@@ -140,7 +137,9 @@ impl LockTable {
         }
         let LockChanges { acquired, released } = changes;
         let mut index = self.index.write();
-        released.iter().for_each(|token| index.remove(token));
+        for token in released.iter() {
+            index.remove(token);
+        }
         for LockWithAncestors {
             held: lock,
             ancestors,

@@ -168,21 +168,19 @@ impl Kv for MemoryKv {
             .feed
             .get(from..)
             .ok_or_else(|| Error::conflict("cursor belongs to another store"))?;
+
         let mut changes = Vec::new();
-        let mut read = 0;
+        let mut end = from;
         for (change_project, change) in rest {
             if changes.len() == limit {
                 break;
             }
-            read += 1;
+            end += 1;
             if *change_project == project {
                 changes.push(change.clone());
             }
         }
-        Ok((
-            changes,
-            Cursor(((from + read) as u64).to_be_bytes().to_vec()),
-        ))
+        Ok((changes, Cursor((end as u64).to_be_bytes().to_vec())))
     }
 
     fn latest_cursor(&self) -> Cursor {

@@ -138,12 +138,13 @@ impl<C: ChunkStore + 'static> Projects<C> {
             &mut *self.unreferenced.lock(),
             unreferenced.keys().copied().collect(),
         );
-        if !unreferenced
+        let has_candidates = unreferenced
             .keys()
-            .any(|key| previously_unreferenced.contains(key))
-        {
+            .any(|key| previously_unreferenced.contains(key));
+        if !has_candidates {
             return Ok(());
         }
+
         let mut to_delete = Vec::new();
         self.home.for_each_hosted(|key, value| {
             if previously_unreferenced.contains(&key)
@@ -154,11 +155,13 @@ impl<C: ChunkStore + 'static> Projects<C> {
             }
             Ok(())
         })?;
+
         for ((project, digest), value, at) in to_delete {
             let deleting = self.deleting.lock();
             if deleting.contains(&project) {
                 continue;
             }
+
             let catalog = self.catalog(project, at)?;
             let table = RawTable::Hosted;
             let key = digest.to_vec();
@@ -175,10 +178,12 @@ impl<C: ChunkStore + 'static> Projects<C> {
                 ops,
                 durability: Durability::Process,
             };
+
             match catalog.commit(commit) {
                 // A commit has referenced the content in the meantime, or the disk is full.
                 Err(error) if error.kind() == ErrorKind::Conflict || error.kind().is_full() => {}
-                outcome => drop(outcome?),
+                Err(error) => return Err(error),
+                Ok(_) => {}
             }
         }
         Ok(())
@@ -277,19 +282,20 @@ impl<C: ChunkStore + 'static> ProjectStore for Projects<C> {
         if project == ProjectNumber::HOME {
             return Err(Error::denied("the project `home` cannot be deleted"));
         }
+
         // Taking this lock waits for any running recount, which would otherwise write the totals
         // back.
         self.deleting.lock().insert(project);
         self.open.lock().remove(&project);
+
         let kv = ProjectKv::new(self.home.kv().clone(), project);
         let totals = KvCatalog::TOTALS_KEY;
         // Delete the totals first. Without them, the remaining keys are not mistaken for a project
         // after a restart.
-        let mut keys: BTreeSet<Vec<u8>> = kv
-            .get(totals)?
-            .map(|_| totals.to_vec())
-            .into_iter()
-            .collect();
+        let mut keys = BTreeSet::new();
+        if kv.get(totals)?.is_some() {
+            keys.insert(totals.to_vec());
+        }
         let found = kv.scan(&[], None, limit)?;
         let remaining = limit.saturating_sub(keys.len());
         keys.extend(
@@ -299,13 +305,11 @@ impl<C: ChunkStore + 'static> ProjectStore for Projects<C> {
                 .filter(|key| key != totals)
                 .take(remaining),
         );
+
         let count = keys.len();
         if count > 0 {
             let edits = keys.into_iter().map(|key| (key, None)).collect();
-            kv.apply(WriteBatch {
-                edits,
-                changes: Vec::new(),
-            })?;
+            kv.apply(WriteBatch::from_edits(edits))?;
         }
         Ok(count)
     }

@@ -113,34 +113,34 @@ impl<C: ChunkStore> Possession<C> {
         if self.possesses_all(project) {
             return Ok(());
         }
+
         // Set the flag before checking which chunks are stored. A writer for `home` reads the flag
         // after it has stored a chunk, so either that writer learns that there are keys, or its
         // chunk is found here.
         self.has_keys.store(true, Ordering::Release);
         let _guard = self.write_lock.lock();
+
         let mut added = BTreeSet::new();
         for id in ids {
             let first = self.first_possessor(id)?;
             let is_possessed = match first {
                 Some(first) => {
-                    first == project || project != HOME && self.possesses(project, id)?
+                    first == project || (project != HOME && self.possesses(project, id)?)
                 }
                 None => project == HOME,
             };
             if is_possessed {
                 continue;
             }
+
             if first.is_none() && self.is_stored(id)? {
                 added.insert(key(id, HOME));
             }
             added.insert(key(id, project));
         }
-        self.apply(
-            added
-                .into_iter()
-                .map(|key| (key, Some(Vec::new())))
-                .collect(),
-        )
+
+        let edits = added.into_iter().map(|key| (key, Some(Vec::new())));
+        self.apply(edits.collect())
     }
 
     /// Adds any missing keys for chunks that `project` references. Keys are missing only if the log

@@ -117,25 +117,33 @@ impl KvCatalog {
             state.cursor = cursor;
             return Ok(true);
         }
-        let commit_guard = (changes.len() < CHANGES_PER_STEP).then(|| self.totals.lock());
+
+        let mut commit_guard = None;
         let mut is_end = false;
-        if commit_guard.is_some() {
+        if changes.len() < CHANGES_PER_STEP {
+            commit_guard = Some(self.totals.lock());
             let (more, end) = self.kv.changes(&cursor, CHANGES_PER_STEP)?;
             is_end = more.len() < CHANGES_PER_STEP;
             changes.extend(more);
             cursor = end;
         }
+
         let mut folders = HashSet::new();
         // Process each file only once, because each of its names costs a read.
         let mut nodes = HashSet::new();
-        let mut distinct = changes.iter().filter(|change| match change {
-            CatalogChange::Content(node)
-            | CatalogChange::Attrs(node)
-            | CatalogChange::Lock(node) => nodes.insert(*node),
-            _ => true,
-        });
-        distinct.try_for_each(|change| self.collect_changed_folders(change, &mut folders))?;
+        for change in &changes {
+            let is_new = match change {
+                CatalogChange::Content(node)
+                | CatalogChange::Attrs(node)
+                | CatalogChange::Lock(node) => nodes.insert(*node),
+                _ => true,
+            };
+            if is_new {
+                self.collect_changed_folders(change, &mut folders)?;
+            }
+        }
         drop(commit_guard);
+
         state.cursor = cursor;
         if !folders.is_empty() {
             let token = state.issue(at);
@@ -143,6 +151,7 @@ impl KvCatalog {
                 .recent
                 .extend(folders.into_iter().map(|folder| (folder, token)));
         }
+
         tokens.unpersisted_changes += changes.len();
         if tokens.recent.len().max(tokens.unpersisted_changes) >= PERSIST_THRESHOLD {
             self.persist_tokens(tokens)?;
@@ -163,6 +172,7 @@ impl KvCatalog {
         let Some(state) = &mut tokens.state else {
             return Ok(());
         };
+
         let recent = tokens.recent.drain();
         let mut edits: Vec<_> = recent
             .map(|(folder, token)| (keys::change_token(folder), Some(keys::encode(&token))))
@@ -171,11 +181,9 @@ impl KvCatalog {
             keys::CHANGE_TOKEN_CURSOR.to_vec(),
             Some(keys::encode(state)),
         ));
+
         tokens.unpersisted_changes = 0;
-        if let Err(error) = self.kv.apply(WriteBatch {
-            edits,
-            changes: Vec::new(),
-        }) {
+        if let Err(error) = self.kv.apply(WriteBatch::from_edits(edits)) {
             // The new tokens are lost, so treat all folders as changed.
             state.min_token = state.last_token;
             // A full disk must not prevent listing.
@@ -222,19 +230,21 @@ impl KvCatalog {
             | CatalogChange::Lock(node) => *node,
             CatalogChange::Record { .. } => return Ok(()),
         };
+
         let node = match self.node(changed) {
             Ok(node) => node,
             // The node has been purged since the change.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             Err(error) => return Err(error),
         };
+
         if node.is_folder() {
             return self.collect_with_ancestors(changed, folders);
         }
-        let names = self.names(changed)?;
-        names
-            .into_iter()
-            .try_for_each(|(parent, _)| self.collect_with_ancestors(parent, folders))
+        for (parent, _) in self.names(changed)? {
+            self.collect_with_ancestors(parent, folders)?;
+        }
+        Ok(())
     }
 
     fn collect_with_ancestors(

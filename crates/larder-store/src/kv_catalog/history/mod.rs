@@ -26,12 +26,14 @@ impl Txn<'_> {
         if is_new_file || self.is_visible(id)? {
             return Ok(());
         }
+
         // A folder above it was deleted, so its present name is not visible.
         self.check_name_free(to.0, &to.1)?;
         if node.is_folder() {
             self.check_not_inside(to.0, id)?;
         }
         self.check_move_depth(&node, None, to.0, &to.1)?;
+
         let newest_name = node.name.clone();
         if let Some(name) = &newest_name
             && self.entry(node.parent, name)? == Some(id)
@@ -39,6 +41,7 @@ impl Txn<'_> {
             self.record_former_name(node.parent, name, &node, self.at);
             self.unlink_entry(node.parent, name.clone(), &node)?;
         }
+
         let mut node = self.node(id)?;
         if newest_name.is_none() {
             // The file keeps the other names that it has in deleted folders.
@@ -54,14 +57,17 @@ impl Txn<'_> {
 
     pub(super) fn undelete(&mut self, id: NodeId, to: Location) -> Result<()> {
         let mut node = self.node(id)?;
-        let old_name = node.name.clone().filter(|_| node.nlink == 0);
-        let old_name =
-            old_name.ok_or_else(|| Error::invalid(format!("node {id} is not deleted")))?;
+        let old_name = match &node.name {
+            Some(name) if node.nlink == 0 => name.clone(),
+            _ => return Err(Error::invalid(format!("node {id} is not deleted"))),
+        };
+
         self.check_name_free(to.0, &to.1)?;
         if node.is_folder() {
             self.check_not_inside(to.0, id)?;
         }
         self.check_move_depth(&node, None, to.0, &to.1)?;
+
         let was_deleted_here = self.retire_deletions(to.0, &to.1, &node, false)?;
         let was_linked_here = self.retire_removed_links(to.0, &to.1, &node)?;
         if (node.parent, &old_name) != (to.0, &to.1) {
@@ -72,11 +78,13 @@ impl Txn<'_> {
                 was_deleted_here || was_linked_here,
             )?;
         }
+
         let restore_key = keys::record(RawTable::Restores, &id.0.to_be_bytes());
         if node.is_folder() && self.read(&restore_key)?.is_some() {
             // The record of an unfinished restore applies only while the folder is deleted.
             self.write(restore_key, None);
         }
+
         node.nlink = if node.is_folder() {
             2 + self.count_subfolders(id)?
         } else {
@@ -92,7 +100,9 @@ impl Txn<'_> {
     fn count_subfolders(&self, id: NodeId) -> Result<u32> {
         let mut count = 0;
         for name in self.names_in(id, usize::MAX)? {
-            count += u32::from(self.lookup(id, &name)?.is_folder());
+            if self.lookup(id, &name)?.is_folder() {
+                count += 1;
+            }
         }
         Ok(count)
     }
@@ -105,14 +115,16 @@ impl Txn<'_> {
                 "a device's history can only be purged through its mirror",
             ));
         }
+
         for key in expired.versions.iter().take(limit) {
             self.write(key.clone(), None);
             self.committed.purged += 1;
         }
-        let in_use = hooks
-            .map(|hooks| hooks.needed_folders(self))
-            .transpose()?
-            .unwrap_or_default();
+
+        let in_use = match hooks {
+            Some(hooks) => hooks.needed_folders(self)?,
+            None => HashSet::new(),
+        };
         for key in &expired.deleted {
             if self.committed.purged >= limit {
                 return Ok(());
@@ -121,9 +133,15 @@ impl Txn<'_> {
                 continue;
             };
             let deletion: Deleted = keys::decode(&bytes)?;
-            match self.find_node(deletion.node)? {
-                Some(node) if in_use.contains(&node.id) => {}
-                Some(node) if hooks.map_or(Ok(false), |hooks| hooks.is_needed(self, &node))? => {}
+
+            let node = self.find_node(deletion.node)?;
+            if let (Some(node), Some(hooks)) = (&node, hooks)
+                && (in_use.contains(&node.id) || hooks.is_needed(self, node)?)
+            {
+                continue;
+            }
+
+            match node {
                 Some(node) if node.nlink == 0 => {
                     // In a permanently deleted tree, purge files even if they recently lost another
                     // hard link, which would normally keep them in the history.
@@ -156,11 +174,14 @@ impl Txn<'_> {
         // Each node is paired with the key that points to it. The key is deleted together with the
         // node, never earlier.
         let mut stack: Vec<(Node, Option<Vec<u8>>)> = vec![(top, None)];
+
         while let Some((node, _)) = stack.last() {
             let budget = limit.saturating_sub(self.committed.purged);
             if budget == 0 {
-                return self.mark_partly_purged(&stack).map(|()| false);
+                self.mark_partly_purged(&stack)?;
+                return Ok(false);
             }
+
             let children = if node.is_folder() {
                 self.child_keys(node.id, budget)?
             } else {
@@ -171,6 +192,7 @@ impl Txn<'_> {
                 self.purge_node(node, key, before)?;
                 continue;
             }
+
             let parent = node.id;
             for key in children {
                 let is_live_entry = key.starts_with(keys::ENTRIES);
@@ -197,18 +219,17 @@ impl Txn<'_> {
         let is_folder_entry = entry_key.is_some();
         self.purged_links |= is_folder_entry && !node.is_folder() && !has_one_name(&node);
         self.committed.purged += 1;
+
         // Read the node again, because another of its names may have been purged in the meantime.
         let mut node = self.node(node.id)?;
         if let Some(hooks) = self.hooks {
             node = hooks.with_all_names(self, node)?;
         }
+
         if !node.is_folder() && node.nlink > 1 {
             node.nlink -= 1;
-            if node
-                .name
-                .as_ref()
-                .map(|name| keys::entry(node.parent, name))
-                == entry_key
+            if let Some(name) = &node.name
+                && entry_key == Some(keys::entry(node.parent, name))
             {
                 // It has another name, but only a walk of the tree would find it.
                 node.name = None;
@@ -216,6 +237,7 @@ impl Txn<'_> {
             self.save(&node);
             return Ok(());
         }
+
         if is_folder_entry
             && !node.is_folder()
             && let Some(deletion) = self.last_unlinked(node.id, before)?
@@ -223,6 +245,7 @@ impl Txn<'_> {
             self.move_to_history(node, deletion);
             return Ok(());
         }
+
         documents::ignore_damage(documents::untrack(self, node.id))?;
         self.delete_permanently(&node)
     }

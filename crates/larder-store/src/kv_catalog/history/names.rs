@@ -157,7 +157,9 @@ impl Txn<'_> {
             keys::deleted(deletion.parent, &deletion.name, deletion.at, node.id),
             Some(keys::encode(&deletion)),
         );
-        (node.nlink, node.parent, node.name) = (0, deletion.parent, Some(deletion.name));
+        node.nlink = 0;
+        node.parent = deletion.parent;
+        node.name = Some(deletion.name);
         self.save(&node);
     }
 

@@ -45,6 +45,7 @@ pub(in crate::kv_catalog) fn visit_past_changes(
         }
         Ok(true)
     };
+
     // The real creation times of the nodes whose `btime` differs. If a client has set `btime`
     // several times, all records but the first hold a client's value. The earliest is the safe
     // choice.
@@ -59,25 +60,21 @@ pub(in crate::kv_catalog) fn visit_past_changes(
         let (folder, name) = keys::parse_history_key(key)?;
         emit(at, node, folder, PastChangeKind::Linked(name))
     })?;
+
     for_each_pair(kv, keys::NODES, |_, value| {
-        let Node {
-            id,
-            parent,
-            btime,
-            draft,
-            ..
-        } = keys::decode(value)?;
-        let at = created_at.get(&id).copied().unwrap_or(btime);
-        if draft {
-            Ok(true)
-        } else {
-            emit(at, id, parent, PastChangeKind::Created)
+        let node: Node = keys::decode(value)?;
+        if node.draft {
+            return Ok(true);
         }
+        let at = created_at.get(&node.id).copied().unwrap_or(node.btime);
+        emit(at, node.id, node.parent, PastChangeKind::Created)
     })?;
+
     for_each_pair(kv, keys::VERSIONS, |_, value| {
         let OldVersion { node, ended_at } = keys::decode(value)?;
         emit(ended_at, node.id, node.parent, PastChangeKind::Replaced)
     })?;
+
     for kind in [keys::DELETED, keys::UNLINKED] {
         for_each_pair(kv, kind, |key, value| {
             let Deleted {
@@ -94,6 +91,7 @@ pub(in crate::kv_catalog) fn visit_past_changes(
             emit(at, node, parent, PastChangeKind::Unlinked(name))
         })?;
     }
+
     for_each_pair(kv, keys::FORMER_NAMES, |_, value| {
         let FormerName {
             parent,
@@ -122,6 +120,7 @@ pub(in crate::kv_catalog) fn removed_names_page(
     } else {
         (keys::FORMER_NAMES, None)
     };
+
     let pairs = kv.scan(kind, Some(after), limit)?;
     let mut names = Vec::with_capacity(pairs.len());
     for (_, value) in &pairs {
@@ -139,6 +138,7 @@ pub(in crate::kv_catalog) fn removed_names_page(
             }
         }
     }
+
     let next = match pairs.last() {
         Some((key, _)) if pairs.len() == limit => Some(key.clone()),
         _ => next_kind.map(<[u8]>::to_vec),
@@ -154,25 +154,24 @@ pub(in crate::kv_catalog) fn deletions(
     after: Option<&Deleted>,
     limit: usize,
 ) -> Result<Vec<Deleted>> {
-    let key =
-        |make_key: fn(NodeId, &Name, Timestamp, NodeId) -> Vec<u8>, deletion: &Deleted, parent| {
-            make_key(parent, &deletion.name, deletion.at, deletion.node)
-        };
     let parent = keys::decode_id(&deleted_prefix[1..9])?;
-    let deleted_start = after.map(|deletion| key(keys::deleted, deletion, parent));
-    let unlinked_start = after.map(|deletion| key(keys::unlinked, deletion, parent));
+    let deleted_start = after.map(|last| keys::deleted(parent, &last.name, last.at, last.node));
+    let unlinked_start = after.map(|last| keys::unlinked(parent, &last.name, last.at, last.node));
+
     let mut found = kv.scan(&deleted_prefix, deleted_start.as_deref(), limit)?;
     found.extend(kv.scan(&unlinked_prefix, unlinked_start.as_deref(), limit)?);
     found.sort_unstable_by(|(a, _), (b, _)| a[1..].cmp(&b[1..]));
     found.truncate(limit);
-    let decode = |(key, value): (Vec<u8>, Vec<u8>)| {
-        Ok(Deleted {
-            had_other_links: key.starts_with(&unlinked_prefix[..1]),
-            ..keys::decode(&value)?
-        })
-    };
-    let mut found = found.into_iter().map(decode).collect::<Result<Vec<_>>>()?;
-    // Drop the duplicate records keyed by the file itself. They describe names in other folders.
-    found.retain(|deletion| deletion.parent == parent);
-    Ok(found)
+
+    let mut deletions = Vec::new();
+    for (key, value) in found {
+        let mut deletion: Deleted = keys::decode(&value)?;
+        // Skip the duplicate records keyed by the file itself. They describe names in other
+        // folders.
+        if deletion.parent == parent {
+            deletion.had_other_links = key.starts_with(&unlinked_prefix[..1]);
+            deletions.push(deletion);
+        }
+    }
+    Ok(deletions)
 }

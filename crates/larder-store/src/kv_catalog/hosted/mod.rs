@@ -132,15 +132,11 @@ impl KvCatalog {
     ) -> Result<()> {
         let home_prefix = keys::record(RawTable::Hosted, b"");
         self.for_each_pair(&home_prefix, |key, value| {
-            visit(
-                (
-                    ProjectNumber::HOME,
-                    parse_digest(&key[home_prefix.len()..])?,
-                ),
-                value,
-            )?;
+            let digest = parse_digest(&key[home_prefix.len()..])?;
+            visit((ProjectNumber::HOME, digest), value)?;
             Ok(true)
         })?;
+
         // In the keys of other projects, the project number comes before the table, so scan all
         // records and filter by table.
         let projects_prefix = project_kv::projects_prefix(keys::RECORDS);
@@ -148,10 +144,8 @@ impl KvCatalog {
             if let Some((table, digest)) = project_kv::key_suffix(key).split_first()
                 && *table == RawTable::Hosted as u8
             {
-                visit(
-                    (project_kv::key_project(key)?, parse_digest(digest)?),
-                    value,
-                )?;
+                let project = project_kv::key_project(key)?;
+                visit((project, parse_digest(digest)?), value)?;
             }
             Ok(true)
         })

@@ -39,6 +39,7 @@ pub(super) fn entries_after(
                 format!("node {parent} is not a folder"),
             ));
         }
+
         append_entries(catalog, parent, &page, &mut entries)?;
         if page.ids.len() < wanted || entries.len() == limit {
             return Ok(entries);
@@ -81,6 +82,7 @@ fn append_entries(
             // A hard link's name can differ from the name stored in the node.
             _ => keys::parse_name(key)?,
         };
+
         let node = match node {
             Some(node) if node.nlink > 0 => node,
             // The node was deleted after the scan. The name may now refer to another node.
@@ -101,25 +103,19 @@ fn load_nodes(catalog: &KvCatalog, ids: &[NodeId]) -> Result<Vec<Option<Node>>> 
     let (Some(first), Some(last)) = (ids.iter().min(), ids.iter().max()) else {
         return Ok(Vec::new());
     };
+
     let range_len = (last.0 - first.0) as usize + 1;
     if ids.len() == 1 || range_len > MAX_SCANNED_IDS_PER_NODE * ids.len() {
-        return ids
-            .iter()
-            .map(|id| {
-                catalog
-                    .kv
-                    .get(&keys::node(*id))?
-                    .map(|node| keys::decode(&node))
-                    .transpose()
-            })
-            .collect();
+        return ids.iter().map(|id| load_node(catalog, *id)).collect();
     }
-    let before = keys::node(NodeId(first.0 - 1));
+
     // The ids in scan order, with their positions in the result. Several names may refer to the
     // same node.
     let mut wanted: Vec<(NodeId, usize)> = ids.iter().copied().zip(0..).collect();
     wanted.sort_unstable();
     let mut wanted = wanted.into_iter().peekable();
+
+    let before = keys::node(NodeId(first.0 - 1));
     let mut found = vec![None; ids.len()];
     catalog
         .kv
@@ -133,4 +129,11 @@ fn load_nodes(catalog: &KvCatalog, ids: &[NodeId]) -> Result<Vec<Option<Node>>> 
             Ok(())
         })?;
     Ok(found)
+}
+
+fn load_node(catalog: &KvCatalog, id: NodeId) -> Result<Option<Node>> {
+    match catalog.kv.get(&keys::node(id))? {
+        Some(bytes) => Ok(Some(keys::decode(&bytes)?)),
+        None => Ok(None),
+    }
 }

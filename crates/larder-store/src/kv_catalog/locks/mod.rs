@@ -37,6 +37,7 @@ pub(super) fn lock_changes(catalog: &dyn Catalog, txn: &mut Txn<'_>) -> Result<L
     if txn.lock_ops.is_empty() && catalog.locks().is_empty() {
         return Ok(changes);
     }
+
     let with_ancestors = |held: HeldLock| {
         ancestors(catalog, held.lock.root).map(|ancestors| LockWithAncestors { held, ancestors })
     };
@@ -54,21 +55,21 @@ pub(super) fn lock_changes(catalog: &dyn Catalog, txn: &mut Txn<'_>) -> Result<L
                 changes.acquired.push(with_ancestors(*lock)?);
             }
             LockOp::Release(token) => {
-                txn.committed
-                    .changes
-                    .extend(catalog.locks().locked_node(&token).map(CatalogChange::Lock));
+                if let Some(node) = catalog.locks().locked_node(&token) {
+                    txn.committed.changes.push(CatalogChange::Lock(node));
+                }
                 changes.released.push(token);
             }
         }
     }
-    changes.released.extend(
-        catalog
-            .locks()
-            .tokens_within(deleted_or_renamed(txn)?.into_iter()),
-    );
+
+    let unlinked = deleted_or_renamed(txn)?;
+    let ended_locks = catalog.locks().tokens_within(unlinked.into_iter());
+    changes.released.extend(ended_locks);
     if !changes.is_empty() {
         changes.released.extend(catalog.locks().take_expired());
     }
+
     let record = |token: &str| keys::record(RawTable::Locks, token.as_bytes());
     for token in &changes.released {
         txn.write(record(token), None);

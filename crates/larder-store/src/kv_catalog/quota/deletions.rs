@@ -22,11 +22,13 @@ pub(super) fn deletions(txn: &Txn<'_>) -> Result<Deletions> {
         if !seen.insert(*id) {
             continue;
         }
+
         let before = txn.node_before(*id)?;
         result.needs_recount |= was_in_history(txn, before.as_ref())?;
         let Some(node) = txn.find_node(*id)? else {
             continue;
         };
+
         if node.nlink > 0 {
             // The file's remaining names may all be in deleted folders.
             let lost_a_link = before.is_some_and(|before| before.nlink > node.nlink);
@@ -46,8 +48,8 @@ pub(super) fn deletions(txn: &Txn<'_>) -> Result<Deletions> {
 /// is the node's state at that point.
 fn was_in_history(txn: &Txn<'_>, before: Option<&Node>) -> Result<bool> {
     // A draft file has never been in the tree.
-    let before = before.filter(|node| node.is_folder() || !node.draft);
-    before.map_or(Ok(false), |node| {
-        txn.was_alive(node.id).map(|was_alive| !was_alive)
-    })
+    match before {
+        Some(node) if node.is_folder() || !node.draft => Ok(!txn.was_alive(node.id)?),
+        _ => Ok(false),
+    }
 }

@@ -87,11 +87,13 @@ impl DeletedFiles {
         if !self.is_tracking {
             return Ok(Some(Deletions::default()));
         }
+
         let mut deletions = deletions::deletions(txn)?;
         if txn.committed.purged > 0 {
             deletions.purged_bytes = txn.totals.freed_since(before);
             deletions.needs_recount |= txn.purged_links;
         }
+
         let Some(Quota {
             max_bytes,
             restored_bytes,
@@ -100,6 +102,7 @@ impl DeletedFiles {
         else {
             return Ok(Some(deletions));
         };
+
         let deleted = self.known_bytes();
         let deleted_after = deleted
             .saturating_add(deletions.bytes)
@@ -108,6 +111,7 @@ impl DeletedFiles {
         if bytes <= max_bytes.max(before.bytes_without(deleted)) {
             return Ok(Some(deletions));
         }
+
         // Another commit may have deleted or restored files since `quota` was computed.
         if !self.is_counted() || (restored_bytes > 0 && change_count != self.change_count) {
             return Ok(None);
@@ -132,11 +136,13 @@ impl DeletedFiles {
         // The purged files may have been in a folder that has not been summed yet.
         let may_overlap = purged_bytes > 0 && !self.folders.is_empty();
         self.folders.extend(folders);
+
         let is_total_valid =
             !needs_recount && !may_overlap && self.folders.len() <= MAX_PENDING_FOLDERS;
-        let sum = |total: u128| total.saturating_add(bytes).saturating_sub(purged_bytes);
-        self.bytes = self.bytes.filter(|_| is_total_valid).map(sum);
-        if self.bytes.is_none() {
+        if is_total_valid && let Some(total) = &mut self.bytes {
+            *total = total.saturating_add(bytes).saturating_sub(purged_bytes);
+        } else {
+            self.bytes = None;
             self.folders.clear();
         }
     }
@@ -206,18 +212,24 @@ impl KvCatalog {
         if is_purge && !self.deleted_files.lock().folders.is_empty() {
             self.count_deleted()?;
         }
-        let quota_limit = |expect: &Expect| match expect {
-            Expect::WithinQuota(max_bytes) => Some(*max_bytes),
-            _ => None,
-        };
-        let Some(max_bytes) = commit.preconditions.iter().filter_map(quota_limit).min() else {
+
+        let limits = commit
+            .preconditions
+            .iter()
+            .filter_map(|expect| match expect {
+                Expect::WithinQuota(max_bytes) => Some(*max_bytes),
+                _ => None,
+            });
+        let Some(max_bytes) = limits.min() else {
             return Ok(None);
         };
+
         let mut deleted = self.deleted_files.lock();
         // From now on, each commit adds the files that it deletes to the tally.
         deleted.is_tracking = true;
         let change_count = deleted.change_count;
         drop(deleted);
+
         let mut new_bytes: u128 = 0;
         let mut restored_bytes: u128 = 0;
         for op in &commit.ops {
@@ -226,6 +238,7 @@ impl KvCatalog {
                 restored_bytes = restored_bytes.saturating_add(self.restorable_bytes(node)?);
             }
         }
+
         let growth = new_bytes.saturating_add(restored_bytes);
         if growth > 0 {
             let totals = self.totals.lock();
@@ -235,6 +248,7 @@ impl KvCatalog {
                 self.count_deleted()?;
             }
         }
+
         Ok(Some(Quota {
             max_bytes,
             restored_bytes,
@@ -276,6 +290,7 @@ impl KvCatalog {
         for folder in &before.folders {
             bytes = bytes.saturating_add(self.restorable_bytes(*folder)?);
         }
+
         let mut deleted = self.deleted_files.lock();
         let is_current = deleted.change_count == before.change_count;
         if is_current {

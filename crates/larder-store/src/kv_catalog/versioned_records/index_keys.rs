@@ -91,6 +91,7 @@ impl Span {
                 end,
             };
         };
+
         let index_prefix = keys::record_index(scan.table, index_number);
         let stored_key = |key: &[u8]| entry_prefix(scan.table, &(index_number, key.to_vec()));
         let (range_prefix, end) = match &scan.range {

@@ -72,6 +72,7 @@ fn decode_with_root(
             value: value.to_vec(),
             manifest_root: None,
         };
+
         if !has_root {
             return Ok(Some((record, indexes)));
         }
@@ -84,6 +85,7 @@ fn decode_with_root(
         }
         stored = kv.get(&keys::versioned_record(table, key))?;
     }
+
     Err(Error::unavailable(
         "a record was replaced each time it was read",
     ))
@@ -99,12 +101,14 @@ pub(super) fn scan_records(
     let limit = limit.min(MAX_RECORDS_PER_PAGE);
     let mut after = span.after(after);
     let mut found = Vec::new();
-    let mut attempts = 0..MAX_READ_ATTEMPTS;
+    let mut retries = 0;
+
     'pages: while found.len() < limit {
         let page = kv.scan(&span.range_prefix, after.as_deref(), limit - found.len())?;
         if page.is_empty() {
             break;
         }
+
         for (key, value) in page {
             let Some(cursor) = span.cursor(&key) else {
                 return Ok(found);
@@ -113,7 +117,10 @@ pub(super) fn scan_records(
                 Some(record) => found.push((cursor, record)),
                 // The record has left this index entry. Another record may have replaced it in the
                 // index at an earlier position, so read the page again.
-                None if scan.index.is_some() && attempts.next().is_some() => continue 'pages,
+                None if scan.index.is_some() && retries < MAX_READ_ATTEMPTS => {
+                    retries += 1;
+                    continue 'pages;
+                }
                 None => {}
             }
             after = Some(key);
@@ -171,28 +178,26 @@ pub(super) fn put_record(txn: &mut Txn<'_>, record: NewRecord) -> Result<()> {
     } = record;
     indexes.sort_unstable();
     indexes.dedup();
-    let (old_keys, had_root) = read_header(txn, table, &key)?
-        .map_or((Vec::new(), false), |header| {
-            (header.indexes, header.has_root)
-        });
-    for index_key in old_keys
-        .iter()
-        .filter(|old_keys| !indexes.contains(old_keys))
-    {
+
+    let (old_keys, had_root) = match read_header(txn, table, &key)? {
+        Some(header) => (header.indexes, header.has_root),
+        None => (Vec::new(), false),
+    };
+    for index_key in old_keys.iter().filter(|old| !indexes.contains(old)) {
         txn.write(index_keys::entry(table, index_key, &key), None);
     }
     for index_key in indexes.iter().filter(|new| !old_keys.contains(new)) {
-        if table.is_unique(index_key.0)
-            && !txn
-                .keys_with_prefix(&index_keys::entry_prefix(table, index_key), 1)?
-                .is_empty()
-        {
-            return Err(Error::exists(
-                "another record has the same key in a unique index",
-            ));
+        if table.is_unique(index_key.0) {
+            let prefix = index_keys::entry_prefix(table, index_key);
+            if !txn.keys_with_prefix(&prefix, 1)?.is_empty() {
+                return Err(Error::exists(
+                    "another record has the same key in a unique index",
+                ));
+            }
         }
         txn.write(index_keys::entry(table, index_key, &key), Some(Vec::new()));
     }
+
     let version = next_record_version(txn)?;
     let has_root = root.is_some();
     if has_root || had_root {
@@ -201,6 +206,7 @@ pub(super) fn put_record(txn: &mut Txn<'_>, record: NewRecord) -> Result<()> {
             root.map(|root| keys::encode(&(version, root))),
         );
     }
+
     let mut stored = keys::encode(&Header {
         version,
         expires,
