@@ -8,9 +8,7 @@ use crate::chunks::{disk_error, fetch_manifest, hash_mismatch_error, version_gon
 use crate::parallel::parallel_for_each;
 use crate::parallel_chunker::KnownChunks;
 use bytes::Bytes;
-use larder_core::{
-    ChunkId, Error, ErrorKind, Extent, Manifest, ManifestRoot, NodeId, Result, chunker,
-};
+use larder_core::{ChunkId, Error, Extent, Manifest, ManifestRoot, NodeId, Result, chunker};
 use larder_device_proto::{Cancel, MAX_CHUNK_BYTES, Origin};
 use parking_lot::Mutex;
 use rustix::fs::{FallocateFlags, fallocate};
@@ -27,7 +25,7 @@ const CHUNKS_PER_REQUEST: usize = 32;
 static ZERO_CHUNK: LazyLock<ChunkId> =
     LazyLock::new(|| ChunkId::from_body(&vec![0; chunker::MAX_BYTES]));
 
-/// A download of a file from a server into a local file.
+/// The state of one file that a [`Receiver`](crate::Receiver) downloads.
 pub struct Download<'a> {
     origin: &'a dyn Origin,
     node: NodeId,
@@ -82,15 +80,20 @@ impl<'a> Download<'a> {
         self.received_bytes.load(Ordering::Relaxed)
     }
 
-    /// Prepares `file` and determines which chunks it is missing. Returns true if it is already
-    /// complete.
+    /// Hashes all of `file`, and returns true if it has the right content.
+    pub fn verify(&self, file: &File) -> Result<bool> {
+        self.find_missing(file)?;
+        Ok(self.missing.lock().is_empty())
+    }
+
+    /// Prepares `file` and determines which chunks it is missing.
     ///
     /// This sets the file's size, punches holes where the content has holes or long runs of zeros,
     /// and hashes the remaining ranges.
     ///
     /// # Errors
     /// `Corrupt` if a chunk is too long, or any local I/O error.
-    pub fn find_missing(&self, file: &File) -> Result<bool> {
+    pub(crate) fn find_missing(&self, file: &File) -> Result<()> {
         let existing_bytes = file.metadata().map_err(local_file_error)?.len();
         for located in self
             .manifest
@@ -144,14 +147,13 @@ impl<'a> Download<'a> {
         }
         self.done_bytes
             .store(self.size_bytes() - missing_bytes, Ordering::Relaxed);
-        let is_complete = missing.is_empty();
         *self.missing.lock() = missing.into();
-        Ok(is_complete)
+        Ok(())
     }
 
     /// Copies missing chunks from `old`, an earlier version of the file, into `file`. The two
     /// versions usually share most chunks.
-    pub fn reuse_chunks_from(&self, old: &File, file: &File) -> Result<()> {
+    pub(crate) fn reuse_chunks_from(&self, old: &File, file: &File) -> Result<()> {
         let old_bytes = old.metadata().map_err(local_file_error)?.len();
         let missing = std::mem::take(&mut *self.missing.lock());
         let mut missing: Vec<Option<MissingChunk>> = missing.into_iter().map(Some).collect();
@@ -174,15 +176,11 @@ impl<'a> Download<'a> {
         });
         // Do this even after an error, since the remaining chunks can still be downloaded.
         *self.missing.lock() = missing.into_iter().flatten().collect();
-        match outcome {
-            // An application is still writing to the old file. Download the missing chunks instead.
-            Err(error) if error.kind() == ErrorKind::Conflict => Ok(()),
-            outcome => outcome,
-        }
+        outcome
     }
 
     /// Writes the missing chunks that are among `bodies`, which the caller has verified.
-    pub fn write_chunks(&self, bodies: &HashMap<ChunkId, Bytes>, file: &File) -> Result<()> {
+    pub(crate) fn write_chunks(&self, bodies: &HashMap<ChunkId, Bytes>, file: &File) -> Result<()> {
         let mut outcome = Ok(());
         self.missing
             .lock()
@@ -220,7 +218,7 @@ impl<'a> Download<'a> {
     ///
     /// # Errors
     /// `Conflict` if the server no longer has this version, or any server or local I/O error.
-    pub fn fetch(
+    pub(crate) fn fetch(
         &self,
         file: &File,
         connections: usize,
@@ -246,8 +244,8 @@ impl<'a> Download<'a> {
         )
     }
 
-    /// Returns the file and, after [`Download::fetch`] has failed, a request's worth of missing
-    /// chunks. They include all that the last failed request did not receive.
+    /// Returns the file and, after a request has failed, a request's worth of missing chunks. They
+    /// include all that the last failed request did not receive.
     pub fn interrupted_chunks(&self) -> (NodeId, Vec<ChunkId>) {
         let missing = self.missing.lock();
         let start = missing.len().saturating_sub(CHUNKS_PER_REQUEST);

@@ -14,8 +14,8 @@
 //! The rest of the crate works on ordinary files, without a mirror:
 //!
 //! - [`folder`] implements two-way folder sync, and [`FolderWatcher`] watches folders for changes.
-//! - [`Download`] downloads a single file, and [`PartFile`] stages a file or folder until it is
-//!   complete.
+//! - [`Receiver`] downloads content for folder sync and `larder copy`, and [`PartFile`] stages a
+//!   file or folder until it is complete.
 //!
 //! File semantics and fetching chunks for readers are handled by [`larder_drive`]. This crate talks
 //! to the server only through [`larder_device_proto::Origin`].
@@ -55,10 +55,10 @@ mod part_file;
 mod pinner;
 mod publish;
 mod push;
+mod receiver;
 mod residency;
 mod served_chunks;
 mod shared_ids;
-mod small_files;
 mod sync_deps;
 mod watcher;
 
@@ -72,9 +72,9 @@ pub use part_file::{PartFile, supports_syncfs};
 pub use pinner::Pinner;
 pub use publish::{Publication, PublishSettings, PublishStatus};
 pub use push::{ConflictSettings, PushStatus, Pusher, StepOutcome, UnsentFiles, Uploader};
+pub use receiver::{ReceiveControl, Receiver};
 pub use residency::PathResidency;
 pub use served_chunks::ServedChunks;
 pub use shared_ids::SharedIds;
-pub use small_files::fetch_small_files;
 pub use sync_deps::{LabelFn, SyncDeps};
 pub use watcher::{ChangedFolders, FolderChanges, FolderWatcher};

@@ -1,9 +1,5 @@
-//! Downloads a file from a server to the local disk, over several connections and without a mount.
-//! Partial data is stored next to the target until the file is complete, and survives a restart of
-//! the application.
-//!
-//! The server tracks the transfer, so that the user can monitor, pause and cancel it from
-//! elsewhere.
+//! Runs a [`Receiver`] for one file, as a transfer that the server tracks, so that the user can
+//! monitor, pause and cancel the download from elsewhere.
 
 use super::deps::{RESUME_HINT, TransferDeps, pause};
 use super::target::Target;
@@ -15,11 +11,11 @@ use larder_policy::retry::MAX_URGENT_DELAY;
 use larder_policy::transfer::RetryDeadline;
 use larder_policy::{Retry, TransferState};
 use larder_rest_proto::{NewDownload, RequestMode, TransferAction, TransferChange, TransferEntry};
-use larder_sync::Download;
+use larder_sync::{Download, ReceiveControl, Receiver};
 use parking_lot::{Condvar, Mutex};
 use std::fs::File;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 /// The maximum number of rounds of fetching missing chunks. More than one is needed if chunks
@@ -92,8 +88,11 @@ impl Downloader<'_> {
     ) -> Result<T> {
         loop {
             match request() {
-                Ok(response) => return Ok(response),
-                Err(error) => wait(self.deps, error, &mut deadline, |why| self.deps.show(why))?,
+                Err(error) if error.kind() == ErrorKind::Unavailable => {
+                    self.deps
+                        .back_off(error, &mut deadline, |why| self.deps.show(why))?;
+                }
+                outcome => return outcome,
             }
         }
     }
@@ -106,61 +105,51 @@ impl Downloader<'_> {
         path: &str,
         target: Target,
     ) -> Result<DownloadedFile> {
-        let Self {
-            connection,
-            origin,
-            project,
-            options,
-            deps,
-        } = *self;
         let root = node
             .manifest_root()
             .ok_or_else(|| Error::invalid(format!("{path} is not a regular file")))?;
-        let download = self.retry(self.deadline(), || Download::new(origin, node.id, root))?;
-        let request_mode = Some(RequestMode::Delta);
+        let download = self.retry(self.deadline(), || {
+            Download::new(self.origin, node.id, root)
+        })?;
+
         let request = NewDownload {
             file_path: path.to_owned(),
-            request_mode,
+            request_mode: Some(RequestMode::Delta),
             ..NewDownload::default()
         };
-        let id = self
-            .retry(self.deadline(), || {
-                connection.request_file(project, &request)
-            })?
-            .download_id;
+        let response = self.retry(self.deadline(), || {
+            self.connection.request_file(self.project, &request)
+        })?;
         let transfer = Transfer {
-            connection,
-            origin,
-            project,
-            id,
+            downloader: *self,
+            id: response.download_id,
             download,
             path,
+            target: &target,
+            deadline: Mutex::new(self.deadline()),
             stall_reason: Mutex::default(),
             commands: Mutex::new(CommandState {
                 command: Command::Continue,
                 requests: Cancel::new(),
             }),
             changed: Condvar::new(),
-            deps,
         };
-        let outcome = transfer.run(&target, options.connections, &mut self.deadline());
-        match outcome.and_then(|()| target.publish(node.mtime, node.mode)) {
-            Ok(()) => {
-                transfer.report_completion();
-                Ok(DownloadedFile {
-                    path: target.path,
-                    size_bytes: transfer.download.size_bytes(),
-                    received_bytes: transfer.download.received_bytes(),
-                })
+
+        let received = transfer.run();
+        if let Err(error) = received.and_then(|()| target.publish(node.mtime, node.mode)) {
+            if let Some(report) = failure_report(&error) {
+                // Return the original error, even if reporting it fails.
+                let _ = transfer.send(&report);
             }
-            Err(error) => {
-                if let Some(report) = failure_report(&error) {
-                    // Return the original error, even if reporting it fails.
-                    let _ = transfer.send(&report);
-                }
-                Err(error)
-            }
+            return Err(error);
         }
+
+        transfer.report_completion();
+        Ok(DownloadedFile {
+            path: target.path.clone(),
+            size_bytes: transfer.download.size_bytes(),
+            received_bytes: transfer.download.received_bytes(),
+        })
     }
 }
 
@@ -178,23 +167,6 @@ fn failure_report(error: &Error) -> Option<TransferChange> {
         error_message: Some(why),
         ..TransferChange::new(TransferAction::Fail)
     })
-}
-
-/// Waits before retrying if the server was unreachable, and passes the reason to `show`.
-///
-/// # Errors
-/// Returns `error` if it is not transient, or the retry deadline has passed.
-pub(super) fn wait(
-    deps: TransferDeps<'_>,
-    error: Error,
-    deadline: &mut RetryDeadline,
-    show: impl FnOnce(String),
-) -> Result<()> {
-    if error.kind() == ErrorKind::Unavailable {
-        deps.back_off(error, deadline, show)
-    } else {
-        Err(error)
-    }
 }
 
 /// The user's command for the transfer, as reported by the server.
@@ -216,112 +188,25 @@ struct CommandState {
 
 /// A download in progress.
 struct Transfer<'a> {
-    connection: &'a ApiClient,
-    origin: &'a HttpOrigin,
-    project: &'a str,
+    downloader: Downloader<'a>,
     id: String,
     download: Download<'a>,
     path: &'a str,
+    target: &'a Target,
+    deadline: Mutex<RetryDeadline>,
     /// Why the download is stalled, while the server is unreachable.
     stall_reason: Mutex<Option<String>>,
     commands: Mutex<CommandState>,
     changed: Condvar,
-    deps: TransferDeps<'a>,
 }
 
-impl Transfer<'_> {
-    /// Receives all of the content, while another thread reports the progress.
-    fn run(&self, target: &Target, connections: usize, deadline: &mut RetryDeadline) -> Result<()> {
-        let (running, finished) = channel::<()>();
-        std::thread::scope(|scope| {
-            let thread = std::thread::Builder::new().name("larder-progress".into());
-            // If spawning fails, the download still works but shows no progress.
-            let _ = thread.spawn_scoped(scope, move || self.progress_loop(&finished));
-            let received = self.receive(target, connections, deadline);
-            let outcome = received.and_then(|()| self.confirm_not_canceled());
-            drop(running);
-            outcome
-        })
+impl ReceiveControl for Transfer<'_> {
+    fn prepare(&self) -> Result<Option<File>> {
+        Ok(File::open(&self.target.path).ok())
     }
 
-    fn receive(
-        &self,
-        target: &Target,
-        connections: usize,
-        deadline: &mut RetryDeadline,
-    ) -> Result<()> {
-        for round in 0..=MAX_ROUNDS {
-            if self.download.find_missing(target.part.file())? {
-                return Ok(());
-            }
-            if round == 0
-                && let Ok(old) = File::open(&target.path)
-            {
-                self.download.reuse_chunks_from(&old, target.part.file())?;
-            }
-            if round < MAX_ROUNDS {
-                self.fetch(target, connections, deadline)?;
-            }
-        }
-        Err(Error::corrupt(format!(
-            "{} arrived corrupted {MAX_ROUNDS} times",
-            self.path
-        )))
-    }
-
-    /// Fetches the missing chunks, even if the connection is lost repeatedly.
-    fn fetch(
-        &self,
-        target: &Target,
-        connections: usize,
-        deadline: &mut RetryDeadline,
-    ) -> Result<()> {
-        loop {
-            let before = self.download.received_bytes();
-            let outcome = self.download.fetch(target.part.file(), connections, &|| {
-                self.wait_until_allowed()
-            });
-            if self.download.received_bytes() > before {
-                deadline.record_progress();
-            } else if outcome
-                .as_ref()
-                .is_err_and(|error| error.is_transient() && !error.is_hosted_elsewhere())
-            {
-                self.check_readable()?;
-            }
-            let Err(error) = outcome else { return Ok(()) };
-            wait(self.deps, error, deadline, |why| {
-                *self.stall_reason.lock() = Some(why)
-            })
-            .map_err(|error| {
-                if error.kind() != ErrorKind::Unavailable {
-                    return error;
-                }
-                error.with_hint(RESUME_HINT)
-            })?;
-            *self.stall_reason.lock() = None;
-        }
-    }
-
-    /// Fails if the download stalls because a chunk is damaged or gone. The server aborts its
-    /// response at such a chunk, which looks like a lost connection.
-    fn check_readable(&self) -> Result<()> {
-        let (file, ids) = self.download.interrupted_chunks();
-        match ids
-            .iter()
-            .try_for_each(|id| self.origin.check_chunk(file, id))
-        {
-            Err(error) if error.kind() == ErrorKind::Corrupt => Err(Error::corrupt(
-                "the file is damaged on the server; run `larder admin scrub` there",
-            )),
-            Err(error) if error.kind() == ErrorKind::Conflict => Err(error),
-            _ => Ok(()),
-        }
-    }
-
-    /// Blocks while the transfer is paused. Returns a token that cancels a request if the user
-    /// pauses or cancels the transfer.
-    fn wait_until_allowed(&self) -> Result<Cancel> {
+    /// Blocks while the transfer is paused.
+    fn admit(&self) -> Result<Cancel> {
         let mut commands = self.commands.lock();
         while commands.command == Command::Pause {
             self.changed.wait(&mut commands);
@@ -332,12 +217,79 @@ impl Transfer<'_> {
         }
     }
 
+    fn back_off(&self, error: Error, has_progressed: bool) -> Result<()> {
+        let mut deadline = self.deadline.lock();
+        if has_progressed {
+            deadline.record_progress();
+        } else if error.is_transient() && !error.is_hosted_elsewhere() {
+            self.check_readable()?;
+        }
+        if error.kind() != ErrorKind::Unavailable {
+            return Err(error);
+        }
+
+        let show = |why| *self.stall_reason.lock() = Some(why);
+        self.downloader
+            .deps
+            .back_off(error, &mut deadline, show)
+            .map_err(|error| error.with_hint(RESUME_HINT))?;
+        *self.stall_reason.lock() = None;
+        Ok(())
+    }
+}
+
+impl Transfer<'_> {
+    /// Receives all of the content, while another thread reports the progress.
+    fn run(&self) -> Result<()> {
+        let (running, finished) = mpsc::channel::<()>();
+        std::thread::scope(|scope| {
+            let thread = std::thread::Builder::new().name("larder-progress".into());
+            // If spawning fails, the download still works but shows no progress.
+            let _ = thread.spawn_scoped(scope, move || self.progress_loop(&finished));
+
+            let outcome = self.receive().and_then(|()| self.confirm_not_canceled());
+            drop(running);
+            outcome
+        })
+    }
+
+    fn receive(&self) -> Result<()> {
+        let receiver = Receiver::new(self.downloader.origin, self.downloader.options.connections);
+        let part = self.target.part.file();
+        for _ in 0..MAX_ROUNDS {
+            receiver.receive(&self.download, part, self)?;
+            if self.download.verify(part)? {
+                return Ok(());
+            }
+            self.deadline.lock().record_progress();
+        }
+
+        Err(Error::corrupt(format!(
+            "{} arrived corrupted {MAX_ROUNDS} times",
+            self.path
+        )))
+    }
+
+    /// Fails if the download stalls because a chunk is damaged or gone. The server aborts its
+    /// response at such a chunk, which looks like a lost connection.
+    fn check_readable(&self) -> Result<()> {
+        let (file, ids) = self.download.interrupted_chunks();
+        let origin = self.downloader.origin;
+        match ids.iter().try_for_each(|id| origin.check_chunk(file, id)) {
+            Err(error) if error.kind() == ErrorKind::Corrupt => Err(Error::corrupt(
+                "the file is damaged on the server; run `larder admin scrub` there",
+            )),
+            Err(error) if error.kind() == ErrorKind::Conflict => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Fetches the user's latest command before the file is moved to its final name, because a
     /// canceled download must not leave a file there.
     fn confirm_not_canceled(&self) -> Result<()> {
         // If the server is unreachable, publish the file anyway.
         let _ = self.report_progress(self.verified_bytes());
-        self.wait_until_allowed().map(drop)
+        self.admit().map(drop)
     }
 
     /// Returns the byte count for intermediate reports. It stays below the file size, because
@@ -349,7 +301,7 @@ impl Transfer<'_> {
     }
 
     /// Shows the progress and reports it to the server, until the sender of `finished` is dropped.
-    fn progress_loop(&self, finished: &Receiver<()>) {
+    fn progress_loop(&self, finished: &mpsc::Receiver<()>) {
         let total_bytes = self.download.size_bytes();
         for update in 0_u32.. {
             let done_bytes = self.download.done_bytes();
@@ -360,12 +312,13 @@ impl Transfer<'_> {
                 self.path.to_owned()
             };
             let step = self.stall_reason.lock().clone().unwrap_or(path);
-            (self.deps.report)(&TaskProgress {
+            (self.downloader.deps.report)(&TaskProgress {
                 step,
                 done: done_bytes,
                 total: total_bytes,
                 bytes: true,
             });
+
             if update.is_multiple_of(UPDATES_PER_REPORT) {
                 // If the server is unreachable, another report follows soon.
                 let _ = self.report_progress(self.verified_bytes());
@@ -381,7 +334,7 @@ impl Transfer<'_> {
     fn report_completion(&self) {
         let mut retry = Retry::new(MAX_URGENT_DELAY);
         while let Err(error) = self.report_progress(self.download.size_bytes()) {
-            let wait = retry.next_delay((self.deps.jitter)());
+            let wait = retry.next_delay((self.downloader.deps.jitter)());
             if error.kind() != ErrorKind::Unavailable
                 || retry.failures() == MAX_FINAL_REPORT_ATTEMPTS
             {
@@ -402,13 +355,16 @@ impl Transfer<'_> {
 
     /// Sends a report to the server, and applies the user's command from the response.
     fn send(&self, report: &TransferChange) -> Result<()> {
+        let Downloader {
+            connection,
+            project,
+            ..
+        } = self.downloader;
         let TransferEntry {
             status,
             error_message,
             ..
-        } = self
-            .connection
-            .change_transfer(self.project, &self.id, report)?;
+        } = connection.change_transfer(project, &self.id, report)?;
         let command = match status {
             TransferState::Paused => Command::Pause,
             TransferState::Cancelled => Command::Stop("the download was canceled".to_owned()),
@@ -419,6 +375,7 @@ impl Transfer<'_> {
                 Command::Continue
             }
         };
+
         let mut commands = self.commands.lock();
         if command != Command::Continue {
             std::mem::take(&mut commands.requests).cancel();

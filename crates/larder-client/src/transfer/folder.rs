@@ -4,25 +4,23 @@
 //! transfer that the server tracks, which costs a few round trips.
 
 use super::deps::TransferDeps;
-use super::download::{DownloadOptions, DownloadedFile, Downloader, RemoteFile, wait};
-use super::target::{Target, TargetBatch};
+use super::download::{DownloadOptions, DownloadedFile, Downloader, RemoteFile};
+use super::target::{StagedTarget, Target, TargetBatch};
 use crate::peer_socket::PeerSocket;
 use crate::{ApiClient, HttpOrigin};
-use bytes::Bytes;
-use larder_core::{ChunkId, DrivePath, Error, ErrorKind, ManifestRoot, Node, Result};
-use larder_device_proto::{MAX_CHUNK_BYTES, MAX_FETCH_CHUNKS, Origin};
+use larder_core::{DrivePath, Error, ErrorKind, ManifestRoot, Node, Result};
+use larder_device_proto::{MAX_FETCH_CHUNKS, Origin};
 use larder_drive::maintenance::TaskProgress;
 use larder_policy::folder_sync::TreePath;
 use larder_policy::folder_sync::path::parent;
 use larder_policy::transfer::RetryDeadline;
 use larder_sync::folder::list_tree;
-use larder_sync::{Download, fetch_small_files, group_by_size, parallel_for_each};
+use larder_sync::{Download, Receiver, group_by_size, parallel_for_each};
 use parking_lot::Mutex;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -230,52 +228,44 @@ impl FolderDownload<'_> {
     /// Downloads one batch. Returns the files whose chunks did not arrive, for example from a host
     /// device.
     fn download_group(&self, files: Vec<WantedFile>) -> Result<Vec<WantedFile>> {
-        let mut chunks = HashMap::new();
+        let mut receiver = Receiver::new(self.downloader.origin, 1);
         for file in &files {
-            read_unchanged_chunks(file, &mut chunks);
+            // A resumed download must not fetch its finished files again. Check the type first,
+            // because opening a FIFO would block.
+            if file.local.is_file()
+                && let Ok(old) = File::open(&file.local)
+            {
+                receiver.reuse_unchanged(&file.root, &old);
+            }
         }
-        let mut counted: HashSet<ChunkId> = chunks.keys().copied().collect();
-        self.fetch(&files, &mut chunks)?;
-        let has_arrived = |file: &WantedFile| {
-            file.root
-                .extents
-                .iter()
-                .all(|extent| extent.id.is_hole() || chunks.contains_key(&extent.id))
-        };
-        let (files, incomplete): (Vec<_>, Vec<_>) = files.into_iter().partition(has_arrived);
+        self.fetch_batch(&files, &mut receiver)?;
+        let (files, incomplete): (Vec<_>, Vec<_>) = files
+            .into_iter()
+            .partition(|file| receiver.is_batched(&file.root));
+
         let mut batch = TargetBatch::new(files.len());
         let mut staged = Vec::new();
         for file in &files {
-            let mut stage = || -> Result<_> {
-                let download = Download::new(self.downloader.origin, file.node.id, &file.root)?;
-                let target = Target::open(&file.local)?;
-                download.find_missing(target.part.file())?;
-                download.write_chunks(&chunks, target.part.file())?;
-                Ok((file, download, batch.stage(target)?))
-            };
-            match stage() {
-                Ok(item) => staged.push(item),
+            match self.stage(file, &receiver, &mut batch) {
+                Ok((download, target)) => staged.push((file, download, target)),
                 Err(error) => self.report(&file.path, Err(error))?,
             }
         }
         batch.flush()?;
+
         let mut outcomes = Vec::new();
         for (file, download, target) in staged {
             let published = target.publish(
-                |part| download.find_missing(part),
+                |part| download.verify(part),
                 file.node.mtime,
                 file.node.mode,
             );
             outcomes.push((file, published));
         }
         batch.flush()?;
+
         for (file, published) in outcomes {
-            let received = file
-                .root
-                .extents
-                .iter()
-                .filter(|extent| !extent.id.is_hole() && counted.insert(extent.id));
-            let received_bytes = received.map(|extent| extent.len_bytes).sum();
+            let received_bytes = receiver.claim_fetched_bytes(&file.root);
             let done = DownloadedFile {
                 path: file.local.clone(),
                 size_bytes: file.root.size_bytes,
@@ -286,24 +276,38 @@ impl FolderDownload<'_> {
         Ok(incomplete)
     }
 
+    /// Writes the partial file for a small file whose chunks `receiver` has.
+    fn stage(
+        &self,
+        file: &WantedFile,
+        receiver: &Receiver<'_>,
+        batch: &mut TargetBatch,
+    ) -> Result<(Download<'_>, StagedTarget)> {
+        let download = Download::new(self.downloader.origin, file.node.id, &file.root)?;
+        let target = Target::open(&file.local)?;
+        receiver.receive_batched(&download, target.part.file())?;
+        Ok((download, batch.stage(target)?))
+    }
+
     /// Fetches the chunks of a batch, even if the connection is lost repeatedly.
-    fn fetch(&self, files: &[WantedFile], chunks: &mut HashMap<ChunkId, Bytes>) -> Result<()> {
+    fn fetch_batch(&self, files: &[WantedFile], receiver: &mut Receiver<'_>) -> Result<()> {
         let Downloader { origin, deps, .. } = self.downloader;
         let mut deadline = self.downloader.deadline();
         loop {
-            let before = chunks.len();
+            let before = receiver.fetched_bytes();
             let wanted = files.iter().map(|file| (file.node.id, &file.root));
-            let Err(error) = fetch_small_files(origin, wanted, chunks) else {
+            let Err(error) = receiver.fetch_batch(wanted) else {
                 return Ok(());
             };
-            if chunks.len() > before {
+
+            if receiver.fetched_bytes() > before {
                 deadline.record_progress();
             } else if error.kind() != ErrorKind::Unavailable || origin.project().is_ok() {
                 // The server responds, so a single file may be at fault.
                 tracing::debug!(%error, "batched fetch failed; requesting small files individually");
                 return Ok(());
             } else {
-                wait(deps, error, &mut deadline, |why| deps.show(why))?;
+                deps.back_off(error, &mut deadline, |why| deps.show(why))?;
             }
         }
     }
@@ -330,29 +334,5 @@ impl FolderDownload<'_> {
                 Ok(())
             }
         }
-    }
-}
-
-/// Adds the chunks that the destination already has at the right offsets, so that resuming an
-/// interrupted download of a folder does not fetch its finished files again.
-fn read_unchanged_chunks(file: &WantedFile, chunks: &mut HashMap<ChunkId, Bytes>) {
-    // Opening a FIFO would block.
-    if !file.local.is_file() {
-        return;
-    }
-    let Ok(old) = File::open(&file.local) else {
-        return;
-    };
-    let mut offset = 0_u64;
-    for extent in &file.root.extents {
-        if !extent.id.is_hole() && extent.len_bytes <= MAX_CHUNK_BYTES as u64 {
-            let mut body = vec![0; extent.len_bytes as usize];
-            if old.read_exact_at(&mut body, offset).is_ok()
-                && ChunkId::from_body(&body) == extent.id
-            {
-                chunks.insert(extent.id, body.into());
-            }
-        }
-        offset = offset.saturating_add(extent.len_bytes);
     }
 }

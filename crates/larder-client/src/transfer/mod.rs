@@ -1,9 +1,9 @@
 //! Uploads and downloads files and folders without a mirror. Both directions resume after a lost
 //! connection or a restart of the application.
 //!
-//! `folder` finds what to download and fetches small files in batches, `download` transfers a
-//! single file, and `target` manages the local destination. `upload` retries the uploads of
-//! [`larder_sync::folder::Upload`].
+//! Content moves through the sender and the receiver of folder sync, and this module adds retries.
+//! `folder` finds what to download, `download` lets the server track a file, and `target` manages
+//! the local destination. `upload` runs a [`larder_sync::folder::Upload`].
 
 mod deps;
 mod download;

@@ -10,8 +10,7 @@ use super::summary::is_server_failure;
 use crate::download::Download;
 use crate::parallel::{MAX_THREADS, group_by_size, parallel_map};
 use crate::part_file::PartFile;
-use crate::small_files::fetch_small_files;
-use bytes::Bytes;
+use crate::receiver::{ReceiveControl, Receiver};
 use larder_core::{ChunkId, Error, ErrorKind, NodeId, Result};
 use larder_device_proto::Cancel;
 use larder_policy::conflict::Side;
@@ -20,7 +19,7 @@ use larder_policy::folder_sync::{
     Attributes, ChangeToken, CommonState, Item, ItemContent, TreePath,
 };
 use rustix::io::Errno;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::ffi::OsStr;
 use std::fs::File;
 use std::os::unix::ffi::OsStrExt;
@@ -42,12 +41,40 @@ struct ReceivedItem {
     change_token: ChangeToken,
 }
 
-/// The sources of the chunks for a group of files.
-struct ChunkSources {
-    /// The prefetched chunks of small files.
-    chunks: HashMap<ChunkId, Bytes>,
-    /// The number of connections that fetch the other chunks.
-    connections: usize,
+/// Checks the free space for one download, and adds its progress to that of the round.
+struct RoundControl<'a, 'r> {
+    round: &'a Round<'r>,
+    path: &'a [u8],
+    download: &'a Download<'a>,
+    reported_bytes: AtomicU64,
+}
+
+impl RoundControl<'_, '_> {
+    fn report_progress(&self) {
+        let done_bytes = self.download.done_bytes();
+        let before = self.reported_bytes.fetch_max(done_bytes, Ordering::Relaxed);
+        self.round
+            .tracker
+            .advance(done_bytes.saturating_sub(before));
+    }
+}
+
+impl ReceiveControl for RoundControl<'_, '_> {
+    fn prepare(&self) -> Result<Option<File>> {
+        let size_bytes = self.download.size_bytes();
+        if size_bytes < SMALL_FILE_BYTES {
+            return Ok(None);
+        }
+
+        let root = &self.round.root;
+        root.check_space(self.path, size_bytes - self.download.done_bytes())?;
+        Ok(root.entry(self.path).and_then(|entry| entry.open()).ok())
+    }
+
+    fn admit(&self) -> Result<Cancel> {
+        self.report_progress();
+        Ok(Cancel::new())
+    }
 }
 
 /// Flushes a file to disk, or does nothing if the whole batch will be flushed at once.
@@ -102,10 +129,8 @@ impl Round<'_> {
                 file.sync_all()
             }
         };
-        let sources = ChunkSources {
-            chunks: self.prefetch_small_files(&paths),
-            connections,
-        };
+        let mut receiver = Receiver::new(self.origin, connections);
+        self.fetch_small_files(&paths, &mut receiver);
         let mut staged_items = Vec::new();
         let mut records = Vec::new();
         for path in paths {
@@ -113,7 +138,7 @@ impl Round<'_> {
                 self.set_attributes(&path, &flush)
                     .map(|record| records.push(record))
             } else {
-                self.fetch(&path, &sources, &flush)
+                self.fetch(&path, &receiver, &flush)
                     .map(|staged| staged_items.push(staged))
             };
             if let Err(error) = done {
@@ -121,7 +146,7 @@ impl Round<'_> {
                     .record_failure(&path, self.as_file_error(error))?;
             }
         }
-        drop(sources);
+        drop(receiver);
         if sync_together {
             self.root
                 .sync_all()
@@ -278,7 +303,7 @@ impl Round<'_> {
     fn fetch(
         &self,
         path: &TreePath,
-        sources: &ChunkSources,
+        receiver: &Receiver<'_>,
         flush: FlushFn<'_>,
     ) -> Result<ReceivedItem> {
         let row = &self.rows[path];
@@ -306,12 +331,8 @@ impl Round<'_> {
                     .or_else(|_| staged.remove().and_then(|()| open()))
                     .map_err(io_error)?;
                 let file = partial.file();
-                self.complete_download(
-                    path,
-                    &Download::new(self.origin, node, manifest_root)?,
-                    file,
-                    sources,
-                )?;
+                let download = Download::new(self.origin, node, manifest_root)?;
+                self.complete_download(path, &download, file, receiver)?;
                 entry::set_file_attributes(file, &wanted, self.with_xattrs)
                     .and_then(|()| flush(file))
                     .map_err(io_error)?;
@@ -412,46 +433,24 @@ impl Round<'_> {
         path: &[u8],
         download: &Download<'_>,
         file: &File,
-        sources: &ChunkSources,
+        receiver: &Receiver<'_>,
     ) -> Result<()> {
-        if download.find_missing(file)? {
-            return Ok(());
-        }
-        download.write_chunks(&sources.chunks, file)?;
-        if download.check_complete().is_ok() {
-            // Return early so that a small file starts no threads.
-            self.tracker.advance(download.size_bytes());
-            return Ok(());
-        }
-        if download.size_bytes() >= SMALL_FILE_BYTES {
-            self.root
-                .check_space(path, download.size_bytes() - download.done_bytes())?;
-            if let Ok(old) = self.root.entry(path).and_then(|entry| entry.open()) {
-                // The old and new files usually share most chunks. Any chunk that cannot be read is
-                // downloaded instead.
-                let _ = download.reuse_chunks_from(&old, file);
-            }
-        }
-        let reported = AtomicU64::new(0);
-        let advance = || {
-            let done_bytes = download.done_bytes();
-            self.tracker.advance(
-                done_bytes.saturating_sub(reported.fetch_max(done_bytes, Ordering::Relaxed)),
-            );
+        let control = RoundControl {
+            round: self,
+            path,
+            download,
+            reported_bytes: AtomicU64::new(0),
         };
-        let fetched = download.fetch(file, sources.connections, &|| {
-            advance();
-            Ok(Cancel::new())
-        });
-        advance();
+        let fetched = receiver.receive(download, file, &control);
+
+        control.report_progress();
         self.tracker
             .update(|summary| summary.received_bytes += download.received_bytes());
         fetched.and_then(|()| download.check_complete())
     }
 
-    /// Prefetches the chunks of the small files among `paths` in batched requests. Any chunks still
-    /// missing are later requested per file, so that an error affects only that file.
-    fn prefetch_small_files(&self, paths: &[TreePath]) -> HashMap<ChunkId, Bytes> {
+    /// Fetches the chunks of the small files among `paths` into the receiver's batch.
+    fn fetch_small_files(&self, paths: &[TreePath], receiver: &mut Receiver<'_>) {
         let mut files = Vec::new();
         for path in paths.iter().filter(|path| !self.has_content(path)) {
             if let Some(Item {
@@ -465,13 +464,11 @@ impl Round<'_> {
                 files.push((NodeId(id.number), manifest_root));
             }
         }
-        let mut chunks = HashMap::new();
-        if let Err(error) = fetch_small_files(self.origin, files.into_iter(), &mut chunks) {
+
+        if let Err(error) = receiver.fetch_batch(files.into_iter()) {
             tracing::debug!(%error, "batched fetch failed; requesting small files individually");
         }
-        let received_bytes: usize = chunks.values().map(Bytes::len).sum();
         self.tracker
-            .update(|summary| summary.received_bytes += received_bytes as u64);
-        chunks
+            .update(|summary| summary.received_bytes += receiver.fetched_bytes());
     }
 }

@@ -1,9 +1,9 @@
 //! Tests downloads into regular files, including interrupted downloads and downloads that replace
 //! an earlier copy.
 
-use larder_core::{ChunkId, Chunker, Error, ErrorKind, Manifest, ManifestRoot, NodeId};
+use larder_core::{ChunkId, Chunker, Error, ErrorKind, Manifest, ManifestRoot, NodeId, Result};
 use larder_device_proto::Cancel;
-use larder_sync::Download;
+use larder_sync::{Download, ReceiveControl, Receiver};
 use larder_testkit::{Random, Server};
 use std::fs::File;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -32,18 +32,53 @@ fn store_manifest(server: &Server, manifest: &Manifest) -> ManifestRoot {
     manifest.to_root(put).expect("the manifest root is built")
 }
 
-/// Fetches missing chunks until the file is complete. Returns the number of bytes received from the
-/// server.
-fn download_to_completion(download: &Download<'_>, file: &File) -> u64 {
-    for _ in 0..3 {
-        if download.find_missing(file).expect("the file is readable") {
-            return download.received_bytes();
-        }
-        download
-            .fetch(file, 3, &|| Ok(Cancel::new()))
-            .expect("the server responds");
+#[derive(Default)]
+struct Control {
+    old: Option<File>,
+    /// The index of a request that loses its connection.
+    lost_request: Option<usize>,
+    /// The index of a request that is canceled.
+    canceled_request: Option<usize>,
+    retries_after_progress: bool,
+    requests: AtomicUsize,
+}
+
+impl ReceiveControl for Control {
+    fn prepare(&self) -> Result<Option<File>> {
+        Ok(self
+            .old
+            .as_ref()
+            .map(|old| old.try_clone().expect("the file is duplicated")))
     }
-    panic!("the content is still wrong after three rounds");
+
+    fn admit(&self) -> Result<Cancel> {
+        let index = self.requests.fetch_add(1, Ordering::Relaxed);
+        if self.lost_request == Some(index) {
+            return Err(Error::unavailable("the connection is lost"));
+        }
+        let cancel = Cancel::new();
+        if self.canceled_request == Some(index) {
+            cancel.cancel();
+        }
+        Ok(cancel)
+    }
+
+    fn back_off(&self, error: Error, has_progressed: bool) -> Result<()> {
+        if self.retries_after_progress && has_progressed {
+            Ok(())
+        } else {
+            Err(error)
+        }
+    }
+}
+
+/// Completes and verifies a file. Returns the number of bytes received from the server.
+fn download_to_completion(server: &Server, download: &Download<'_>, file: &File) -> u64 {
+    Receiver::new(server, 3)
+        .receive(download, file, &Control::default())
+        .expect("the server responds");
+    assert!(download.verify(file).expect("the file is readable"));
+    download.received_bytes()
 }
 
 fn read_all(file: &File) -> Vec<u8> {
@@ -62,14 +97,13 @@ fn an_interrupted_download_receives_only_the_rest() {
     let file = tempfile::tempfile().expect("the temporary file is created");
 
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
-    assert!(!download.find_missing(&file).expect("the file is readable"));
-    let requests = AtomicUsize::new(0);
-    let fail_after_first = || match requests.fetch_add(1, Ordering::Relaxed) {
-        0 => Ok(Cancel::new()),
-        _ => Err(Error::unavailable("the connection is lost")),
+    assert!(!download.verify(&file).expect("the file is readable"));
+    let control = Control {
+        lost_request: Some(1),
+        ..Control::default()
     };
-    let error = download
-        .fetch(&file, 1, &fail_after_first)
+    let error = Receiver::new(&*server, 1)
+        .receive(&download, &file, &control)
         .expect_err("the second request fails");
     assert_eq!(error.kind(), ErrorKind::Unavailable);
     let first_bytes = download.received_bytes();
@@ -80,7 +114,7 @@ fn an_interrupted_download_receives_only_the_rest() {
     file.write_all_at(b"damage", 5)
         .expect("the file is written");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
-    let rest_bytes = download_to_completion(&download, &file);
+    let rest_bytes = download_to_completion(&server, &download, &file);
     assert!(read_all(&file) == content);
     let size_bytes = content.len() as u64;
     let refetched_bytes = first_bytes + rest_bytes - size_bytes;
@@ -101,20 +135,16 @@ fn canceled_request_is_retried() {
     let root = store_content(&server, &content);
     let file = tempfile::tempfile().expect("the temporary file is created");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
-    assert!(!download.find_missing(&file).expect("the file is readable"));
-    let requests = AtomicUsize::new(0);
-    let admit = || {
-        let cancel = Cancel::new();
-        if requests.fetch_add(1, Ordering::Relaxed) == 0 {
-            cancel.cancel();
-        }
-        Ok(cancel)
+    assert!(!download.verify(&file).expect("the file is readable"));
+    let control = Control {
+        canceled_request: Some(0),
+        ..Control::default()
     };
-    download
-        .fetch(&file, 1, &admit)
+    Receiver::new(&*server, 1)
+        .receive(&download, &file, &control)
         .expect("the second request gets all");
     assert!(read_all(&file) == content);
-    assert_eq!(requests.into_inner(), 2);
+    assert_eq!(control.requests.into_inner(), 2);
 }
 
 #[test]
@@ -127,16 +157,15 @@ fn one_changed_byte_downloads_only_a_few_chunks() {
     let root = store_content(&server, &content);
     let file = tempfile::tempfile().expect("the temporary file is created");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
-    assert!(!download.find_missing(&file).expect("the file is readable"));
-    download
-        .reuse_chunks_from(&old, &file)
-        .expect("the copy is readable");
-    download
-        .fetch(&file, 2, &|| Ok(Cancel::new()))
+    assert!(!download.verify(&file).expect("the file is readable"));
+    let control = Control {
+        old: Some(old),
+        ..Control::default()
+    };
+    Receiver::new(&*server, 2)
+        .receive(&download, &file, &control)
         .expect("the server responds");
-    assert!(
-        download.find_missing(&file).expect("the file is readable") && read_all(&file) == content
-    );
+    assert!(download.verify(&file).expect("the file is readable") && read_all(&file) == content);
     let received_bytes = download.received_bytes();
     assert!(
         (1..=3 * MIB as u64).contains(&received_bytes),
@@ -157,7 +186,7 @@ fn holes_overwrite_existing_data_with_zeros() {
     file.write_all_at(&vec![7; 4 * MIB], 0)
         .expect("the file is written");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
-    download_to_completion(&download, &file);
+    download_to_completion(&server, &download, &file);
     assert!(read_all(&file) == [vec![0; 3 * MIB], data, vec![0; 5]].concat());
 }
 
@@ -170,7 +199,7 @@ fn long_runs_of_zeros_are_not_received_and_take_no_space() {
     file.write_all_at(&vec![7; 4 * MIB], 0)
         .expect("the file is written");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
-    assert_eq!(download_to_completion(&download, &file), 100_000);
+    assert_eq!(download_to_completion(&server, &download, &file), 100_000);
     assert!(read_all(&file) == content);
     let stored_bytes = file.metadata().expect("the file exists").blocks() * 512;
     assert!(stored_bytes < 5 * MIB as u64, "{stored_bytes}");
@@ -184,9 +213,55 @@ fn a_version_that_is_gone_is_a_conflict() {
     let root = store_manifest(&server, &manifest);
     let file = tempfile::tempfile().expect("the temporary file is created");
     let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
-    assert!(!download.find_missing(&file).expect("the file is readable"));
-    let gone = download
-        .fetch(&file, 1, &|| Ok(Cancel::new()))
+    assert!(!download.verify(&file).expect("the file is readable"));
+    let control = Control::default();
+    let gone = Receiver::new(&*server, 1)
+        .receive(&download, &file, &control)
         .expect_err("the chunk is gone");
     assert_eq!(gone.kind(), ErrorKind::Conflict);
+}
+
+#[test]
+fn retry_after_a_lost_connection_receives_nothing_twice() {
+    let server = Server::new();
+    let content = Random::seeded().bytes(40 * MIB);
+    let root = store_content(&server, &content);
+    let file = tempfile::tempfile().expect("the temporary file is created");
+    let download = Download::new(&*server, FILE, &root).expect("the manifest is fetched");
+
+    let control = Control {
+        lost_request: Some(1),
+        retries_after_progress: true,
+        ..Control::default()
+    };
+    Receiver::new(&*server, 1)
+        .receive(&download, &file, &control)
+        .expect("the retry succeeds");
+
+    assert!(read_all(&file) == content);
+    assert_eq!(download.received_bytes(), content.len() as u64);
+}
+
+#[test]
+fn batch_fetches_shared_chunks_once_and_unchanged_chunks_never() {
+    let server = Server::new();
+    let roots = ["unchanged", "twin", "twin"].map(|text| store_content(&server, text.as_bytes()));
+    let old = tempfile::tempfile().expect("the temporary file is created");
+    old.write_all_at(b"unchanged", 0)
+        .expect("the file is written");
+
+    let mut receiver = Receiver::new(&*server, 1);
+    for root in &roots {
+        receiver.reuse_unchanged(root, &old);
+    }
+    assert!(!receiver.is_batched(&roots[1]));
+    receiver
+        .fetch_batch(roots.iter().map(|root| (FILE, root)))
+        .expect("the server responds");
+
+    assert!(roots.iter().all(|root| receiver.is_batched(root)));
+    assert_eq!(
+        roots.map(|root| receiver.claim_fetched_bytes(&root)),
+        [0, 4, 0]
+    );
 }
