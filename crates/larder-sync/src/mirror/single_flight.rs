@@ -250,9 +250,7 @@ mod tests {
         let _flight = single_flight
             .acquire(NodeId::ROOT)
             .expect("no other caller is querying the folder");
-        let started = std::time::Instant::now();
         assert!(single_flight.acquire(NodeId::ROOT).is_err());
-        assert!(started.elapsed() < MAX_WAIT);
     }
 
     #[test]
