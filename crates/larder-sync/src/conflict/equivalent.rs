@@ -27,19 +27,18 @@ pub(super) fn mergeable_folder(
     created: &NodeWithXattrs,
     remote: &ServerState,
 ) -> Result<Option<NodeWithXattrs>> {
-    let theirs = remote.lookup(at).and_then(|id| remote.folders.get(&id));
-    let is_folder = created.node.is_folder() && remote.exists(at.0);
-    let Some(theirs) = theirs.filter(|_| is_folder) else {
+    if !created.node.is_folder() || !remote.exists(at.0) {
+        return Ok(None);
+    }
+    let Some(theirs) = remote.lookup(at).and_then(|id| remote.folders.get(&id)) else {
         return Ok(None);
     };
     let id = created.node.id;
-    if !store
-        .catalog()
-        .lookup(at.0, &at.1)
-        .is_ok_and(|node| node.id == id)
-    {
+    let local_entry = store.catalog().lookup(at.0, &at.1);
+    if !local_entry.is_ok_and(|node| node.id == id) {
         return Ok(None);
     }
+
     let moves_or_removes_folder = |step: &OutboxStep| match step {
         OutboxStep::Rename { node, over, .. } => {
             *node == id || over.as_ref().is_some_and(|o| o.0 == id)
@@ -55,6 +54,7 @@ pub(super) fn mergeable_folder(
     {
         return Ok(None);
     }
+
     for entry in entries(store.catalog(), id) {
         if existing(store.catalog().lookup(theirs.node.id, &entry?.name))?.is_some() {
             return Ok(None);
@@ -79,21 +79,19 @@ pub(super) fn is_same_file(
     let Some(server_id) = remote.identical_node_at(at, created, &file.xattrs) else {
         return Ok(false);
     };
+
     // Another client may have moved the server's file to this name. If that file has pending local
     // changes, the two files will not stay identical.
     if store.pending_step_count(server_id, None)? > 0 {
         return Ok(false);
     }
+
     let is_other_change = |step: &OutboxStep| match step {
         OutboxStep::Create { node, .. } if node.node.id == created.id => false,
         step => step.touched().nodes.contains(&created.id),
     };
-    Ok(!is_any_queued(
-        store,
-        TouchedItem::Node(created.id),
-        None,
-        is_other_change,
-    )?)
+    let is_changed = is_any_queued(store, TouchedItem::Node(created.id), None, is_other_change)?;
+    Ok(!is_changed)
 }
 
 /// Returns true if the target of a rejected rename is an identical file on the server, and neither
@@ -111,17 +109,16 @@ pub(super) fn is_rename_onto_identical(
     else {
         return Ok(false);
     };
-    let has_single_link =
-        |file: &&Node| !file.is_folder() && file.nlink == 1 && remote.exists(to.0);
-    let file = remote
-        .nodes
-        .get(id)
-        .and_then(Option::as_ref)
-        .filter(has_single_link);
-    let server_id = file.and_then(|file| remote.identical_node_at(to, file, remote.xattrs_of(*id)));
-    let Some(server_id) = server_id else {
+    let Some(Some(file)) = remote.nodes.get(id) else {
         return Ok(false);
     };
+    if file.is_folder() || file.nlink != 1 || !remote.exists(to.0) {
+        return Ok(false);
+    }
+    let Some(server_id) = remote.identical_node_at(to, file, remote.xattrs_of(*id)) else {
+        return Ok(false);
+    };
+
     // One pending step on the server's file is allowed if it is the rename itself, replacing that
     // file.
     let own_step_count = u32::from(over.as_ref().is_some_and(|over| over.0 == server_id));
@@ -130,13 +127,10 @@ pub(super) fn is_rename_onto_identical(
     {
         return Ok(false);
     }
+
     let is_other_change = |step: &OutboxStep| step != renamed && step.touched().nodes.contains(id);
-    Ok(!is_any_queued(
-        store,
-        TouchedItem::Node(*id),
-        None,
-        is_other_change,
-    )?)
+    let is_changed = is_any_queued(store, TouchedItem::Node(*id), None, is_other_change)?;
+    Ok(!is_changed)
 }
 
 /// Returns true if an entry other than `rejected` will create the node on the server. The rejected
@@ -164,6 +158,7 @@ fn is_any_queued(
     if step_count <= 1 {
         return Ok(false);
     }
+
     let next_number = |last: Option<&QueuedEntry>| last.map_or(0, |last| last.number + 1);
     for entry in paginate(|last| store.queued(next_number(last), PAGE_SIZE)) {
         let entry = entry?;

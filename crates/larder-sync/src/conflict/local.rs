@@ -14,6 +14,7 @@ pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location
     if let Some(name) = &node.name {
         return Ok((node.parent, name.clone()));
     }
+
     // The node's most recent name on the server is gone, but it has another hard link.
     if let Some(Node {
         parent,

@@ -38,10 +38,15 @@ impl Mirror {
         if self.local().record(RawTable::Conflicts, &key)?.is_some() {
             return Ok(Vec::new());
         }
+
         let mut cached_count = self.conflict_count.lock();
         // The count is cached, because many files may be in conflict at once and counting reads
         // every record.
-        let count = cached_count.map_or_else(|| self.conflict_keys().map(|keys| keys.len()), Ok)?;
+        let mut count = match *cached_count {
+            Some(count) => count,
+            None => self.conflict_keys()?.len(),
+        };
+
         let mut ops = Vec::new();
         if count >= MAX_RECORDS && count.is_multiple_of(PRUNE_INTERVAL) {
             let live: HashSet<NodeId> = self
@@ -53,20 +58,18 @@ impl Mirror {
                 key.try_into()
                     .is_ok_and(|id| live.contains(&NodeId(u64::from_be_bytes(id))))
             };
-            let stale = self
-                .conflict_keys()?
-                .into_iter()
-                .filter(|key| !is_live(key));
-            ops.extend(stale.map(|key| Op::SetRecord {
-                table: RawTable::Conflicts,
-                key,
-                value: None,
-            }));
-            *cached_count = Some(live.len());
-        } else {
-            *cached_count = Some(count);
+            for key in self.conflict_keys()? {
+                if !is_live(&key) {
+                    ops.push(Op::SetRecord {
+                        table: RawTable::Conflicts,
+                        key,
+                        value: None,
+                    });
+                }
+            }
+            count = live.len();
         }
-        let count = cached_count.unwrap_or_default();
+
         if count < MAX_RECORDS {
             ops.push(conflict.record_op());
         }

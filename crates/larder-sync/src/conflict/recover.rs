@@ -50,6 +50,7 @@ impl Mirror {
             .steps
             .iter()
             .any(|step| matches!(step, OutboxStep::Create { node, .. } if is_id_taken(&node.node)));
+
         for step in &entry.steps {
             match step {
                 OutboxStep::Create { at, node }
@@ -71,19 +72,13 @@ impl Mirror {
                         && self.is_below(at, &recovery.recovery_folder, &entry.steps)? =>
                 {
                     let id = self.renumber_folder(&node.node, at, options, &mut recovery)?;
-                    recovery.record_conflict(
-                        id,
-                        path(&local::last_known_path(self.local(), at.0)?, &at.1),
-                        options.at,
-                    );
+                    let old_folder = local::last_known_path(self.local(), at.0)?;
+                    recovery.record_conflict(id, path(&old_folder, &at.1), options.at);
                 }
                 OutboxStep::Create { at, node } if node.node.is_folder() => {
                     let ours = self.recover_folder((**node).clone(), at, remote, &mut recovery)?;
-                    recovery.record_conflict(
-                        ours,
-                        path(&local::last_known_path(self.local(), at.0)?, &at.1),
-                        options.at,
-                    );
+                    let old_folder = local::last_known_path(self.local(), at.0)?;
+                    recovery.record_conflict(ours, path(&old_folder, &at.1), options.at);
                 }
                 OutboxStep::Create { at, node } => {
                     let mut node = (**node).clone();
@@ -92,7 +87,8 @@ impl Mirror {
                         .iter()
                         .filter_map(|step| written_content(step, node.node.id));
                     if let Some((root, mtime)) = written.next_back() {
-                        (node.node.content, node.node.mtime) = (NodeContent::File(root), mtime);
+                        node.node.content = NodeContent::File(root);
+                        node.node.mtime = mtime;
                     }
                     self.recover_file(node, at, options, &mut recovery)?;
                 }
@@ -103,26 +99,23 @@ impl Mirror {
                     ..
                 } if !recovery.is_redirected(*node) => {
                     let (mut original, at) = self.file_with_location(*node)?;
-                    (original.node.content, original.node.mtime) =
-                        (NodeContent::File(root.clone()), *mtime);
+                    original.node.content = NodeContent::File(root.clone());
+                    original.node.mtime = *mtime;
                     self.recover_file(original, &at, options, &mut recovery)?;
                 }
                 OutboxStep::Undelete { node, to } if !remote.exists(*node) => {
                     if let Some(folder) =
                         local::local_node(self.local(), *node)?.filter(Node::is_folder)
                     {
-                        self.recover_folder(
-                            local::with_xattrs(self.local(), folder)?,
-                            to,
-                            remote,
-                            &mut recovery,
-                        )?;
+                        let folder = local::with_xattrs(self.local(), folder)?;
+                        self.recover_folder(folder, to, remote, &mut recovery)?;
                     }
                 }
                 // The other steps write no content.
                 _ => {}
             }
         }
+
         let Recovery {
             steps,
             merged,
@@ -186,6 +179,7 @@ impl Mirror {
             recovery.record_conflict(id, path(&folder_path, name), now);
             recovery.create(local::with_xattrs(self.local(), node.clone())?, to, id);
         }
+
         let mut ops = Vec::new();
         for step in recovery.steps {
             if let OutboxStep::Create {
@@ -220,6 +214,7 @@ impl Mirror {
         for conflict in &recovery.conflicts {
             ops.extend(self.record_conflict_ops(conflict)?);
         }
+
         self.queue_unchecked(ops)?;
         self.recovered_total
             .fetch_add(recovery.conflicts.len() as u64, Ordering::Relaxed);
@@ -244,15 +239,19 @@ impl Mirror {
                 OutboxStep::Content { node, .. }
                 | OutboxStep::Attrs { node, .. }
                 | OutboxStep::Xattr { node, .. },
-            ) => local::local_node(self.local(), *node)?
-                .map(|node| local::location_of(self.local(), &node))
-                .transpose()?,
+            ) => match local::local_node(self.local(), *node)? {
+                Some(node) => Some(local::location_of(self.local(), &node)?),
+                None => None,
+            },
             Some(step) => step.touched().names.into_iter().next(),
             None => None,
         };
-        location
-            .map(|(folder, name)| Ok(path(&local::last_known_path(self.local(), folder)?, &name)))
-            .transpose()
+
+        let Some((folder, name)) = location else {
+            return Ok(None);
+        };
+        let folder_path = local::last_known_path(self.local(), folder)?;
+        Ok(Some(path(&folder_path, &name)))
     }
 
     /// Returns a locally written file, along with its current or last name.
@@ -284,6 +283,7 @@ impl Mirror {
         {
             to = local::unused_sibling_name(self.local(), &to, options.label)?;
         }
+
         let old_id = original.node.id;
         let id = self.allocate_id()?;
         if original.node.is_file() {
@@ -312,6 +312,7 @@ impl Mirror {
         if local::local_entry(self.local(), &to)?.is_some() {
             to = local::unused_sibling_name(self.local(), &to, options.label)?;
         }
+
         let id = self.allocate_id()?;
         // Use the folder's current attributes, because later attribute changes refer to the old id
         // and are dropped.
@@ -340,33 +341,29 @@ impl Mirror {
         let mut names = local::last_known_path(self.local(), at.0)?;
         names.push(at.1.clone());
         let id = self.ensure_folder(&names, recovery)?;
+
         let created = recovery.steps.iter_mut().find_map(|step| match step {
             OutboxStep::Create { node, .. } if node.node.id == id => Some(node),
             _ => None,
         });
         let created = match created {
             Some(created) => {
-                let Node {
-                    mode,
-                    uid,
-                    gid,
-                    mtime,
-                    ..
-                } = original.node;
-                created.node = Node {
-                    mode,
-                    uid,
-                    gid,
-                    mtime,
-                    ..created.node.clone()
-                };
+                created.node.mode = original.node.mode;
+                created.node.uid = original.node.uid;
+                created.node.gid = original.node.gid;
+                created.node.mtime = original.node.mtime;
                 Some((**created).clone())
             }
-            None => local::local_node(self.local(), id)?
-                .map(|node| local::with_xattrs(self.local(), node))
-                .transpose()?,
+            None => match local::local_node(self.local(), id)? {
+                Some(node) => Some(local::with_xattrs(self.local(), node)?),
+                None => None,
+            },
         };
-        if let Some(created) = created.filter(|_| is_gone && old_id != id) {
+
+        if is_gone
+            && old_id != id
+            && let Some(created) = created
+        {
             recovery.merged.push((old_id, Box::new(created)));
         }
         Ok(id)
@@ -381,6 +378,7 @@ impl Mirror {
             .strip_prefix(std::slice::from_ref(&recovery_folder))
             .unwrap_or(names);
         let names = &names[names.len().saturating_sub(MAX_PATH_DEPTH)..];
+
         let mut parent = NodeId::ROOT;
         let mut original = self.local().node(NodeId::ROOT)?;
         for (depth, name) in std::iter::once(&recovery_folder).chain(names).enumerate() {
@@ -390,6 +388,7 @@ impl Mirror {
             {
                 original = node;
             }
+
             let mut location = (parent, name.clone());
             if let Some(id) = recovery.used_names.get(&location) {
                 parent = *id;
@@ -405,12 +404,10 @@ impl Mirror {
                 }
                 None => {}
             }
+
             let id = self.allocate_id()?;
-            recovery.create(
-                NodeWithXattrs::new(folder_like(&original, id), Vec::new()),
-                location,
-                id,
-            );
+            let folder = NodeWithXattrs::new(folder_like(&original, id), Vec::new());
+            recovery.create(folder, location, id);
             parent = id;
         }
         Ok(parent)
@@ -430,26 +427,22 @@ impl Mirror {
                 _ => None,
             })
         };
+
         let mut at = at.clone();
         for _ in 0..name::MAX_PATH_DEPTH {
             if at.0 == NodeId::ROOT {
                 return Ok(at.1 == *recovery_folder);
             }
-            at = match (
-                created_location(at.0),
-                local::local_node(self.local(), at.0)?,
-            ) {
-                (Some(location), _) => location,
-                (
-                    None,
-                    Some(Node {
-                        parent,
-                        name: Some(name),
-                        ..
-                    }),
-                ) => (parent, name),
-                _ => return Ok(false),
-            };
+            let local_parent = local::local_node(self.local(), at.0)?;
+            if let Some(location) = created_location(at.0) {
+                at = location;
+            } else if let Some(folder) = local_parent
+                && let Some(name) = folder.name
+            {
+                at = (folder.parent, name);
+            } else {
+                return Ok(false);
+            }
         }
         Ok(false)
     }
@@ -503,12 +496,16 @@ impl Recovery {
             ..original.node
         };
         self.used_names.insert(at.clone(), id);
+
         // Omit extended attributes. The server may reject one, and that must not hold up the
         // content.
         if let Some((_, acl)) = original.xattrs.iter().find(|(name, _)| name == acl::ACCESS) {
-            node.mode =
-                Acl::decode(acl).map_or(node.mode & 0o700, |acl| acl.mode_for_copy(node.mode));
+            node.mode = match Acl::decode(acl) {
+                Ok(acl) => acl.mode_for_copy(node.mode),
+                Err(_) => node.mode & 0o700,
+            };
         }
+
         let created = Box::new(NodeWithXattrs::new(node, Vec::new()));
         self.steps.push(OutboxStep::Create {
             at,

@@ -46,16 +46,16 @@ impl Replacement<'_> {
             else {
                 return Ok(false);
             };
-            let Some(name) = node
-                .name
-                .clone()
-                .filter(|_| chain.len() < MAX_RESTORED_DEPTH)
-            else {
+            if chain.len() >= MAX_RESTORED_DEPTH {
+                return Ok(false);
+            }
+            let Some(name) = node.name.clone() else {
                 return Ok(false);
             };
             current = node.parent;
             chain.push((node, (current, name)));
         }
+
         for (node, to) in chain.into_iter().rev() {
             self.steps.push(OutboxStep::Undelete { node: node.id, to });
             remote.nodes.insert(node.id, Some(node));

@@ -33,6 +33,7 @@ impl Replacement<'_> {
         if remote.lookup(from) != Some(node) || occupant == Some(node) || !remote.exists(node) {
             return Ok(());
         }
+
         let rename_to = |to| OutboxStep::Rename {
             node,
             from: from.clone(),
@@ -45,6 +46,7 @@ impl Replacement<'_> {
                     .as_ref()
                     .is_none_or(|expected_content| remote.has_content(*id, expected_content))
         };
+
         let parent_exists = remote.exists(to.0);
         match over {
             None if occupant.is_none() && parent_exists => {
@@ -72,8 +74,9 @@ impl Replacement<'_> {
                 });
             }
             _ => {
-                let to = self.find_location(node, to.clone(), remote)?;
-                self.steps.extend(to.map(rename_to));
+                if let Some(to) = self.find_location(node, to.clone(), remote)? {
+                    self.steps.push(rename_to(to));
+                }
             }
         }
         Ok(())

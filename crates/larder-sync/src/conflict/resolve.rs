@@ -111,24 +111,18 @@ impl Mirror {
         if self.is_blocked(entry)? {
             return Ok(None);
         }
+
         let mut steps = entry.steps.clone();
-        self.create_or_undelete(
-            &mut steps,
-            error.kind(),
-            &ServerState::from_changes(changes),
-        )?;
-        let replacement = self.resolve_steps(
-            entry.number,
-            steps,
-            ServerState::from_changes(changes),
-            options,
-        )?;
+        let remote = ServerState::from_changes(changes);
+        self.create_or_undelete(&mut steps, error.kind(), &remote)?;
+        let replacement = self.resolve_steps(entry.number, steps, remote, options)?;
         if options.stage == RetryStage::Recover
             && let Some(recovered) =
                 self.recover(entry, &ServerState::from_changes(changes), options)?
         {
             return Ok(Some(recovered));
         }
+
         let Replacement {
             mut steps,
             moved,
@@ -157,6 +151,7 @@ impl Mirror {
         if is_unchanged(&steps) {
             return Ok(None);
         }
+
         let redirected = redirected.into_iter().collect();
         let merged = merged.into_iter().collect();
         let records = match conflict {
@@ -199,14 +194,17 @@ impl Mirror {
             } => was_on_server(*node, root),
             _ => false,
         };
+
         let steps: Vec<OutboxStep> = entry
             .steps
             .iter()
             .filter(|step| !restores_server_content(step))
             .cloned()
             .collect();
-        let has_dropped_steps = steps.len() < entry.steps.len();
-        has_dropped_steps.then(|| Rewrite::new(entry, steps))
+        if steps.len() == entry.steps.len() {
+            return None;
+        }
+        Some(Rewrite::new(entry, steps))
     }
 
     /// Returns true if the entry depends on an earlier change of this device that the server has
@@ -219,9 +217,9 @@ impl Mirror {
         loop {
             let page = self.store.queued(number, limit)?;
             limit = (2 * limit).min(MAX_PUSH_ENTRIES);
-            page.iter()
-                .filter(|earlier| earlier.number < entry.number)
-                .for_each(|earlier| waiting.add(earlier));
+            for earlier in page.iter().filter(|other| other.number < entry.number) {
+                waiting.add(earlier);
+            }
             match page.last() {
                 Some(last) if last.number < entry.number => number = last.number + 1,
                 _ => return Ok(waiting.blocks(entry)),
@@ -257,6 +255,7 @@ impl Mirror {
         let Some(index) = steps.iter().rposition(needs_conversion) else {
             return Ok(());
         };
+
         match steps[index].clone() {
             OutboxStep::Undelete { node, to } => match local::local_node(self.local(), node)? {
                 Some(node) => {
@@ -264,7 +263,9 @@ impl Mirror {
                         Box::new(local::with_xattrs(self.local(), node.with_purge_marker())?);
                     steps[index] = OutboxStep::Create { at: to, node };
                 }
-                None => drop(steps.remove(index)),
+                None => {
+                    steps.remove(index);
+                }
             },
             OutboxStep::Create { at, node } => {
                 steps[index] = OutboxStep::Undelete {
@@ -295,12 +296,16 @@ impl Mirror {
             conflict: None,
             needs_recovery: false,
         };
+
         let mut written = HashSet::new();
         for mut step in steps {
             // A second content step for the same file was added by an earlier resolution, to
             // restore the server's content. Skip it, because that content may be stale by now.
-            if matches!(&step, OutboxStep::Content { node, .. } if !written.insert(*node)) {
-                continue;
+            if let OutboxStep::Content { node, .. } = &step {
+                let is_first = written.insert(*node);
+                if !is_first {
+                    continue;
+                }
             }
             // The remaining steps may have conflicts of their own, which the next response will
             // show.
@@ -308,14 +313,17 @@ impl Mirror {
                 replacement.steps.push(step);
                 continue;
             }
+
             if let Some((from, to)) = &replacement.merged {
-                let locations_in_folder = step
-                    .locations_mut()
-                    .into_iter()
-                    .filter(|location| location.0 == *from);
-                locations_in_folder.for_each(|location| location.0 = to.node.id);
+                for location in step.locations_mut() {
+                    if location.0 == *from {
+                        location.0 = to.node.id;
+                    }
+                }
             }
             self.resolve_step(step, &mut remote, &mut replacement)?;
+
+            // Later steps are resolved against the state that this step leaves on the server.
             match replacement.steps.last() {
                 Some(OutboxStep::Create { at, node }) => {
                     remote.names.insert(at.clone(), Some(node.node.id));
@@ -323,10 +331,9 @@ impl Mirror {
                 }
                 Some(OutboxStep::Undelete { node, to }) => {
                     remote.names.insert(to.clone(), Some(*node));
-                    remote.nodes.extend(
-                        local::local_node(self.local(), *node)?
-                            .map(|local_node| (*node, Some(local_node))),
-                    );
+                    if let Some(local_node) = local::local_node(self.local(), *node)? {
+                        remote.nodes.insert(*node, Some(local_node));
+                    }
                 }
                 _ => {}
             }
@@ -365,16 +372,13 @@ impl Mirror {
                 head: root,
                 mtime,
             } => {
-                self.resolve_content(
-                    LocalContent {
-                        node,
-                        expected_content,
-                        root,
-                        mtime,
-                    },
-                    remote,
-                    replacement,
-                )?;
+                let written = LocalContent {
+                    node,
+                    expected_content,
+                    root,
+                    mtime,
+                };
+                self.resolve_content(written, remote, replacement)?;
             }
             OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. }
                 if remote.exists(node) =>
@@ -384,10 +388,9 @@ impl Mirror {
             OutboxStep::Link { node, at }
                 if remote.exists(node) && remote.lookup(&at) != Some(node) =>
             {
-                let at = replacement.find_location(node, at, remote)?;
-                replacement
-                    .steps
-                    .extend(at.map(|at| OutboxStep::Link { node, at }));
+                if let Some(at) = replacement.find_location(node, at, remote)? {
+                    replacement.steps.push(OutboxStep::Link { node, at });
+                }
             }
             // Another client deleted the file without knowing about this link, so restore the file
             // under this name.
@@ -396,27 +399,15 @@ impl Mirror {
             }
             OutboxStep::Rename { .. } => replacement.resolve_rename(&step, remote)?,
             OutboxStep::Undelete { node, to } if !remote.exists(node) => {
-                let to = replacement.find_location(node, to, remote)?;
-                match to {
-                    Some(at)
-                        if equivalent::is_created_later(
-                            &self.store,
-                            node,
-                            replacement.entry_number,
-                        )? =>
-                    {
-                        let created = local::local_node(self.local(), node)?
-                            .map(|local_node| local::with_xattrs(self.local(), local_node))
-                            .transpose()?;
-                        replacement
-                            .steps
-                            .extend(created.map(|created| OutboxStep::Create {
-                                at,
-                                node: Box::new(created),
-                            }));
-                    }
-                    Some(to) => replacement.steps.push(OutboxStep::Undelete { node, to }),
-                    None => replacement.needs_recovery = true,
+                let Some(to) = replacement.find_location(node, to, remote)? else {
+                    replacement.needs_recovery = true;
+                    return Ok(());
+                };
+                if !equivalent::is_created_later(&self.store, node, replacement.entry_number)? {
+                    replacement.steps.push(OutboxStep::Undelete { node, to });
+                } else if let Some(local_node) = local::local_node(self.local(), node)? {
+                    let node = Box::new(local::with_xattrs(self.local(), local_node)?);
+                    replacement.steps.push(OutboxStep::Create { at: to, node });
                 }
             }
             // The step is already applied, or the server has since changed and its state wins.
@@ -441,60 +432,50 @@ impl Mirror {
                 return Ok(());
             };
             let to = local::location_of(self.local(), &local_node)?;
-            if !replacement.steps.contains(&OutboxStep::Undelete {
-                node,
-                to: to.clone(),
-            }) {
-                replacement.steps.push(OutboxStep::Undelete { node, to });
+            let undelete = OutboxStep::Undelete { node, to };
+            if !replacement.steps.contains(&undelete) {
+                replacement.steps.push(undelete);
             }
-            replacement.steps.push(
-                LocalContent {
-                    expected_content: None,
-                    ..written
-                }
-                .into(),
-            );
+            let unconditional = LocalContent {
+                expected_content: None,
+                ..written
+            };
+            replacement.steps.push(unconditional.into());
             return Ok(());
         };
-        if written
-            .expected_content
-            .as_ref()
-            .is_none_or(|was| remote.has_content(node, was))
-        {
+
+        let expected = written.expected_content.as_ref();
+        if expected.is_none_or(|was| remote.has_content(node, was)) {
             replacement.steps.push(written.into());
             return Ok(());
         }
         if remote.has_content(node, &written.root) {
             return Ok(());
         }
-        match replacement
-            .options
-            .policy
-            .choose(written.mtime, server_node.mtime)
+
+        let policy = replacement.options.policy;
+        let Some(winner) = policy.choose(written.mtime, server_node.mtime) else {
+            return self.create_conflict_copy(written, server_node, replacement);
+        };
+
+        // The local content is written in either case, so that the loser becomes a version in the
+        // history.
+        let server_root = server_node.manifest_root().cloned();
+        let ours = LocalContent {
+            expected_content: server_root.clone(),
+            ..written
+        };
+        replacement.steps.push(ours.into());
+        if winner == Side::Remote
+            && let Some(root) = server_root
         {
-            None => self.create_conflict_copy(written, server_node, replacement)?,
-            Some(side) => {
-                // The losing content becomes a version in the history.
-                let was = server_node.manifest_root().cloned();
-                replacement.steps.push(
-                    LocalContent {
-                        expected_content: was.clone(),
-                        ..written
-                    }
-                    .into(),
-                );
-                if let Some(root) = was.filter(|_| side == Side::Remote) {
-                    replacement.steps.push(
-                        LocalContent {
-                            node,
-                            expected_content: None,
-                            root,
-                            mtime: server_node.mtime,
-                        }
-                        .into(),
-                    );
-                }
-            }
+            let theirs = LocalContent {
+                node,
+                expected_content: None,
+                root,
+                mtime: server_node.mtime,
+            };
+            replacement.steps.push(theirs.into());
         }
         Ok(())
     }
@@ -517,6 +498,7 @@ impl Mirror {
             &local::location_of(self.local(), server_node)?,
             replacement.options.label,
         )?;
+
         let local_node =
             local::local_node(self.local(), node)?.unwrap_or_else(|| server_node.clone());
         let mut copy = local::with_xattrs(self.local(), local_node)?;
@@ -529,6 +511,7 @@ impl Mirror {
             mtime,
             ..copy.node
         };
+
         let content = server_node
             .manifest_root()
             .map(|root| (root.clone(), server_node.mtime));

@@ -32,6 +32,7 @@ pub(crate) fn recover_lost_files(deps: &SyncDeps) -> Result<()> {
     if !deps.mirror.is_writable() {
         return Ok(());
     }
+
     let recovery_folder = Name::new((deps.recovery_folder)(deps.drive.now()))?;
     let mut scan = Scan {
         deps,
@@ -43,6 +44,7 @@ pub(crate) fn recover_lost_files(deps: &SyncDeps) -> Result<()> {
         batch: Vec::new(),
         recovered: 0,
     };
+
     let outcome = scan.run();
     if scan.recovered > 0 {
         tracing::warn!(
@@ -107,6 +109,7 @@ impl Scan<'_> {
             let Some(last_name) = page.last().map(|entry| entry.name.clone()) else {
                 return Ok(());
             };
+
             let mut files = Vec::new();
             for entry in page {
                 if entry.node.is_folder() {
@@ -122,13 +125,9 @@ impl Scan<'_> {
                     files,
                 });
             }
-            if self
-                .batch
-                .iter()
-                .map(|cached| cached.files.len())
-                .sum::<usize>()
-                >= BATCH_FILES
-            {
+
+            let batched_files: usize = self.batch.iter().map(|cached| cached.files.len()).sum();
+            if batched_files >= BATCH_FILES {
                 self.recover_batch()?;
             }
             after = Some(last_name);
@@ -143,6 +142,7 @@ impl Scan<'_> {
         let SyncDeps { mirror, drive, .. } = self.deps;
         let mut batch = std::mem::take(&mut self.batch);
         self.drop_files_on_server(&mut batch)?;
+
         let lease = drive.chunks().lease();
         let mut uncached = HashMap::new();
         for file in batch.iter().flat_map(|cached| &cached.files) {
@@ -150,11 +150,13 @@ impl Scan<'_> {
                 uncached.insert(file.node.id, ids);
             }
         }
+
         let wanted: Vec<ChunkId> = uncached.values().flatten().copied().collect();
         let mut lost_chunks = HashSet::new();
         for ids in wanted.chunks(MAX_MISSING_QUERY_IDS) {
             lost_chunks.extend(self.deps.origin.missing(ids)?);
         }
+
         for CachedFiles { folder, files, .. } in batch {
             let (complete, incomplete): (Vec<_>, Vec<_>) = files.iter().partition(|file| {
                 uncached
@@ -171,8 +173,9 @@ impl Scan<'_> {
             }
             if !complete.is_empty() {
                 let target = self.recovery_folder.clone();
-                self.recovered +=
+                let copies =
                     mirror.recover_copies(folder, &complete, target, &self.unsent, drive.now())?;
+                self.recovered += copies;
                 // Record the new copies, so that a second search of this folder does not duplicate
                 // them.
                 self.read_outbox()?;
@@ -189,13 +192,21 @@ impl Scan<'_> {
                 return Ok(());
             };
             self.next_entry = last.number + 1;
+
             for step in entries.iter().flat_map(|entry| &entry.steps) {
                 match step {
-                    OutboxStep::Create { node, .. } => _ = self.unsent.insert(node.node.id),
-                    OutboxStep::Content { node, .. } => _ = self.unsent.insert(*node),
+                    OutboxStep::Create { node, .. } => {
+                        self.unsent.insert(node.node.id);
+                    }
+                    OutboxStep::Content { node, .. } => {
+                        self.unsent.insert(*node);
+                    }
                     // The item may come from a folder that has not been searched yet.
-                    OutboxStep::Rename { to, .. } if self.visited.remove(&to.0) => {
-                        self.folders.push(to.0)
+                    OutboxStep::Rename { to, .. } => {
+                        let was_visited = self.visited.remove(&to.0);
+                        if was_visited {
+                            self.folders.push(to.0);
+                        }
                     }
                     _ => {}
                 }
@@ -206,7 +217,10 @@ impl Scan<'_> {
     /// Returns true if the cache holds any of a file's content. Files that this device publishes do
     /// not count, because they are published again from their originals.
     fn is_cached(&self, node: &Node) -> Result<bool> {
-        let Some(root) = node.manifest_root().filter(|_| !node.draft) else {
+        if node.draft {
+            return Ok(false);
+        }
+        let Some(root) = node.manifest_root() else {
             return Ok(false);
         };
         let residency = none_if_unreadable(self.deps.drive.contents().residency(node))?;
@@ -232,11 +246,10 @@ impl Scan<'_> {
                 self.drop_listed(cached, page)?;
             }
         }
+
         for cached in later_pages {
-            self.drop_listed(
-                cached,
-                self.fetch_page(cached.folder, cached.after.as_ref())?,
-            )?;
+            let page = self.fetch_page(cached.folder, cached.after.as_ref())?;
+            self.drop_listed(cached, page)?;
         }
         Ok(())
     }

@@ -23,35 +23,27 @@ pub(super) struct ServerState {
 impl ServerState {
     pub(super) fn from_changes(changes: &[RemoteChange]) -> Self {
         let mut remote = Self::default();
-        for changes in changes {
-            match changes {
+        for change in changes {
+            match change {
                 RemoteChange::Name { parent, name, node } => {
-                    let named_node = node.as_ref().map(|described| described.node.clone());
-                    if let Some(described) =
-                        node.as_ref().filter(|described| described.node.is_folder())
-                    {
-                        remote
-                            .folders
-                            .insert(described.node.id, (**described).clone());
-                    }
-                    let xattrs = node
-                        .iter()
-                        .map(|described| (described.node.id, described.xattrs.clone()));
-                    remote.xattrs.extend(xattrs);
-                    remote.names.insert(
-                        (*parent, name.clone()),
-                        named_node.as_ref().map(|node| node.id),
-                    );
-                    if let Some(node) = named_node {
-                        remote.nodes.insert(node.id, Some(node));
+                    let id = node.as_ref().map(|described| described.node.id);
+                    remote.names.insert((*parent, name.clone()), id);
+
+                    let Some(described) = node else { continue };
+                    let node = &described.node;
+                    remote.nodes.insert(node.id, Some(node.clone()));
+                    remote.xattrs.insert(node.id, described.xattrs.clone());
+                    if node.is_folder() {
+                        remote.folders.insert(node.id, (**described).clone());
                     }
                 }
-                RemoteChange::Node(described) => drop(
-                    remote
-                        .nodes
-                        .insert(described.node.id, Some(described.node.clone())),
-                ),
-                RemoteChange::Gone(id) => drop(remote.nodes.insert(*id, None)),
+                RemoteChange::Node(described) => {
+                    let node = &described.node;
+                    remote.nodes.insert(node.id, Some(node.clone()));
+                }
+                RemoteChange::Gone(id) => {
+                    remote.nodes.insert(*id, None);
+                }
             }
         }
         remote

@@ -74,11 +74,10 @@ pub fn resolve_conflict(
     keep: Keep,
 ) -> Result<ConflictPaths> {
     let node = drive.resolve(path)?.id;
-    let mut conflicts = recorded_conflicts(drive.catalog())?.into_iter();
     let is_theirs =
         |conflict: &Conflict| conflict.old_path().is_none() && conflict.theirs() == node;
-    let mut matching = conflicts
-        .by_ref()
+    let mut matching = recorded_conflicts(drive.catalog())?
+        .into_iter()
         .filter(|conflict| conflict.ours == node || is_theirs(conflict));
     let conflict = matching
         .next()
@@ -88,12 +87,12 @@ pub fn resolve_conflict(
             "{path} has several conflict copies: name one of them"
         )));
     }
-    let other_side_gone_error = || {
-        Error::not_found(format!(
+
+    let Some(paths) = ConflictPaths::find(drive, conflict) else {
+        return Err(Error::not_found(format!(
             "the other file in the conflict of {path} no longer exists"
-        ))
+        )));
     };
-    let paths = ConflictPaths::find(drive, conflict).ok_or_else(other_side_gone_error)?;
     let (expect, ops) = resolution_commit(drive, &paths, keep)?;
     drive.commit(actor, expect, ops, Durability::Power)?;
     Ok(paths)
@@ -111,6 +110,7 @@ fn resolution_commit(
     if keep == Keep::Both {
         return Ok((Vec::new(), vec![delete_record]));
     }
+
     let catalog = drive.catalog();
     let ours = catalog.node(conflict.ours)?;
     let theirs = catalog.node(conflict.theirs())?;
@@ -122,9 +122,8 @@ fn resolution_commit(
             format!("{problem}: move or remove one, or keep both"),
         ));
     };
-    let (Some(name), [parent_names @ .., _]) =
-        (paths.ours.names().last().cloned(), paths.ours.names())
-    else {
+
+    let Some((name, parent_names)) = paths.ours.names().split_last() else {
         return Err(Error::invalid("the top folder cannot be in conflict"));
     };
     let parent = drive.resolve(&DrivePath::from(parent_names.to_vec()))?.id;
@@ -133,21 +132,20 @@ fn resolution_commit(
         Expect::Content(ours.id, root.clone()),
         Expect::Content(theirs.id, was.clone()),
     ];
+
     let mut ops = vec![delete_record];
     if keep == Keep::Local {
-        let root = root.clone();
-        let mtime = ours.mtime;
         ops.push(Op::SetContent {
             node: theirs.id,
-            root,
-            mtime,
+            root: root.clone(),
+            mtime: ours.mtime,
             interim: None,
             base: Some(was),
         });
     }
     ops.push(Op::Unlink {
         parent,
-        name,
+        name: name.clone(),
         mode: Unlink::File,
     });
     Ok((expect, ops))
