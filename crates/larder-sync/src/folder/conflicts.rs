@@ -136,12 +136,12 @@ impl FolderConflict {
 pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<FolderConflict> {
     // If the disk is not mounted, every file appears to be missing.
     let has_marker = folder.join(MARKER_FILE).exists();
+    let Ok(files) = std::fs::read_dir(data.join(CONFLICTS_DIR)) else {
+        return Vec::new();
+    };
+
     let mut conflicts = Vec::new();
-    for file in std::fs::read_dir(data.join(CONFLICTS_DIR))
-        .into_iter()
-        .flatten()
-        .flatten()
-    {
+    for file in files.flatten() {
         // Skip temporary files left by an interrupted run.
         if !file.file_name().as_bytes().ends_with(SUFFIX.as_bytes()) {
             continue;
@@ -150,6 +150,7 @@ pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<Folde
         let Ok(conflict) = serde_json::from_slice::<FolderConflict>(&json) else {
             continue;
         };
+
         let is_current = if conflict.copy.is_empty() {
             now.0.saturating_sub(conflict.found_at.0) < LISTING_TTL_NS
         } else {
@@ -165,6 +166,7 @@ pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<Folde
             let _ = std::fs::remove_file(file.path());
         }
     }
+
     conflicts.sort_by(|one, other| one.path.cmp(&other.path));
     conflicts
 }
@@ -214,7 +216,8 @@ impl Round<'_> {
                 .conflicts
                 .insert(String::from_utf8_lossy(path).into_owned());
         });
-        let [path, copy] = [path, copy].map(|path| self.root.disk_path(path));
+        let path = self.root.disk_path(path);
+        let copy = self.root.disk_path(copy);
         FolderConflict::new(&path, &copy, (self.now)()).save(self.conflicts_dir)
     }
 
@@ -245,6 +248,7 @@ impl Round<'_> {
         let row = &self.rows[path];
         let to = &self.unused_copy_path(row, to);
         self.record_conflict(path, to)?;
+
         // If the common state kept the id of the item, the new name would look like a rename.
         let record = match &row.base {
             Some(base) if row.remote == SideState::Same => {
@@ -252,48 +256,60 @@ impl Round<'_> {
             }
             _ => JournalRecord::Forgotten(path.clone()),
         };
+
         // A previous item with the copy's name is gone locally, and this run may delete it on the
         // server. If the run is then interrupted, the next run must not mistake the copy for that
         // item and delete it too.
-        let replaced = self
+        let mut gone: Vec<_> = self
             .rows
             .range(below(to))
-            .chain(self.rows.get_key_value(to));
+            .chain(self.rows.get_key_value(to))
+            .collect();
         // If the server's file is about to replace a local folder, forget the folder's contents
         // now. Once a file occupies the path, no scan would notice that they are gone.
         let is_file = !row
             .content(Side::Remote)
             .is_some_and(ItemContent::is_folder);
-        let descendants = self.rows.range(below(path)).filter(|_| is_file);
-        let gone = replaced
-            .chain(descendants)
-            .filter(|(_, row)| row.base.is_some());
-        let gone = gone.map(|(path, _)| JournalRecord::Forgotten(path.clone()));
-        self.record(gone.chain([record]).collect())?;
+        if is_file {
+            gone.extend(self.rows.range(below(path)));
+        }
+        let forgotten = gone
+            .into_iter()
+            .filter(|(_, row)| row.base.is_some())
+            .map(|(path, _)| JournalRecord::Forgotten(path.clone()));
+        self.record(forgotten.chain([record]).collect())?;
+
+        if let Err(error) = self.rename_to_copy(path, to) {
+            self.tracker.record_failure(path, error)?;
+        }
+        Ok(())
+    }
+
+    fn rename_to_copy(&self, path: &TreePath, to: &TreePath) -> Result<()> {
+        let row = &self.rows[path];
         let io_error = |e| LocalRoot::io_error(path, e);
-        let rename = || {
-            let source = self.root.entry(path).map_err(io_error)?;
-            let change_token = row.local_change_token().unwrap_or_default();
-            self.root.check_unchanged(&source, &change_token)?;
-            // The parent folder's mtime is not restored, because the copy is new to both sides.
-            match (
-                self.create_new(to, |copy| source.rename(copy)),
-                row.content(Side::Local),
-            ) {
+        let source = self.root.entry(path).map_err(io_error)?;
+        let change_token = row.local_change_token().unwrap_or_default();
+        self.root.check_unchanged(&source, &change_token)?;
+
+        // The parent folder's mtime is not restored, because the copy is new to both sides.
+        match self.create_new(to, |copy| source.rename(copy)) {
+            Ok(copy) => {
+                self.root.record_rename(&change_token, &copy);
+                Ok(())
+            }
+            Err(error) if error.kind() == ErrorKind::Exists => match row.content(Side::Local) {
                 // The name contains the content hash, so an interrupted run must already have made
                 // an identical copy.
-                (Err(e), Some(ItemContent::File(_) | ItemContent::Symlink(_)))
-                    if e.kind() == ErrorKind::Exists =>
-                {
+                Some(ItemContent::File(_) | ItemContent::Symlink(_)) => {
                     self.root.discard(path, &source).map_err(io_error)
                 }
-                (Err(e), _) if e.kind() == ErrorKind::Exists => Err(Error::exists(
+                _ => Err(Error::exists(
                     "rename its earlier conflict copy, whose name the new copy needs",
                 )),
-                (done, _) => done.map(|copy| self.root.record_rename(&change_token, &copy)),
-            }
-        };
-        rename().or_else(|error| self.tracker.record_failure(path, error))
+            },
+            Err(error) => Err(error),
+        }
     }
 }
 

@@ -64,13 +64,15 @@ impl ComparedFile<'_> {
             _ => Err(Error::conflict("it changed while it was being read")),
         };
         check_unchanged()?;
+
         let mut builder = ManifestBuilder::default();
         known_chunks.chunk_file(&file, self.change_token.size_bytes, io_error, |id, body| {
             builder.push(id, body.len() as u64, &mut keep)?;
             if id.is_hole() { Ok(()) } else { keep(id, body) }
         })?;
         let manifest_root = builder.finish(keep)?;
-        check_unchanged().map(|()| manifest_root)
+        check_unchanged()?;
+        Ok(manifest_root)
     }
 }
 
@@ -152,6 +154,7 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
         remote: Option<&Item>,
     ) -> Result<ManifestRoot> {
         let known = known_chunks(self.origin, remote)?;
+
         // For a large file, it is worth making extra requests up front, to check the quota and
         // whether the server has the chunks of its own version. It may not have them, because they
         // can be hosted on another device. Small files skip both checks, and their chunks are
@@ -161,6 +164,7 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
             self.check_quota(file, remote)?;
         }
         let server_has_known_chunks = is_large && self.server_has_all(known.ids())?;
+
         file.read(&known, |id, body| {
             if server_has_known_chunks && known.contains(&id) {
                 (self.report)(body.len() as u64);
@@ -213,14 +217,15 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
     /// Waits until at most `count` batches are in flight, and returns the first error.
     fn wait_for_all_but(&mut self, count: usize) -> Result<()> {
         let mut outcome = Ok(());
-        for thread in self
-            .in_flight
-            .drain(..self.in_flight.len().saturating_sub(count))
-        {
+        let excess = self.in_flight.len().saturating_sub(count);
+        for thread in self.in_flight.drain(..excess) {
             let sent = thread
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-            outcome = outcome.and(sent.map(|bytes| self.sent_bytes += bytes));
+            match sent {
+                Ok(bytes) => self.sent_bytes += bytes,
+                Err(error) => outcome = outcome.and(Err(error)),
+            }
         }
         outcome
     }
@@ -229,8 +234,11 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
     pub(super) fn flush(&mut self) -> Result<()> {
         self.pending_bytes = 0;
         let sent = send(self.origin, std::mem::take(&mut self.pending), self.report);
-        let sent = sent.map(|bytes| self.sent_bytes += bytes);
-        self.wait_for_all_but(0).and(sent)
+        if let Ok(bytes) = sent {
+            self.sent_bytes += bytes;
+        }
+        self.wait_for_all_but(0)?;
+        sent.map(drop)
     }
 
     /// Returns true if the server has all these chunks.
@@ -251,8 +259,13 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
 fn send(origin: &dyn Origin, chunks: Vec<(ChunkId, Bytes)>, report: &dyn Fn(u64)) -> Result<u64> {
     let total_bytes = chunks.iter().map(|(_, body)| body.len() as u64).sum();
     let mut missing = missing(origin, chunks.iter().map(|(id, _)| *id).collect())?;
-    let bodies = chunks.into_iter().filter(|(id, _)| missing.remove(id));
-    let bodies: Vec<Bytes> = bodies.map(|(_, body)| body).collect();
+    let mut bodies = Vec::new();
+    for (id, body) in chunks {
+        if missing.remove(&id) {
+            bodies.push(body);
+        }
+    }
+
     if !bodies.is_empty() {
         origin.upload(&bodies)?;
     }

@@ -55,6 +55,7 @@ impl EntryStat {
     fn new(stat: &Statx) -> Self {
         let kind = FileType::from_raw_mode(u32::from(stat.stx_mode));
         let time = |time: StatxTimestamp| Timestamp::new(time.tv_sec, time.tv_nsec);
+
         let mut change_token = ChangeToken {
             mode: stat.stx_mode & 0o777,
             ..ChangeToken::default()
@@ -71,6 +72,7 @@ impl EntryStat {
             change_token.mtime = mtime;
             change_token.ctime = time(stat.stx_ctime);
         }
+
         let is_linked = kind == FileType::RegularFile && stat.stx_nlink > 1;
         let device = [stat.stx_dev_major, stat.stx_dev_minor];
         let mount_id = if stat.stx_mask & StatxFlags::MNT_ID.bits() == 0 {
@@ -136,6 +138,7 @@ impl LocalEntry {
             ),
             _ => return Ok(None),
         };
+
         let is_file = kind == FileType::RegularFile;
         let xattrs = if is_file && with_xattrs {
             xattrs(&self.open()?)?

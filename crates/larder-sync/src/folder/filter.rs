@@ -123,15 +123,16 @@ impl Filter {
         if journal.pair().patterns_hash == self.hash {
             return Ok(0);
         }
-        let all_paths = journal.all();
-        let excluded = all_paths.filter(|(path, common_state)| {
+
+        let excluded = journal.all().filter(|(path, common_state)| {
             self.excludes_with_ancestors(path, common_state.remote.content.is_folder())
         });
         let records: Vec<_> = excluded
             .map(|(path, _)| JournalRecord::Forgotten(path.clone()))
             .collect();
         let count = records.len();
-        journal.commit(records).map(|()| count)
+        journal.commit(records)?;
+        Ok(count)
     }
 }
 
@@ -220,7 +221,7 @@ fn compile(ignore_file_text: &str, excluded: &str) -> Result<Gitignore> {
 pub(super) fn sync_ignore_file_first(
     plan: &mut SyncPlan,
     rows: &Rows,
-    tally: &RunTracker<'_>,
+    tracker: &RunTracker<'_>,
 ) -> bool {
     let changes_patterns = |action: &SyncAction| match action {
         SyncAction::Copy(Side::Local, path)
@@ -231,16 +232,22 @@ pub(super) fn sync_ignore_file_first(
     let is_missing = |row: &Row| {
         row.base.is_none() && !row.exists_on(Side::Local) && row.exists_on(Side::Remote)
     };
-    let has_failed = tally.failed_paths().iter().any(|path| is_ignore_file(path));
+
+    let has_failed = tracker
+        .failed_paths()
+        .iter()
+        .any(|path| is_ignore_file(path));
     let goes_first = if has_failed {
         rows.get(IGNORE_FILE.as_bytes()).is_some_and(is_missing)
     } else {
         plan.actions.iter().any(changes_patterns)
     };
+
     if goes_first {
-        let forgets = |action: &SyncAction| matches!(action, SyncAction::Forget(path) if is_ignore_file(path));
-        plan.actions
-            .retain(|action| changes_patterns(action) || forgets(action));
+        plan.actions.retain(|action| match action {
+            SyncAction::Forget(path) => is_ignore_file(path),
+            action => changes_patterns(action),
+        });
     }
     goes_first && !has_failed
 }

@@ -18,15 +18,11 @@ impl Round<'_> {
     /// `Exists` if the name is taken.
     pub(super) fn check_name_free(&self, path: &[u8]) -> Result<()> {
         let is_new = self.rows[path].local_change_token().is_none();
-        if !is_new
-            || self
-                .root
-                .entry(path)
-                .and_then(|entry| entry.stat())
-                .is_err()
-        {
+        let exists = || self.root.entry(path).and_then(|entry| entry.stat()).is_ok();
+        if !is_new || !exists() {
             return Ok(());
         }
+
         // On a case-insensitive file system, this may be a differently spelled item. The new item
         // then gets an alias.
         let listing = self.root.names(parent(path));
@@ -57,10 +53,14 @@ impl Round<'_> {
             folder: self.root.folder(parent(path)).map_err(io_error)?,
             name: real_name.to_vec(),
         };
+
         let is_taken = |name: &[u8]| self.root.aliases.read().is_taken(path, name);
         if listed_name == real_name && !is_taken(real_name) {
             match create(&entry) {
-                Ok(()) => return self.set_alias(path, None).map(|()| entry),
+                Ok(()) => {
+                    self.set_alias(path, None)?;
+                    return Ok(entry);
+                }
                 Err(e) if e.kind() != AlreadyExists => return Err(io_error(e)),
                 Err(_) => {}
             }
@@ -69,11 +69,13 @@ impl Round<'_> {
                 return Err(name_taken_error());
             }
         }
+
         for alias in alias_candidates(real_name, &listed_name) {
             entry.name = alias;
             if is_taken(&entry.name) || entry.stat().is_ok() {
                 continue;
             }
+
             // Record the alias first. Otherwise, after an interruption, the item would look like a
             // new file from the user.
             self.set_alias(path, Some(entry.name.clone()))?;
@@ -81,10 +83,11 @@ impl Round<'_> {
                 Err(e) if e.kind() == AlreadyExists => {}
                 Err(e) => return Err(io_error(e)),
                 Ok(()) => {
-                    let [path, alias] = [path, &entry.name[..]]
-                        .map(|text| String::from_utf8_lossy(text).into_owned());
-                    self.tracker
-                        .update(|summary| _ = summary.aliases.insert(path, alias));
+                    let path = String::from_utf8_lossy(path).into_owned();
+                    let alias = String::from_utf8_lossy(&entry.name).into_owned();
+                    self.tracker.update(|summary| {
+                        summary.aliases.insert(path, alias);
+                    });
                     return Ok(entry);
                 }
             }

@@ -8,7 +8,7 @@ use super::root::LocalRoot;
 use crate::chunks::fetch_manifest;
 use larder_core::{Error, ErrorKind, LocatedExtent, NodeId, Result};
 use larder_device_proto::{Cancel, FileChunk, MAX_FETCH_CHUNKS, Origin};
-use larder_policy::folder_sync::{ChangeToken, ItemContent};
+use larder_policy::folder_sync::ItemContent;
 use rustix::fs::{self, Access, AtFlags};
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -47,6 +47,7 @@ pub(super) fn read_back(
     if let Ok(is_equal) = compare(origin, root, originals, advance) {
         return Ok(is_equal);
     }
+
     // The server aborts its response at a damaged chunk, which looks like a lost connection. If the
     // server still responds, find the files that are affected.
     origin.project()?;
@@ -54,11 +55,9 @@ pub(super) fn read_back(
         return Ok(vec![false; originals.len()]);
     }
     let (first, second) = originals.split_at(originals.len() / 2);
-    Ok([
-        read_back(origin, root, first, &|_| {})?,
-        read_back(origin, root, second, &|_| {})?,
-    ]
-    .concat())
+    let mut is_equal = read_back(origin, root, first, &|_| {})?;
+    is_equal.extend(read_back(origin, root, second, &|_| {})?);
+    Ok(is_equal)
 }
 
 /// Like [`read_back`], but fails if any request fails.
@@ -78,6 +77,7 @@ fn compare(
         let chunks = manifest.locate(0).filter(|entry| entry.chunk().is_some());
         extents.extend(chunks.map(|entry| (file, entry.located())));
     }
+
     let mut local = Vec::new();
     for batch in extents.chunks(MAX_FETCH_CHUNKS) {
         let wanted: Vec<FileChunk> = batch
@@ -87,6 +87,7 @@ fn compare(
                 id: at.extent.id,
             })
             .collect();
+
         let mut matches = vec![false; batch.len()];
         origin.file_chunks(&wanted, &Cancel::new(), &mut |index, body| {
             let (file, LocatedExtent { start, extent }) = batch[index];
@@ -138,22 +139,20 @@ pub(super) fn delete(root: &LocalRoot, originals: &mut [Original<'_>], index: us
     } else {
         None
     };
+
     check_deletable(&entry)?;
     // A change between this check and the deletion would be lost, so do nothing in between.
     if entry.stat().map_err(failed)?.change_token != stat.change_token {
         return Err(Error::conflict("it changed while it was being moved"));
     }
     entry.remove().map_err(failed)?;
+
     // The file's other hard links now have a new ctime, which must not count as a change.
     if let Some(after) = linked.and_then(|file| EntryStat::read(file).ok()) {
-        for link in originals
-            .iter_mut()
-            .filter(|other| other.stat.change_token == stat.change_token)
-        {
-            link.stat.change_token = ChangeToken {
-                ctime: after.change_token.ctime,
-                ..stat.change_token
-            };
+        for link in originals {
+            if link.stat.change_token == stat.change_token {
+                link.stat.change_token.ctime = after.change_token.ctime;
+            }
         }
     }
     Ok(())

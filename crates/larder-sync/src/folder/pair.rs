@@ -150,6 +150,7 @@ impl FolderDeps {
         if self.check_local(journal, root)? {
             return Ok(true);
         }
+
         let recorded_pair = journal.pair();
         if recorded_pair.project != current_pair.project
             || recorded_pair.folder != current_pair.folder

@@ -18,20 +18,24 @@ impl FolderSync {
         let root = self.open_root(String::new())?;
         let filter = Filter::load(&self.deps, &self.settings)?;
         let silent = |_: &TaskProgress| {};
-        let tally = RunTracker::new(&silent);
+        let tracker = RunTracker::new(&silent);
+
         let folder = self.deps.remote_folder(|_, _| Ok(None))?;
-        let mut is_first_sync = self.cursor().is_none();
-        is_first_sync |= match &folder {
+        let is_first_run = self.cursor().is_none();
+        let is_new_pair = match &folder {
             Some(folder) => {
                 let pair = self
                     .deps
                     .pair(folder, filter.hash, self.settings.with_xattrs);
                 self.deps.check_pair(&self.journal.lock(), &root, &pair)?
             }
-            None if is_first_sync => self.deps.check_local(&self.journal.lock(), &root)?,
+            None if is_first_run => self.deps.check_local(&self.journal.lock(), &root)?,
             None => return Err(self.deps.remote_missing_error()),
         };
-        let mut rows = self.compare(&root, &filter, folder.as_ref(), &tally)?.rows;
+
+        let mut rows = self
+            .compare(&root, &filter, folder.as_ref(), &tracker)?
+            .rows;
         rows.retain(|path, _| !filter.excludes_with_ancestors(path, false));
         let renamed = detect_renames(&rows);
         for action in &renamed {
@@ -50,8 +54,9 @@ impl FolderSync {
                 rows.retain(|path, _| is_unaffected(path));
             }
         }
+
         let options = Options {
-            is_first_sync,
+            is_first_sync: is_first_run || is_new_pair,
             ..self.settings.options.clone()
         };
         let mut plan = plan(&rows, &options);

@@ -85,15 +85,16 @@ impl Round<'_> {
     /// attributes of folders.
     pub(super) fn receive(&self, planned: Vec<TreePath>) -> Result<()> {
         let mut paths = Vec::new();
-        for path in planned
-            .into_iter()
-            .filter(|path| self.has_local_parent(path))
-        {
+        for path in planned {
+            if !self.has_local_parent(&path) {
+                continue;
+            }
             match self.check_name_free(&path) {
                 Ok(()) => paths.push(path),
                 Err(error) => self.tracker.record_failure(&path, error)?,
             }
         }
+
         // Download only one link per hard-linked file. The other links are created in the next
         // round.
         let mut linked = HashSet::new();
@@ -104,11 +105,12 @@ impl Round<'_> {
                 .is_some()
         };
         paths.retain(|path| match self.rows[path].remote_item() {
-            Some(item) if item.has_hard_links => {
-                has_local_link(path, item) || linked.insert(item.id)
+            Some(item) if item.has_hard_links && !has_local_link(path, item) => {
+                linked.insert(item.id)
             }
             _ => true,
         });
+
         let size = |path: &TreePath| {
             self.rows[path]
                 .content(Side::Remote)
@@ -129,30 +131,33 @@ impl Round<'_> {
                 file.sync_all()
             }
         };
+
         let mut receiver = Receiver::new(self.origin, connections);
         self.fetch_small_files(&paths, &mut receiver);
         let mut staged_items = Vec::new();
         let mut records = Vec::new();
         for path in paths {
-            let done = if self.has_content(&path) {
-                self.set_attributes(&path, &flush)
-                    .map(|record| records.push(record))
+            if self.has_content(&path) {
+                match self.set_attributes(&path, &flush) {
+                    Ok(record) => records.push(record),
+                    Err(error) => self.record_download_failure(&path, error)?,
+                }
             } else {
-                self.fetch(&path, &receiver, &flush)
-                    .map(|staged| staged_items.push(staged))
-            };
-            if let Err(error) = done {
-                self.tracker
-                    .record_failure(&path, self.as_file_error(error))?;
+                match self.fetch(&path, &receiver, &flush) {
+                    Ok(staged) => staged_items.push(staged),
+                    Err(error) => self.record_download_failure(&path, error)?,
+                }
             }
         }
         drop(receiver);
+
         if sync_together {
             self.root
                 .sync_all()
                 .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
         }
         self.record_move_intents(&staged_items)?;
+
         let mut placed = Vec::new();
         for staged in staged_items {
             records.push(JournalRecord::Ended(staged.path.clone()));
@@ -176,6 +181,7 @@ impl Round<'_> {
                 }
             }
         }
+
         self.root
             .sync_names(placed.iter())
             .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
@@ -188,47 +194,39 @@ impl Round<'_> {
         if staged_items.is_empty() {
             return Ok(());
         }
+
         let folder = self
             .root
             .folder_id(INCOMING_DIR.as_bytes())
             .map_err(|e| LocalRoot::io_error(INCOMING_DIR.as_bytes(), e))?;
-        let intents = staged_items.iter().map(
-            |ReceivedItem {
-                 path,
-                 remote,
-                 name,
-                 change_token,
-             }| {
-                let row = &self.rows[path];
-                let from = join(INCOMING_DIR.as_bytes(), name);
-                let boot_id = self.boot_id.to_owned();
-                let kind = StepKind::Place {
-                    id: change_token.id,
-                    from,
+        let mut intents = Vec::new();
+        for staged in staged_items {
+            let path = &staged.path;
+            let row = &self.rows[path];
+            let synced =
+                row.synced_after_copy(Side::Local, staged.change_token, staged.remote.clone());
+            let step = PendingStep {
+                kind: StepKind::Place {
+                    id: staged.change_token.id,
+                    from: join(INCOMING_DIR.as_bytes(), &staged.name),
                     folder,
                     replaces: row.local_change_token(),
-                    boot_id,
-                };
-                let synced = row.synced_after_copy(Side::Local, *change_token, remote.clone());
-                let on_completion = vec![JournalRecord::Synced(path.clone(), synced)];
-                JournalRecord::Begun(
-                    path.clone(),
-                    PendingStep {
-                        kind,
-                        on_completion,
-                    },
-                )
-            },
-        );
-        self.record(intents.collect())
+                    boot_id: self.boot_id.to_owned(),
+                },
+                on_completion: vec![JournalRecord::Synced(path.clone(), synced)],
+            };
+            intents.push(JournalRecord::Begun(path.clone(), step));
+        }
+        self.record(intents)
     }
 
-    /// Downgrades a server error to a per-file error if the server is still responding.
-    fn as_file_error(&self, error: Error) -> Error {
+    /// Records that an item failed. A server error affects only this item if the server is still
+    /// responding.
+    fn record_download_failure(&self, path: &[u8], mut error: Error) -> Result<()> {
         if is_server_failure(&error) && self.origin.project().is_ok() {
-            return Error::new(ErrorKind::Locked, error.to_string());
+            error = Error::new(ErrorKind::Locked, error.to_string());
         }
-        error
+        self.tracker.record_failure(path, error)
     }
 
     /// Returns true if the local item already has the server's content, so that only its attributes
@@ -268,12 +266,13 @@ impl Round<'_> {
         else {
             return Err(Error::conflict("it changed during the sync"));
         };
+
         let wanted = self.local_attributes(path);
-        let is_file = matches!(remote.content, ItemContent::File(_));
-        let file = is_file
-            .then(|| entry.open())
-            .transpose()
-            .map_err(io_error)?;
+        let file = match remote.content {
+            ItemContent::File(_) => Some(entry.open().map_err(io_error)?),
+            _ => None,
+        };
+
         // If the file changed between this check and the `stat` below, that change would be
         // recorded as synced, so do nothing slow in between.
         self.root.check_unchanged(&entry, &change_token)?;
@@ -281,17 +280,17 @@ impl Round<'_> {
             Some(file) => entry::set_file_attributes(file, &wanted, self.with_xattrs),
             None => entry.set_attributes(&wanted),
         };
-        let outcome = match outcome {
+        match outcome {
             // Only the owner may change a file's attributes, so the attributes of another user's
             // file are left as they are.
-            Err(e) if e.raw_os_error() == Some(Errno::PERM.raw_os_error()) => Ok(()),
-            outcome => outcome,
-        };
-        let local = outcome
-            .and_then(|()| entry.stat())
-            .map_err(io_error)?
-            .change_token;
-        file.iter().try_for_each(flush).map_err(io_error)?;
+            Err(e) if e.raw_os_error() == Some(Errno::PERM.raw_os_error()) => {}
+            outcome => outcome.map_err(io_error)?,
+        }
+        let local = entry.stat().map_err(io_error)?.change_token;
+
+        if let Some(file) = &file {
+            flush(file).map_err(io_error)?;
+        }
         self.tracker.record_copy(Side::Local);
         Ok(JournalRecord::Synced(
             path.clone(),
@@ -314,6 +313,7 @@ impl Round<'_> {
             .clone();
         let node = NodeId(remote.id.number);
         let wanted = self.local_attributes(path);
+
         let path_hash = ChunkId::from_body(path).prefix();
         let link_name = format!("{path_hash:016x}-link");
         let mut staged = self
@@ -321,6 +321,7 @@ impl Round<'_> {
             .staging_entry(link_name.as_bytes())
             .map_err(io_error)?;
         let is_linked = self.link_to_existing(path, &remote, &staged);
+
         match &remote.content {
             ItemContent::File(_) if is_linked => {}
             ItemContent::File(manifest_root) => {
@@ -330,6 +331,7 @@ impl Round<'_> {
                 let partial = open()
                     .or_else(|_| staged.remove().and_then(|()| open()))
                     .map_err(io_error)?;
+
                 let file = partial.file();
                 let download = Download::new(self.origin, node, manifest_root)?;
                 self.complete_download(path, &download, file, receiver)?;
@@ -338,11 +340,11 @@ impl Round<'_> {
                     .map_err(io_error)?;
                 partial.keep();
             }
-            ItemContent::Symlink(move_into_place) => {
+            ItemContent::Symlink(target) => {
                 // A symlink with this name may be left over from an interrupted run.
                 let _ = staged.remove();
                 staged
-                    .make_symlink(move_into_place)
+                    .make_symlink(target)
                     .and_then(|()| staged.set_attributes(&wanted))
                     .map_err(io_error)?;
             }
@@ -350,6 +352,7 @@ impl Round<'_> {
                 return Err(Error::conflict("it changed during the sync"));
             }
         }
+
         let change_token = staged.stat().map_err(io_error)?.change_token;
         Ok(ReceivedItem {
             path: path.clone(),
@@ -366,38 +369,37 @@ impl Round<'_> {
         let io_error = |e| LocalRoot::io_error(path, e);
         let received = self.root.staging_entry(&staged.name).map_err(io_error)?;
         if is_ignore_file(path) {
-            check_patterns(
-                &self
-                    .root
-                    .absolute(INCOMING_DIR.as_bytes())
-                    .join(OsStr::from_bytes(&staged.name)),
-            )?;
+            let incoming = self.root.absolute(INCOMING_DIR.as_bytes());
+            check_patterns(&incoming.join(OsStr::from_bytes(&staged.name)))?;
         }
-        let move_into_place = if let Some(expected) = self.rows[path].local_change_token() {
-            let move_into_place = self.root.entry(path).map_err(io_error)?;
-            self.root.check_unchanged(&move_into_place, &expected)?;
+
+        let target = if let Some(expected) = self.rows[path].local_change_token() {
+            let target = self.root.entry(path).map_err(io_error)?;
+            self.root.check_unchanged(&target, &expected)?;
             let old = self.root.trash_entry(path).map_err(io_error)?;
             self.root
-                .preserving_times([path], || {
-                    received.replace(&move_into_place, &old, &expected)
-                })
+                .preserving_times([path], || received.replace(&target, &old, &expected))
                 .map_err(io_error)?;
             self.root.record_rename(&expected, &old);
-            move_into_place
+            target
         } else {
             self.root.preserving_times([path], || {
-                self.create_new(path, |move_into_place| received.rename(move_into_place))
+                self.create_new(path, |target| received.rename(target))
             })?
         };
-        let found = move_into_place.stat().map_err(io_error)?.change_token;
+
+        let found = target.stat().map_err(io_error)?.change_token;
         // The rename should have changed only the ctime. If anything else differs, the next run
         // must detect it.
-        let is_same = found
-            == ChangeToken {
-                ctime: found.ctime,
-                ..staged.change_token
-            };
-        Ok(if is_same { found } else { staged.change_token })
+        let renamed = ChangeToken {
+            ctime: found.ctime,
+            ..staged.change_token
+        };
+        Ok(if found == renamed {
+            found
+        } else {
+            staged.change_token
+        })
     }
 
     /// Creates `staged` as a hard link to a local file that has the same content and is the same
@@ -411,14 +413,15 @@ impl Round<'_> {
         let Some((link, synced)) = journal.find_hard_link(remote.id, path, has_content) else {
             return false;
         };
+
         let _ = staged.remove();
         let linked = self.root.entry(link).and_then(|link| {
             // Ignore the ctime, which changes with every new link.
-            let is_same = ChangeToken {
+            let found = ChangeToken {
                 ctime: synced.local.ctime,
                 ..link.stat()?.change_token
-            } == synced.local;
-            if is_same {
+            };
+            if found == synced.local {
                 link.link(staged)
             } else {
                 Err(std::io::ErrorKind::NotFound.into())

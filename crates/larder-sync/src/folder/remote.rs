@@ -121,18 +121,19 @@ impl RemoteTree<'_> {
         let Some(cursor) = cursor else {
             return self.list_all();
         };
+
         let mut state = RemoteState {
             cursor: cursor.clone(),
             ..RemoteState::default()
         };
         for (path, side_state) in pending {
-            let item = if let SideState::Present(item) = side_state {
-                Some(item.clone())
-            } else {
-                None
+            let item = match side_state {
+                SideState::Present(item) => Some(item.clone()),
+                _ => None,
             };
             self.record_item(path, item, &mut state.changes);
         }
+
         let feed = self.origin.changes(cursor, PAGE_SIZE)?;
         if !feed.changes.is_empty() || feed.more {
             self.apply_feed(feed, &mut state)?;
@@ -153,13 +154,10 @@ impl RemoteTree<'_> {
         match self.compare() {
             Err(error) if error.kind() == ErrorKind::Conflict => {
                 let state = self.list_all()?;
-                if state
-                    .changes
-                    .keys()
-                    .any(|path| self.journal.synced(path).is_some())
-                {
-                    let description = "the server has lost changes since the last run: it may have been restored from \
-                         an older backup";
+                let mut changed_paths = state.changes.keys();
+                if changed_paths.any(|path| self.journal.synced(path).is_some()) {
+                    let description = "the server has lost changes since the last run: it may \
+                                       have been restored from an older backup";
                     return Err(Error::conflict(description).with_hint(START_OVER_HINT));
                 }
                 Ok(state)
@@ -223,12 +221,14 @@ impl RemoteTree<'_> {
                     }
                 }
             }
+
             state.cursor = feed.cursor;
             if !feed.more {
                 break;
             }
             feed = self.origin.changes(&state.cursor, PAGE_SIZE)?;
         }
+
         let item = |id: Option<NodeId>| id.and_then(|id| nodes.get(&id).cloned().flatten());
         let mut reported: ReportedItems = names
             .into_iter()
@@ -241,6 +241,7 @@ impl RemoteTree<'_> {
                     .or_insert_with(|| item.clone());
             }
         }
+
         for (path, item) in &reported {
             self.record_item(path, item.clone(), &mut state.changes);
         }
@@ -258,13 +259,15 @@ impl RemoteTree<'_> {
         let mut corrected: HashSet<&[u8]> = HashSet::new();
         let mut new_folders = Vec::new();
         for (path, item) in reported {
-            let folder = item.as_ref().filter(|item| item.content.is_folder());
-            let folder = folder.filter(|_| !self.is_excluded(path, true));
+            let folder = item
+                .as_ref()
+                .filter(|item| item.content.is_folder() && !self.is_excluded(path, true));
             let id = folder.map(|folder| NodeId(folder.id.number));
             let is_same = folder.is_some_and(|folder| self.known_id(path) == Some(folder.id));
             if is_same || ancestors(path).any(|ancestor| corrected.contains(ancestor)) {
                 continue;
             }
+
             corrected.insert(path);
             self.record_gone_below(path, &mut state.changes);
             match id {
@@ -326,6 +329,7 @@ impl RemoteTree<'_> {
             (None, Some(_)) => SideState::Gone,
             (None, None) => SideState::Same,
         };
+
         if side_state == SideState::Same {
             changes.remove(path);
         } else {
@@ -339,14 +343,12 @@ impl RemoteTree<'_> {
             .range(below(folder))
             .map(|(path, _)| path.clone())
             .collect();
-        changed_descendants
-            .iter()
-            .for_each(|path| drop(changes.remove(path)));
-        changes.extend(
-            self.journal
-                .below(folder)
-                .map(|path| (path.clone(), SideState::Gone)),
-        );
+        for path in &changed_descendants {
+            changes.remove(path);
+        }
+        for path in self.journal.below(folder) {
+            changes.insert(path.clone(), SideState::Gone);
+        }
     }
 
     fn item(&self, node_with_xattrs: &NodeWithXattrs) -> Option<Item> {
@@ -381,56 +383,66 @@ pub fn list_tree(
     folders: Vec<Subfolder>,
     is_excluded: &(dyn Fn(&[u8], bool) -> bool + Sync),
 ) -> Result<Vec<Entry>> {
-    // Lists as much as fits in one response, and returns batches of the folders that remain.
-    let visit = |mut folders: Vec<Subfolder>| {
-        let ids: Vec<NodeId> = folders.iter().map(|(_, id)| *id).collect();
-        let tree = origin.tree(&ids)?;
-        let mut pages: HashMap<NodeId, FolderPage> = tree.folders.into_iter().collect();
-        let mut remaining = folders.split_off(tree.done);
-        let mut found = Vec::new();
-        while let Some((folder, id)) = folders.pop() {
-            let listed = match pages.remove(&id) {
-                Some(page) => finish_listing(origin, id, page),
-                // A folder that the server left out must not be mistaken for an empty one.
-                None => list_folder(origin, id),
-            };
-            let entries = match listed {
-                Err(error) if error.kind() == ErrorKind::NotFound && id != root => {
-                    // The folder was deleted after its parent was listed. A user who was removed
-                    // from the project gets the same error, so check that the project is still
-                    // accessible.
-                    origin.project()?;
-                    Vec::new()
-                }
-                entries => entries?,
-            };
-            for (name, node) in entries {
-                let path = join(&folder, name.as_bytes());
-                let is_folder = node.node.is_folder();
-                if is_excluded(&path, is_folder) {
-                    continue;
-                }
-                if is_folder {
-                    let queue = if pages.contains_key(&node.node.id) {
-                        &mut folders
-                    } else {
-                        &mut remaining
-                    };
-                    queue.push((path.clone(), node.node.id));
-                }
-                found.push((path, node));
+    let listed = walk_levels(batches(&folders, MAX_TREE_FOLDERS), |batch| {
+        list_batch(origin, root, batch, is_excluded)
+    })?;
+    Ok(listed.into_iter().flatten().collect())
+}
+
+/// Lists as much as fits in one response. Returns batches of the folders that remain, and the
+/// entries that were found.
+fn list_batch(
+    origin: &dyn Origin,
+    root: NodeId,
+    mut folders: Vec<Subfolder>,
+    is_excluded: &dyn Fn(&[u8], bool) -> bool,
+) -> Result<(Vec<Vec<Subfolder>>, Vec<Entry>)> {
+    let ids: Vec<NodeId> = folders.iter().map(|(_, id)| *id).collect();
+    let tree = origin.tree(&ids)?;
+    let mut pages: HashMap<NodeId, FolderPage> = tree.folders.into_iter().collect();
+    let mut remaining = folders.split_off(tree.done);
+
+    let mut found = Vec::new();
+    while let Some((folder, id)) = folders.pop() {
+        let listed = match pages.remove(&id) {
+            Some(page) => finish_listing(origin, id, page),
+            // A folder that the server left out must not be mistaken for an empty one.
+            None => list_folder(origin, id),
+        };
+        let entries = match listed {
+            Err(error) if error.kind() == ErrorKind::NotFound && id != root => {
+                // The folder was deleted after its parent was listed. A user who was removed
+                // from the project gets the same error, so check that the project is still
+                // accessible.
+                origin.project()?;
+                Vec::new()
             }
+            entries => entries?,
+        };
+
+        for (name, node) in entries {
+            let path = join(&folder, name.as_bytes());
+            let is_folder = node.node.is_folder();
+            if is_excluded(&path, is_folder) {
+                continue;
+            }
+            if is_folder {
+                let queue = if pages.contains_key(&node.node.id) {
+                    &mut folders
+                } else {
+                    &mut remaining
+                };
+                queue.push((path.clone(), node.node.id));
+            }
+            found.push((path, node));
         }
-        let batch_len = remaining
-            .len()
-            .div_ceil(MAX_THREADS)
-            .clamp(1, MAX_TREE_FOLDERS);
-        Ok((batches(&remaining, batch_len), found))
-    };
-    Ok(walk_levels(batches(&folders, MAX_TREE_FOLDERS), visit)?
-        .into_iter()
-        .flatten()
-        .collect())
+    }
+
+    let batch_len = remaining
+        .len()
+        .div_ceil(MAX_THREADS)
+        .clamp(1, MAX_TREE_FOLDERS);
+    Ok((batches(&remaining, batch_len), found))
 }
 
 fn batches(folders: &[Subfolder], len: usize) -> Vec<Vec<Subfolder>> {
@@ -472,6 +484,7 @@ pub(super) fn remote_item(node_with_xattrs: &NodeWithXattrs, with_xattrs: bool) 
         NodeContent::None if node.is_folder() => ItemContent::Folder,
         NodeContent::None | NodeContent::Device(_) => return None,
     };
+
     let mtime = if node.is_folder() {
         Timestamp::default()
     } else {
@@ -493,6 +506,7 @@ pub(super) fn remote_item(node_with_xattrs: &NodeWithXattrs, with_xattrs: bool) 
         mtime,
         xattrs,
     };
+
     // A folder's id includes its creation time. The server advances that time when a folder
     // reappears after a purge, so such a folder counts as a different one.
     let birth_time = if node.is_folder() {

@@ -90,18 +90,13 @@ impl LocalRoot {
         trash_name: String,
         aliases: Arc<RwLock<LocalAliases>>,
     ) -> Result<Self> {
-        let open = || -> io::Result<(OwnedFd, EntryStat)> {
-            let dir = fs::open(
-                path,
-                OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC,
-                Mode::empty(),
-            )?;
-            let stat = EntryStat::read(&dir)?;
-            Ok((dir, stat))
-        };
-        let (dir, stat) = open().map_err(|e| Error::io(path.display().to_string(), e))?;
+        let io_error = |e| Error::io(path.display().to_string(), e);
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        let dir = fs::open(path, flags, Mode::empty()).map_err(|e| io_error(io::Error::from(e)))?;
+        let stat = EntryStat::read(&dir).map_err(io_error)?;
         let stores_names_verbatim = fs::fstatfs(&dir)
             .is_ok_and(|disk| VERBATIM_FILE_SYSTEMS.contains(&(disk.f_type as u32)));
+
         Ok(Self {
             path: path.to_owned(),
             dir,
@@ -290,7 +285,9 @@ impl LocalRoot {
             .map(parent)
             .filter(|folder| !folder.is_empty());
         let times: Vec<(LocalEntry, Timestamp)> = folders.filter_map(open_with_mtime).collect();
+
         let result = change();
+
         for (folder, mtime) in times {
             // Only set the mtime if necessary, because doing so is itself a change that triggers
             // another run.
@@ -362,6 +359,7 @@ impl LocalRoot {
         if let Ok(folder) = self.folder(path) {
             return Ok(folder);
         }
+
         let mut folder = self.folder(b"")?;
         for name in path
             .split(|byte| *byte == b'/')
@@ -387,10 +385,11 @@ impl LocalRoot {
         let is_plain = name
             .iter()
             .all(|byte| byte.is_ascii_graphic() || *byte == b' ');
-        if self.stores_names_verbatim || is_plain && !name.ends_with(b".") && !name.ends_with(b" ")
-        {
+        let has_plain_end = !name.ends_with(b".") && !name.ends_with(b" ");
+        if self.stores_names_verbatim || (is_plain && has_plain_end) {
             return Ok(name.to_vec());
         }
+
         let _guard = self.probe_lock.lock();
         let probe = LocalEntry {
             folder: self.make_folders(PROBE_DIR.as_bytes())?,
@@ -398,6 +397,7 @@ impl LocalRoot {
         };
         probe.create()?;
         let created = probe.stat()?;
+
         let (folder, names) = self.names(PROBE_DIR.as_bytes())?;
         // An interrupted run may have left other probe files.
         let is_probe = |listed: &Vec<u8>| {
@@ -445,24 +445,24 @@ impl LocalRoot {
         if self.should_syncfs(folders.len()) {
             return self.sync_all();
         }
+
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-        folders.into_iter().try_for_each(|path| {
-            let folder = self.folder(path);
-            match folder.and_then(|folder| Ok(fs::openat(folder, c".", flags, Mode::empty())?)) {
-                // The folder has been removed or replaced since the name was changed.
-                Err(e)
-                    if matches!(
-                        e.kind(),
-                        io::ErrorKind::NotFound | io::ErrorKind::NotADirectory
-                    ) =>
-                {
-                    Ok(())
-                }
-                // The folder is writable but not readable, so it cannot be opened for `fsync`.
-                Err(e) if e.kind() == io::ErrorKind::PermissionDenied => self.sync_all(),
-                folder => Ok(fs::fsync(folder?)?),
+        for path in folders {
+            let opened = self
+                .folder(path)
+                .and_then(|folder| Ok(fs::openat(folder, c".", flags, Mode::empty())?));
+            match opened {
+                Ok(folder) => fs::fsync(folder)?,
+                Err(e) => match e.kind() {
+                    // The folder has been removed or replaced since the name was changed.
+                    io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => {}
+                    // The folder is writable but not readable, so it cannot be opened for `fsync`.
+                    io::ErrorKind::PermissionDenied => self.sync_all()?,
+                    _ => return Err(e),
+                },
             }
-        })
+        }
+        Ok(())
     }
 
     /// Converts an I/O error concerning `path`, like [`disk_error`]. The error is also `NotFound`

@@ -9,7 +9,7 @@ use larder_core::{NodeId, Result, Timestamp};
 use larder_device_proto::Origin;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
-use larder_policy::folder_sync::{Options, Rows, SideState, TreePath};
+use larder_policy::folder_sync::{Options, Row, Rows, SideState, TreePath};
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::path::Path;
@@ -35,6 +35,11 @@ pub(super) struct Round<'a> {
 }
 
 impl Round<'_> {
+    /// Returns this round with the result of a comparison.
+    pub(super) fn with_rows<'r>(&'r self, rows: &'r Rows) -> Round<'r> {
+        Round { rows, ..*self }
+    }
+
     /// Returns the node id of the server's folder at `path`, or `None` if there is no such folder
     /// yet. `created` contains the folders that this round creates.
     pub(super) fn remote_folder(
@@ -48,19 +53,15 @@ impl Round<'_> {
         if let Some(id) = created.get(path) {
             return Some(*id);
         }
+
         let journal = self.journal.lock();
-        let base_item = journal.synced(path).map(|base_item| &base_item.remote);
-        let found = match self
-            .rows
-            .get(path)
-            .filter(|row| row.remote != SideState::Same)
-        {
+        let base_item = journal.synced(path).map(|base| &base.remote);
+        let base_id = base_item.map(|item| item.id);
+        let has_current_base = |row: &Row| row.base.as_ref().map(|base| base.remote.id) == base_id;
+        let found = match self.rows.get(path) {
             // The server may have a different folder here by now, and the folder from the common
             // state may have moved.
-            Some(row)
-                if base_item.map(|base_item| base_item.id)
-                    == row.base.as_ref().map(|base| base.remote.id) =>
-            {
+            Some(row) if row.remote != SideState::Same && has_current_base(row) => {
                 row.remote_item()
             }
             // The path is unchanged on the server, or this round has already recorded a new folder.

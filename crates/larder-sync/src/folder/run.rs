@@ -127,6 +127,7 @@ impl FolderSync {
         self.changed.lock().extend(changed);
         let _span = tracing::debug_span!("sync", folder = %self.deps.local.display()).entered();
         let root = self.open_root((self.deps.trash_folder_name)(self.now()))?;
+
         let start_over = self.start_over.load(Ordering::Relaxed);
         let is_first = start_over || self.cursor().is_none();
         if start_over {
@@ -136,6 +137,7 @@ impl FolderSync {
             // Check early, so that a rejected run does not leave a new folder on the server.
             self.deps.check_local(&self.journal.lock(), &root)?;
         }
+
         let filter = Filter::load(&self.deps, &self.settings)?;
         let create_folder = |parent: &Node, name: &Name| {
             if is_first {
@@ -148,6 +150,7 @@ impl FolderSync {
             .deps
             .remote_folder(create_folder)?
             .ok_or_else(|| self.deps.remote_missing_error())?;
+
         let pair = self
             .deps
             .pair(&folder, filter.hash, self.settings.with_xattrs);
@@ -158,6 +161,7 @@ impl FolderSync {
             self.start_over.store(false, Ordering::Relaxed);
             *self.changed.lock() = ChangedFolders::All;
         }
+
         let tracker = RunTracker::new(report);
         let options = Options {
             is_first_sync: is_first || is_new_pair,
@@ -176,12 +180,14 @@ impl FolderSync {
             boot_id: &self.deps.clock.boot_id().unwrap_or_default(),
             now: &|| self.now(),
         };
+
         let outcome = self.run_rounds(round);
         let summary = tracker.into_summary();
         if let Err(error) = outcome {
             *self.interrupted.lock() = summary;
             return Err(error);
         }
+
         if summary.received + summary.deleted > 0 {
             self.trash
                 .lock()
@@ -195,8 +201,9 @@ impl FolderSync {
         let folder = Some(round.writer.folder);
         // Whether the previous round only downloaded the ignore file.
         let mut patterns_received = false;
-        'rounds: for _ in 0..MAX_ROUNDS {
+        for _ in 0..MAX_ROUNDS {
             round.recover_intents()?;
+
             // Reload, because the previous round may have downloaded new patterns.
             let filter = &Filter::load(&self.deps, &self.settings)?;
             let excluded = filter.forget_excluded(&mut self.journal.lock())?;
@@ -207,53 +214,12 @@ impl FolderSync {
                     .tracker
                     .update(|summary| summary.warnings.push(warning));
             }
+
             let mut comparison = self.compare(round.root, filter, folder, round.tracker)?;
-            let commits_before = loop {
-                let times = std::mem::take(&mut comparison.times);
-                let folders = std::mem::take(&mut comparison.remote.folders);
-                // Do this first, because the run itself changes these mtimes.
-                Round {
-                    rows: &comparison.rows,
-                    ..round
-                }
-                .record_times(times, folders)?;
-                let is_fully_compared = comparison.remote.moved.is_empty();
-                if is_fully_compared {
-                    // From now on, the feed reports all changes.
-                    self.save_position(&comparison.remote, filter)?;
-                }
-                let commits_before = self.journal.lock().commit_count();
-                let actions = detect_renames(&comparison.rows);
-                // Other actions have to wait, because a folder counts as compared once it is
-                // created.
-                if is_fully_compared
-                    || actions
-                        .iter()
-                        .all(|action| matches!(action, SyncAction::Rename { .. }))
-                {
-                    Round {
-                        rows: &comparison.rows,
-                        ..round
-                    }
-                    .execute(SyncPlan {
-                        actions,
-                        ..SyncPlan::default()
-                    })?;
-                    if self.journal.lock().commit_count() > commits_before {
-                        continue 'rounds;
-                    }
-                }
-                if is_fully_compared {
-                    break commits_before;
-                }
-                // The moved folders cannot be renamed here, so their contents are compared.
-                let journal = self.journal.lock();
-                self.remote_tree(&journal, filter, round.writer.folder)
-                    .list_moved(&mut comparison.remote)?;
-                self.add_remote(&journal, &mut comparison, round.tracker);
-                drop(journal);
-                self.read_files(round.root, &mut comparison.rows, round.tracker)?;
+            let Some(commits_before) = self.follow_renames(&round, filter, &mut comparison)? else {
+                continue;
             };
+
             let mut plan = plan(&comparison.rows, round.options);
             let mut held_back = Vec::new();
             if !comparison.rows.is_empty() {
@@ -266,26 +232,82 @@ impl FolderSync {
             }
             patterns_received = sync_ignore_file_first(&mut plan, &comparison.rows, round.tracker);
             let kept = plan.kept_files;
-            Round {
-                rows: &comparison.rows,
-                ..round
-            }
-            .execute(plan)?;
+            round.with_rows(&comparison.rows).execute(plan)?;
+
             let has_changed =
                 patterns_received || self.journal.lock().commit_count() > commits_before;
-            if !has_changed && !round.tracker.take_round_request() {
+            if has_changed {
+                continue;
+            }
+            if !round.tracker.take_round_request() {
                 round.tracker.update(|summary| {
                     summary.kept = kept;
                     summary.warnings.extend(held_back);
                 });
-                return round.sync_times(self.watcher.get().map(|_| &self.times_delay));
+                let is_watched = self.watcher.get().is_some();
+                return round.sync_times(is_watched.then_some(&self.times_delay));
             }
         }
-        let reason = || "files keep changing".to_owned();
-        round
-            .tracker
-            .update(|summary| drop(summary.waiting.insert(".".to_owned(), reason())));
+
+        round.tracker.update(|summary| {
+            summary
+                .waiting
+                .insert(".".to_owned(), "files keep changing".to_owned());
+        });
         Ok(())
+    }
+
+    /// Applies the renames in `comparison`. Returns `None` if that changed anything, because the
+    /// comparison is then out of date. Otherwise, completes the comparison of moved folders, and
+    /// returns the journal's commit count.
+    fn follow_renames(
+        &self,
+        round: &Round<'_>,
+        filter: &Filter,
+        comparison: &mut Comparison,
+    ) -> Result<Option<u64>> {
+        loop {
+            // Do this first, because the run itself changes these mtimes.
+            let times = std::mem::take(&mut comparison.times);
+            let folders = std::mem::take(&mut comparison.remote.folders);
+            round
+                .with_rows(&comparison.rows)
+                .record_times(times, folders)?;
+
+            let is_fully_compared = comparison.remote.moved.is_empty();
+            if is_fully_compared {
+                // From now on, the feed reports all changes.
+                self.save_position(&comparison.remote, filter)?;
+            }
+
+            let commits_before = self.journal.lock().commit_count();
+            let actions = detect_renames(&comparison.rows);
+            // Other actions have to wait, because a folder counts as compared once it is created.
+            let has_only_renames = actions
+                .iter()
+                .all(|action| matches!(action, SyncAction::Rename { .. }));
+            if is_fully_compared || has_only_renames {
+                let plan = SyncPlan {
+                    actions,
+                    ..SyncPlan::default()
+                };
+                round.with_rows(&comparison.rows).execute(plan)?;
+                if self.journal.lock().commit_count() > commits_before {
+                    return Ok(None);
+                }
+            }
+            if is_fully_compared {
+                return Ok(Some(commits_before));
+            }
+
+            // The moved folders cannot be renamed here, so their contents are compared.
+            let journal = self.journal.lock();
+            self.remote_tree(&journal, filter, round.writer.folder)
+                .list_moved(&mut comparison.remote)?;
+            self.add_remote(&journal, comparison, round.tracker);
+            drop(journal);
+            self.read_files(round.root, &mut comparison.rows, round.tracker)?;
+        }
     }
 
     /// Compares both folders with the common state.
@@ -299,6 +321,7 @@ impl FolderSync {
         let mut journal = self.journal.lock();
         // New patterns may reveal items that the feed reported long ago.
         let force_listing = journal.pair().patterns_hash != filter.hash;
+
         let locked_journal: &Journal = &journal;
         let local = Mutex::new(Scan::default());
         let remote = Mutex::new(RemoteState::default());
@@ -317,34 +340,29 @@ impl FolderSync {
             }
             Ok(())
         })?;
+
         let scan = local.into_inner();
         scan.await_tick(self.now());
-        journal.commit(
-            scan.freed_aliases
-                .into_iter()
-                .map(|path| JournalRecord::Alias(path, None))
-                .collect(),
-        )?;
+        let freed = scan.freed_aliases.into_iter();
+        journal.commit(freed.map(|path| JournalRecord::Alias(path, None)).collect())?;
         tracker.set_busy(scan.busy_files);
         for (path, error) in scan.unreadable {
             tracker.record_failure(&path, error)?;
         }
+
         let mut comparison = Comparison {
             rows: Rows::new(),
             remote: remote.into_inner(),
             times: scan.times,
         };
         for (path, local, change_token) in scan.changes {
-            let base = journal.synced(&path).cloned();
-            comparison.rows.insert(
-                path,
-                Row {
-                    base,
-                    local,
-                    change_token,
-                    ..Row::default()
-                },
-            );
+            let row = Row {
+                base: journal.synced(&path).cloned(),
+                local,
+                change_token,
+                ..Row::default()
+            };
+            comparison.rows.insert(path, row);
         }
         self.add_remote(&journal, &mut comparison, tracker);
         drop(journal);
@@ -360,21 +378,18 @@ impl FolderSync {
         filter: &Filter,
         tracker: &RunTracker<'_>,
     ) -> Result<Scan> {
-        let now = self.now();
-        let quiet_period = self.settings.quiet_period;
-        let with_xattrs = self.settings.with_xattrs;
         let watcher = self.watcher.get();
-        let sync_deletions = self.settings.options.sync_deletions;
         let scanner = Scanner {
             root,
             journal,
             filter,
-            with_xattrs,
-            now,
-            quiet_period,
+            with_xattrs: self.settings.with_xattrs,
+            now: self.now(),
+            quiet_period: self.settings.quiet_period,
             watcher,
-            sync_deletions,
+            sync_deletions: self.settings.options.sync_deletions,
         };
+
         let mut changed = self.changed.lock().clone();
         // New patterns may reveal files that have not changed.
         if journal.pair().patterns_hash != filter.hash {
@@ -388,6 +403,7 @@ impl FolderSync {
             .map(|path| root.absolute(parent(path)))
             .collect();
         changed.extend(ChangedFolders::Some(failed_folders));
+
         let mut scan = scanner.run(&changed)?;
         if changed == ChangedFolders::All {
             tracker.update(|summary| {
@@ -407,27 +423,24 @@ impl FolderSync {
 
     /// Adds the server's differences to the rows of a comparison.
     fn add_remote(&self, journal: &Journal, comparison: &mut Comparison, tracker: &RunTracker<'_>) {
-        comparison
-            .rows
-            .values_mut()
-            .for_each(|row| row.remote = SideState::Same);
+        let rows = &mut comparison.rows;
+        for row in rows.values_mut() {
+            row.remote = SideState::Same;
+        }
         for (path, side_state) in &comparison.remote.changes {
-            let row = comparison.rows.entry(path.clone()).or_insert_with(|| Row {
+            let row = rows.entry(path.clone()).or_insert_with(|| Row {
                 base: journal.synced(path).cloned(),
                 ..Row::default()
             });
             row.remote = side_state.clone();
         }
-        comparison
-            .rows
-            .retain(|_, row| row.local != SideState::Same || row.remote != SideState::Same);
-        for (path, row) in comparison
-            .rows
-            .iter_mut()
-            .filter(|(path, _)| tracker.should_skip(path))
-        {
-            tracing::debug!(path = %String::from_utf8_lossy(path), "skipping item");
-            row.skip();
+        rows.retain(|_, row| row.local != SideState::Same || row.remote != SideState::Same);
+
+        for (path, row) in rows {
+            if tracker.should_skip(path) {
+                tracing::debug!(path = %String::from_utf8_lossy(path), "skipping item");
+                row.skip();
+            }
         }
     }
 
@@ -438,7 +451,7 @@ impl FolderSync {
         rows: &mut Rows,
         tracker: &RunTracker<'_>,
     ) -> Result<()> {
-        let read = |path: TreePath| {
+        let results = parallel_map(files_to_read(rows), |path: TreePath| {
             let row = &rows[&path];
             let file = ComparedFile {
                 root,
@@ -449,8 +462,9 @@ impl FolderSync {
             let manifest_root =
                 server_chunks.and_then(|server_chunks| file.read(&server_chunks, |_, _| Ok(())));
             Ok((path, manifest_root))
-        };
-        for (path, manifest_root) in parallel_map(files_to_read(rows), read)? {
+        })?;
+
+        for (path, manifest_root) in results {
             let Some(row) = rows.get_mut(&path) else {
                 continue;
             };

@@ -71,6 +71,13 @@ pub(super) struct Scanner<'a> {
     pub(super) sync_deletions: bool,
 }
 
+/// How a subfolder compares with its last common state.
+enum Subfolder {
+    Unchanged,
+    /// The folder is new or has changed.
+    Changed,
+}
+
 impl Scanner<'_> {
     /// Scans the changed folders and any new folders inside them. Falls back to a full scan on
     /// finding a change that may affect other folders, unless an earlier scan in this run already
@@ -127,7 +134,8 @@ impl Scanner<'_> {
                     .collect()
             }
         };
-        let visit = |(folder, recursive): (TreePath, bool)| {
+
+        let folder_scans = walk_levels(start_folders, |(folder, recursive): (TreePath, bool)| {
             let (subfolders, mut folder_scan) = self.visit(&folder, recursive);
             if !folder_scan.changes.is_empty()
                 || !folder_scan.unreadable.is_empty()
@@ -136,9 +144,10 @@ impl Scanner<'_> {
                 folder_scan.rescan.insert(self.root.absolute(&folder));
             }
             Ok((subfolders, folder_scan))
-        };
+        })?;
+
         let mut scan = Scan::default();
-        for folder_scan in walk_levels(start_folders, visit)? {
+        for folder_scan in folder_scans {
             scan.changes.extend(folder_scan.changes);
             scan.times.extend(folder_scan.times);
             scan.unreadable.extend(folder_scan.unreadable);
@@ -149,6 +158,7 @@ impl Scanner<'_> {
             scan.freed_aliases.extend(folder_scan.freed_aliases);
             scan.rescan.extend(folder_scan.rescan);
         }
+
         // A busy file may have been moved. Its old path must not count as deleted.
         let is_busy = |path: &TreePath| {
             self.journal
@@ -157,6 +167,7 @@ impl Scanner<'_> {
         };
         scan.changes
             .retain(|(path, state, _)| *state != SideState::Gone || !is_busy(path));
+
         // The mtime of a busy file's folder is sent later, along with the file.
         let busy_folders: HashSet<&[u8]> =
             scan.busy_files.iter().map(|path| parent(path)).collect();
@@ -183,7 +194,8 @@ impl Scanner<'_> {
     fn visit(&self, folder: &[u8], recursive: bool) -> (Vec<(TreePath, bool)>, Scan) {
         let mut scan = Scan::default();
         // Watch before reading, so that no change is missed.
-        let recursive = self.watch(folder) || recursive;
+        let is_newly_watched = self.watch(folder);
+        let recursive = recursive || is_newly_watched;
         let (dir, names) = match self.root.names(folder) {
             Ok(listed) => listed,
             Err(e) => {
@@ -199,16 +211,16 @@ impl Scanner<'_> {
             // deleted.
             return (Vec::new(), scan);
         };
-        self.compare_time(
-            &|| folder.to_vec(),
-            self.journal.synced(folder),
-            &stat,
-            &mut scan,
-        );
+        let base = self.journal.synced(folder);
+        self.compare_time(&|| folder.to_vec(), base, &stat, &mut scan);
+
         let RealNames { by_alias, freed } = self.real_names(folder, &names);
         scan.freed_aliases = freed;
-        let base_entries = self.journal.entries(folder);
-        let mut base_entries: Vec<_> = base_entries
+
+        // Each listed entry takes its common state out of this list, which leaves the missing ones.
+        let mut base_entries: Vec<_> = self
+            .journal
+            .entries(folder)
             .into_iter()
             .map(|(name, base)| (name, Some(base)))
             .collect();
@@ -221,15 +233,23 @@ impl Scanner<'_> {
             entry.name = listed;
             let real_name = by_alias.get(&entry.name).unwrap_or(&entry.name);
             let index = base_entries.binary_search_by(|(name, _)| (*name).cmp(&real_name[..]));
-            let base = index.ok().and_then(|index| base_entries[index].1.take());
-            let path = || join(folder, real_name);
-            let Some(is_same) = self.compare(&entry, &path, base, &mut scan) else {
-                continue;
+            let base = match index {
+                Ok(index) => base_entries[index].1.take(),
+                Err(_) => None,
             };
-            if recursive || !is_same || self.watch(&path()) {
+
+            let path = || join(folder, real_name);
+            let should_visit = match self.compare(&entry, &path, base, &mut scan) {
+                None => false,
+                Some(Subfolder::Changed) => true,
+                Some(Subfolder::Unchanged) if recursive => true,
+                Some(Subfolder::Unchanged) => self.watch(&path()),
+            };
+            if should_visit {
                 folders.push((path(), true));
             }
         }
+
         // A file that is replaced during the listing may be missing from that listing. Such a file
         // must not count as deleted, and is compared by a later scan.
         let listed_as =
@@ -239,14 +259,14 @@ impl Scanner<'_> {
             .filter(|(_, base)| base.is_some())
             .map(|(name, _)| name)
             .collect();
-        if gone
+        let has_reappeared = gone
             .iter()
-            .any(|real_name| EntryStat::read_at(&entry.folder, &listed_as(real_name)).is_ok())
-            && let Ok((_, names)) = self.root.names(folder)
-        {
+            .any(|real_name| EntryStat::read_at(&entry.folder, &listed_as(real_name)).is_ok());
+        if has_reappeared && let Ok((_, names)) = self.root.names(folder) {
             let names: HashSet<Vec<u8>> = names.into_iter().collect();
             gone.retain(|real_name| !names.contains(&listed_as(real_name)));
         }
+
         for name in gone {
             let path = join(folder, name);
             self.record_gone_below(&path, &mut scan);
@@ -272,6 +292,7 @@ impl Scanner<'_> {
             }
             is_needed
         });
+
         for path in &freed {
             // Clear the alias now, so that the item's contents are resolved under its real name.
             self.root.aliases.write().set(path.clone(), None);
@@ -279,22 +300,20 @@ impl Scanner<'_> {
         RealNames { by_alias, freed }
     }
 
-    /// Compares an entry with its last common state. Returns `Some(true)` for an unchanged folder,
-    /// `Some(false)` for a new or changed folder, and `None` if there is nothing to descend into.
+    /// Compares an entry with its last common state. Returns `None` if there is nothing to descend
+    /// into.
     fn compare(
         &self,
         entry: &LocalEntry,
         path: &dyn Fn() -> TreePath,
         base: Option<&CommonState>,
         scan: &mut Scan,
-    ) -> Option<bool> {
+    ) -> Option<Subfolder> {
         let stat = match entry.stat() {
             Ok(stat) if self.root.is_same_file_system(&stat) => stat,
             Ok(stat) => {
-                if self
-                    .filter
-                    .excludes(&path(), stat.kind == FileType::Directory)
-                {
+                let is_folder = stat.kind == FileType::Directory;
+                if self.filter.excludes(&path(), is_folder) {
                     scan.excluded_count += 1;
                 } else {
                     scan.mount_points.insert(path());
@@ -306,24 +325,30 @@ impl Scanner<'_> {
                 return None;
             }
         };
+
         let is_folder = stat.kind == FileType::Directory;
         if base.is_none() && self.filter.excludes(&path(), is_folder) {
-            scan.excluded_count += u64::from(!LocalRoot::is_reserved(&entry.name));
+            if !LocalRoot::is_reserved(&entry.name) {
+                scan.excluded_count += 1;
+            }
             return None;
         }
+
         if is_folder {
             self.compare_time(path, base, &stat, scan);
         }
         let was_folder = base.is_some_and(|base| base.remote.content.is_folder());
         if base.is_some_and(|base| base.local == stat.change_token && was_folder == is_folder) {
-            return is_folder.then_some(true);
+            return is_folder.then_some(Subfolder::Unchanged);
         }
         if !is_folder && self.is_busy(entry, &stat) {
             scan.busy_files.insert(path());
-            scan.busy_ids
-                .extend(Some(stat.change_token.id).filter(|id| id.number != 0));
+            if stat.change_token.id.number != 0 {
+                scan.busy_ids.insert(stat.change_token.id);
+            }
             return None;
         }
+
         match entry.item(&stat, self.with_xattrs) {
             Ok(Some(item)) => {
                 if was_folder && !is_folder {
@@ -336,7 +361,7 @@ impl Scanner<'_> {
             Ok(None) => {}
             Err(e) => scan.record_unreadable(path(), e),
         }
-        is_folder.then_some(false)
+        is_folder.then_some(Subfolder::Changed)
     }
 
     /// Returns true if a file may still be being written.

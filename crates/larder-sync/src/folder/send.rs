@@ -5,9 +5,9 @@ use super::content::{ChunkBatch, ComparedFile};
 use super::journal::JournalRecord;
 use super::round::Round;
 use super::steps::ServerChange;
-use super::writer::node_name;
+use super::writer::{node_name, unlink_file_step};
 use crate::parallel::{group_by_size, parallel_map};
-use larder_core::{Error, NodeId, OutboxStep, Removal, Result};
+use larder_core::{Error, NodeId, OutboxStep, Result};
 use larder_device_proto::MAX_PUSH_ENTRIES;
 use larder_policy::conflict::Side;
 use larder_policy::folder_sync::path::parent;
@@ -23,16 +23,21 @@ impl Round<'_> {
     pub(super) fn send(&self, mut paths: Vec<TreePath>) -> Result<()> {
         // An item whose parent folder is not on the server yet is sent in a later round.
         paths.retain(|path| self.remote_folder(parent(path), &HashMap::new()).is_some());
+
         // Upload only one link per hard-linked file, preferring a path that the server already has.
         // The other links are created in the next round.
         paths.sort_by_key(|path| self.rows[path].remote_item().is_none());
         let mut linked = HashSet::new();
         paths.retain(|path| match &self.rows[path].local {
             SideState::Present(item) if item.has_hard_links && item.id.number != 0 => {
-                self.synced_hard_link(path).is_some() || linked.insert(item.id)
+                if self.synced_hard_link(path).is_some() {
+                    return true;
+                }
+                linked.insert(item.id)
             }
             _ => true,
         });
+
         let size = |path: &TreePath| {
             self.rows[path]
                 .content(Side::Local)
@@ -43,15 +48,14 @@ impl Round<'_> {
         let (replaced, others): (Vec<_>, Vec<_>) = paths
             .into_iter()
             .partition(|path| Self::would_affect_other_links(&self.rows[path]));
+
         let advance = |bytes| self.tracker.advance(bytes);
         let active = AtomicUsize::new(0);
         for paths in [replaced, others] {
             parallel_map(group_by_size(paths, size, MAX_PUSH_ENTRIES), |group| {
                 std::thread::scope(|scope| {
-                    self.send_group(
-                        group,
-                        ChunkBatch::new(scope, self.origin, &active, &advance),
-                    )
+                    let chunks = ChunkBatch::new(scope, self.origin, &active, &advance);
+                    self.send_group(group, chunks)
                 })
             })?;
         }
@@ -79,21 +83,23 @@ impl Round<'_> {
                 Err(error) => self.tracker.record_failure(&path, error)?,
             }
         }
+
         let stored = chunks.flush();
         self.tracker
             .update(|summary| summary.sent_bytes += chunks.sent_bytes);
         match stored.and_then(|()| self.commit(&changes)) {
             Ok(outcomes) => {
-                changes
-                    .iter()
-                    .zip(outcomes)
-                    .try_for_each(|(sent, outcome)| self.record_sent(&sent.path, outcome))?;
+                for (change, outcome) in changes.iter().zip(outcomes) {
+                    self.record_sent(&change.path, outcome)?;
+                }
             }
             // The error applies to the whole batch, for example an exceeded quota.
-            Err(error) => changes.iter().try_for_each(|file| {
-                self.tracker
-                    .record_failure(&file.path, Error::new(error.kind(), error.to_string()))
-            })?,
+            Err(error) => {
+                for change in &changes {
+                    let error = Error::new(error.kind(), error.to_string());
+                    self.tracker.record_failure(&change.path, error)?;
+                }
+            }
         }
         self.record(already_synced)
     }
@@ -128,6 +134,7 @@ impl Round<'_> {
         let Some(folder) = self.remote_folder(parent(path), &HashMap::new()) else {
             return Ok(None);
         };
+
         let at = (folder, node_name(path)?);
         let mut local = Item {
             attributes: row.wanted_attributes(Side::Remote),
@@ -139,6 +146,7 @@ impl Round<'_> {
             // Fail early without write access, instead of reading every file for nothing.
             self.writer.reserve_id()?;
         }
+
         let synced = |remote: Item| row.synced_after_copy(Side::Remote, change_token, remote);
         if let ItemContent::Unread(_) | ItemContent::File(_) = local.content {
             match (self.synced_hard_link(path), remote) {
@@ -147,32 +155,16 @@ impl Round<'_> {
                     let node = NodeId(link.id.number);
                     // The new link may replace another file on the server, which must be unlinked
                     // first.
-                    let unlink = remote.map(|old| {
-                        let expected_content =
-                            if let ItemContent::File(manifest_root) = &old.content {
-                                Some(manifest_root.clone())
-                            } else {
-                                None
-                            };
-                        let node = NodeId(old.id.number);
-                        OutboxStep::Unlink {
-                            at: at.clone(),
-                            node,
-                            was: expected_content,
-                            what: Removal::File,
-                        }
-                    });
-                    let steps = unlink
-                        .into_iter()
-                        .chain([OutboxStep::Link { node, at }])
-                        .collect();
-                    return Ok(Some((
-                        steps,
-                        synced(Item {
-                            has_hard_links: true,
-                            ..link
-                        }),
-                    )));
+                    let mut steps = Vec::new();
+                    if let Some(old) = remote {
+                        steps.push(unlink_file_step(at.clone(), old));
+                    }
+                    steps.push(OutboxStep::Link { node, at });
+                    let sent = Item {
+                        has_hard_links: true,
+                        ..link
+                    };
+                    return Ok(Some((steps, synced(sent))));
                 }
                 (None, _) => {
                     let file = ComparedFile {
@@ -184,9 +176,9 @@ impl Round<'_> {
                 }
             }
         }
-        let (node, steps) =
-            self.writer
-                .replace(at, remote, &local, Self::would_affect_other_links(row))?;
+
+        let needs_new_node = Self::would_affect_other_links(row);
+        let (node, steps) = self.writer.replace(at, remote, &local, needs_new_node)?;
         let new_id = ItemId {
             number: node.0,
             ..ItemId::default()
@@ -195,14 +187,12 @@ impl Round<'_> {
             Some(remote) if remote.id.number == node.0 => (remote.id, remote.has_hard_links),
             _ => (new_id, false),
         };
-        Ok(Some((
-            steps,
-            synced(Item {
-                id,
-                has_hard_links,
-                ..local
-            }),
-        )))
+        let sent = Item {
+            id,
+            has_hard_links,
+            ..local
+        };
+        Ok(Some((steps, synced(sent))))
     }
 
     /// Returns true if modifying the server's item would also affect hard links that are unchanged

@@ -146,19 +146,22 @@ impl<'a> RunTracker<'a> {
         if is_server_failure(&error) {
             return Err(error);
         }
+
         let mut state = self.state.lock();
         let attempts = state.attempts.entry(path.to_vec()).or_default();
         *attempts += 1;
+
         // Do not retry content that is hosted on another device, because that device may be offline
         // for days.
         let is_last_attempt = *attempts >= MAX_ATTEMPTS || error.is_hosted_elsewhere();
         let is_changing =
             matches!(error.kind(), Conflict | Locked | NotFound) || error.is_hosted_elsewhere();
-        if !is_last_attempt && (is_changing || matches!(error.kind(), Exists | Invalid | NotEmpty))
-        {
+        let may_succeed_later = is_changing || matches!(error.kind(), Exists | Invalid | NotEmpty);
+        if may_succeed_later && !is_last_attempt {
             state.needs_another_round = true;
             return Ok(());
         }
+
         state.given_up.insert(path.to_vec());
         let SyncSummary {
             waiting, failed, ..

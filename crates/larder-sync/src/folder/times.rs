@@ -65,8 +65,14 @@ fn counterpart(row: &Row) -> Option<&Item> {
     let Some(base) = &row.base else {
         return Some(remote);
     };
-    let has_different_item = |side: Side| matches!(row.state(side), SideState::Present(item) if item.id != base.id(side));
-    (!Side::BOTH.into_iter().any(has_different_item)).then_some(remote)
+    for side in Side::BOTH {
+        if let SideState::Present(item) = row.state(side)
+            && item.id != base.id(side)
+        {
+            return None;
+        }
+    }
+    Some(remote)
 }
 
 impl Round<'_> {
@@ -78,6 +84,7 @@ impl Round<'_> {
     ) -> Result<()> {
         // The root's mtime is not synced.
         remote.remove(&self.writer.folder.id);
+
         let journal = self.journal.lock();
         let mut observed: BTreeMap<NodeId, [Option<Timestamp>; 2]> = BTreeMap::new();
         for (path, time) in local {
@@ -96,6 +103,7 @@ impl Round<'_> {
         for (node, times) in &remote {
             observed.entry(*node).or_default()[Side::Remote as usize] = Some(times.mtime);
         }
+
         let mut records = Vec::new();
         for (node, observed) in observed {
             let recorded = journal.times(node);
@@ -105,7 +113,9 @@ impl Round<'_> {
             }
             let mut record = recorded.unwrap_or_default();
             record.times.observe(observed);
-            record.ctime = remote.get(&node).map_or(record.ctime, |times| times.ctime);
+            if let Some(times) = remote.get(&node) {
+                record.ctime = times.ctime;
+            }
             if recorded != Some(record) {
                 records.push(JournalRecord::Times(node, record));
             }
@@ -147,6 +157,7 @@ impl Round<'_> {
         let (local, remote): (Vec<_>, Vec<_>) = pending
             .into_iter()
             .partition(|folder| folder.record.times.needs_update(Side::Local));
+
         let mut records = Vec::new();
         let mut paths_to_flush = Vec::new();
         for PendingFolderTime { path, node, record } in local {
@@ -159,17 +170,23 @@ impl Round<'_> {
                 found.kind == FileType::Directory && found.mtime == record.times.seen(Side::Local)
             });
             if is_same {
-                records.extend(self.apply_local_time(&entry, node));
+                if let Some(record) = self.apply_local_time(&entry, node) {
+                    records.push(record);
+                }
                 paths_to_flush.push(join(&path, b"."));
             }
         }
+
         // This fails for a corrupt folder, in which case the next comparison picks up the new
         // mtimes.
         if self.root.sync_names(paths_to_flush.iter()).is_ok() {
             self.record(records)?;
         }
+
         let has_only_times = !remote.is_empty() && !self.writer.has_sent.load(Ordering::Relaxed);
-        if delay.is_some_and(|delay| delay.holds_back(has_only_times)) {
+        if let Some(delay) = delay
+            && delay.holds_back(has_only_times)
+        {
             return Ok(());
         }
         self.send_times(remote)
@@ -180,6 +197,7 @@ impl Round<'_> {
         if folders.is_empty() {
             return Ok(());
         }
+
         // The step is a no-op. The entry carries the mtime, which the server applies only if no
         // other client has changed the folder.
         let step = |node: NodeId| OutboxStep::Attrs {
@@ -198,14 +216,10 @@ impl Round<'_> {
                 .map(|_| Err(Error::new(error.kind(), error.to_string())))
                 .collect(),
         };
+
         let mut records = Vec::new();
-        for (
-            PendingFolderTime {
-                node, mut record, ..
-            },
-            outcome,
-        ) in folders.into_iter().zip(outcomes)
-        {
+        for (folder, outcome) in folders.into_iter().zip(outcomes) {
+            let mut record = folder.record;
             let time = match outcome {
                 Ok(()) => record.times.wanted(),
                 // This device may not modify the folder. Both sides keep their mtimes until the
@@ -215,7 +229,7 @@ impl Round<'_> {
                 Err(_) => continue,
             };
             record.times.record_applied(Side::Remote, time);
-            records.push(JournalRecord::Times(node, record));
+            records.push(JournalRecord::Times(folder.node, record));
         }
         self.record(records)
     }

@@ -56,6 +56,7 @@ impl Trash {
         if is_recent && is_small {
             return;
         }
+
         self.cleaned_ns = Some(uptime_ns);
         let mut ages = TrashAges::load(data_dir);
         ages.advance(clock);
@@ -64,6 +65,7 @@ impl Trash {
             // The next cleanup counts from the last saved record, so no time is lost.
             tracing::debug!(%error, "cannot record the age of the trash");
         }
+
         if added_bytes > 0 {
             self.bytes = Some(remove_oldest(root, runs));
         }
@@ -105,6 +107,7 @@ impl TrashAges {
         let uptime_ns = clock.uptime_ns();
         let boot_id = clock.boot_id();
         let allowed_jump_ns = max_jump_ns(RETENTION_NS);
+
         let last = self
             .clocks
             .iter()
@@ -125,10 +128,12 @@ impl TrashAges {
             uptime_ns,
             allowed_jump_ns,
         );
+
         let elapsed_ns = known_time.at.0.saturating_sub(last.0);
-        self.ages_ns
-            .values_mut()
-            .for_each(|age_ns| *age_ns = age_ns.saturating_add(elapsed_ns));
+        for age_ns in self.ages_ns.values_mut() {
+            *age_ns = age_ns.saturating_add(elapsed_ns);
+        }
+
         // If the clock is set back and forth, the same period counts only once. After a jump far
         // ahead, the correct clock is recognized again.
         let mut is_known_clock = false;
@@ -143,6 +148,7 @@ impl TrashAges {
             self.clocks.truncate(MAX_CLOCKS - 1);
             self.clocks.insert(0, now);
         }
+
         self.uptime_ns = uptime_ns;
         self.boot_id = boot_id;
     }
@@ -157,20 +163,29 @@ fn remove_expired(root: &LocalRoot, ages: &mut TrashAges) -> Vec<PathBuf> {
     let trash = root.absolute(TRASH.as_bytes());
     let mut previous_ages = std::mem::take(&mut ages.ages_ns);
     remove_stale_downloads(root, &mut previous_ages, ages);
+
     let mut runs = Vec::new();
     for name in names {
         let path = trash.join(OsStr::from_bytes(&name));
         // An item not seen by an earlier cleanup counts as new, regardless of its timestamps.
         let age_ns = previous_ages.remove(&name).unwrap_or_default();
-        if path.ends_with(INCOMING_DIR) || (age_ns > RETENTION_NS && remove(root, &path)) {
+        if path.ends_with(INCOMING_DIR) {
             continue;
         }
+        if age_ns > RETENTION_NS {
+            let is_removed = remove(root, &path);
+            if is_removed {
+                continue;
+            }
+        }
+
         let modified = std::fs::metadata(&path)
             .and_then(|found| found.modified())
             .ok();
         runs.push((age_ns, Reverse((modified, path))));
         ages.ages_ns.insert(name, age_ns);
     }
+
     runs.sort_unstable();
     runs.into_iter()
         .map(|(_, Reverse((_, path)))| path)
@@ -217,6 +232,7 @@ fn remove_stale_downloads(
     let Ok((folder, names)) = root.names(INCOMING_DIR.as_bytes()) else {
         return;
     };
+
     let mut download = LocalEntry {
         folder,
         name: Vec::new(),
@@ -234,10 +250,15 @@ fn remove_stale_downloads(
         ]
         .concat();
         let age_ns = previous_ages.remove(&key).unwrap_or_default();
-        // If removing it fails, the next run tries again.
-        if age_ns <= RETENTION_NS || download.remove().is_err() {
-            ages.ages_ns.insert(key, age_ns);
+
+        if age_ns > RETENTION_NS {
+            // If this fails, the next run tries again.
+            let removed = download.remove();
+            if removed.is_ok() {
+                continue;
+            }
         }
+        ages.ages_ns.insert(key, age_ns);
     }
 }
 

@@ -135,6 +135,7 @@ impl LocalTree {
             .folder(b"")
             .and_then(|top| File::from(top).metadata())
             .map_err(io_error)?;
+
         for ancestor in path.ancestors() {
             let found = ancestor.symlink_metadata().map_err(io_error)?;
             let is_trusted = if found.is_symlink() {
@@ -220,6 +221,7 @@ impl LocalTree {
         if self.excluded_inodes.contains(&Inode::new(&dir_stat)) {
             return Ok(FolderListing::default());
         }
+
         let mut entry = entry::LocalEntry {
             folder: dir,
             name: Vec::new(),
@@ -235,11 +237,12 @@ impl LocalTree {
                 tracing::warn!(%path, "skipping a name that is invalid in a drive");
                 continue;
             };
+
             entry.name = raw_name;
-            let (stat, item) = match entry
+            let inspected = entry
                 .stat()
-                .and_then(|found| Ok((found, entry.item(&found, false)?)))
-            {
+                .and_then(|stat| Ok((stat, entry.item(&stat, false)?)));
+            let (stat, item) = match inspected {
                 Ok((stat, _)) if self.excluded_inodes.contains(&Inode::new(&stat)) => continue,
                 Ok((stat, item)) if self.root.is_same_file_system(&stat) => (stat, item),
                 Err(e) if e.kind() == ErrorKind::NotFound => continue,
@@ -252,6 +255,7 @@ impl LocalTree {
                     continue;
                 }
             };
+
             let kind = match item.map(|item| item.content) {
                 None => continue,
                 Some(ItemContent::Folder) => LocalKind::Folder,
@@ -292,23 +296,24 @@ impl LocalTree {
         let io_error = |e| LocalRoot::io_error(path, e);
         let file = self.open_file(path)?;
         let change_token = EntryStat::read(&file).map_err(io_error)?.change_token;
+
         let mut builder = ManifestBuilder::default();
         let mut hasher = blake3::Hasher::new();
         let chunked = known.chunk_file(&file, change_token.size_bytes, io_error, |id, body| {
             hasher.update(body);
             builder.push(id, body.len() as u64, &mut keep)
         });
-        if chunked
-            .as_ref()
-            .is_err_and(|error| error.kind() == larder_core::ErrorKind::Conflict)
-        {
-            return Ok(None);
+        match chunked {
+            Err(error) if error.kind() == larder_core::ErrorKind::Conflict => return Ok(None),
+            chunked => chunked?,
         }
-        chunked?;
+
         let manifest_root = builder.finish(keep)?;
         let hash = ChunkId(*hasher.finalize().as_bytes());
-        let is_same = EntryStat::read(&file).map_err(io_error)?.change_token == change_token;
-        Ok(is_same.then_some(ChunkedFile {
+        if EntryStat::read(&file).map_err(io_error)?.change_token != change_token {
+            return Ok(None);
+        }
+        Ok(Some(ChunkedFile {
             manifest_root,
             hash,
             change_token,

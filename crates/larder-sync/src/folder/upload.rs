@@ -157,55 +157,59 @@ impl<'a> Upload<'a> {
                 Err(error) => return Err(error),
             }
         }
+
         let mut pending: BTreeMap<TreePath, Source> = BTreeMap::new();
         let mut moved_folders = Vec::new();
         while let Some((path, shown, absolute, parent_mount)) = found.pop() {
-            let checked = check.map_or(Ok(()), |check| {
-                check(Path::new(OsStr::from_bytes(&absolute)))
-            });
-            match checked.and_then(|()| inspect(&root, &absolute, pending.get(&path), is_move)) {
-                Ok((stat, _))
-                    if is_move && parent_mount.is_some_and(|id: u64| id != stat.mount_id) =>
-                {
-                    let error = Error::unsupported("another file system is mounted here");
+            let checked = match check {
+                Some(check) => check(Path::new(OsStr::from_bytes(&absolute))),
+                None => Ok(()),
+            };
+            let inspected =
+                checked.and_then(|()| inspect(&root, &absolute, pending.get(&path), is_move));
+            let (stat, names) = match inspected {
+                Ok(inspected) => inspected,
+                Err(error) => {
                     (deps.on_event)(UploadEvent::Skipped(&shown, error));
+                    continue;
                 }
-                Ok((stat, names)) => {
-                    for name in names {
-                        let shown = shown.join(OsStr::from_bytes(&name));
-                        found.push((
-                            join(&path, &name),
-                            shown,
-                            join(&absolute, &name),
-                            Some(stat.mount_id),
-                        ));
-                    }
-                    let source = Source {
-                        shown,
-                        absolute,
-                        stat,
-                        committed: None,
-                    };
-                    if is_move && source.is_folder() {
-                        moved_folders.push((path.clone(), source.clone()));
-                    }
-                    pending.insert(path, source);
-                }
-                Err(error) => (deps.on_event)(UploadEvent::Skipped(&shown, error)),
+            };
+            if is_move && parent_mount.is_some_and(|id: u64| id != stat.mount_id) {
+                let error = Error::unsupported("another file system is mounted here");
+                (deps.on_event)(UploadEvent::Skipped(&shown, error));
+                continue;
             }
+
+            for name in names {
+                found.push((
+                    join(&path, &name),
+                    shown.join(OsStr::from_bytes(&name)),
+                    join(&absolute, &name),
+                    Some(stat.mount_id),
+                ));
+            }
+
+            let source = Source {
+                shown,
+                absolute,
+                stat,
+                committed: None,
+            };
+            if is_move && source.is_folder() {
+                moved_folders.push((path.clone(), source.clone()));
+            }
+            pending.insert(path, source);
         }
-        let total_bytes = size_bytes(&pending);
-        let pending = Mutex::new(pending);
-        let ids = Mutex::new(0..0);
+
         Ok(Self {
             deps,
             root,
             to,
-            pending,
+            total_bytes: size_bytes(&pending),
+            pending: Mutex::new(pending),
             is_move,
             moved_folders,
-            ids,
-            total_bytes,
+            ids: Mutex::new(0..0),
             sent_bytes: 0.into(),
         })
     }
@@ -237,15 +241,14 @@ impl<'a> Upload<'a> {
             if sources.is_empty() {
                 break;
             }
+
             let done_bytes = AtomicU64::new(self.total_bytes - size_bytes(&sources));
             let advance = |bytes| {
-                report(
-                    done_bytes
-                        .fetch_add(bytes, Ordering::Relaxed)
-                        .saturating_add(bytes),
-                )
+                let before = done_bytes.fetch_add(bytes, Ordering::Relaxed);
+                report(before.saturating_add(bytes));
             };
             advance(0);
+
             let (folder, remote) = self.list_remote(&sources)?;
             let UploadDeps {
                 origin,
@@ -262,6 +265,7 @@ impl<'a> Upload<'a> {
                 is_last: number == MAX_ROUNDS,
                 retries: AtomicUsize::new(0),
             };
+
             // Fail early without write access, instead of reading every file for nothing.
             round.writer.reserve_id()?;
             round.make_folders(&sources)?;
@@ -295,16 +299,21 @@ impl<'a> Upload<'a> {
             folder = found.node.clone();
             nodes.insert(path.clone(), found);
         }
+
         let named: Vec<&TreePath> = sources
             .keys()
             .filter(|source| parent(source) == path)
             .collect();
         let entries = if let [only] = named[..] {
             let name = node_name(only)?;
-            Vec::from_iter(origin.lookup(folder.id, &name)?.map(|node| (name, node)))
+            match origin.lookup(folder.id, &name)? {
+                Some(node) => vec![(name, node)],
+                None => Vec::new(),
+            }
         } else {
             list_folder(origin, folder.id)?
         };
+
         let mut subfolders = Vec::new();
         for (name, node) in entries {
             let path = join(&path, name.as_bytes());
@@ -313,9 +322,8 @@ impl<'a> Upload<'a> {
             }
             nodes.insert(path, node);
         }
-        nodes.extend(list_tree(origin, folder.id, subfolders, &|path, _| {
-            !sources.contains_key(path)
-        })?);
+        let is_unneeded = |path: &[u8], _| !sources.contains_key(path);
+        nodes.extend(list_tree(origin, folder.id, subfolders, &is_unneeded)?);
         Ok((folder, nodes))
     }
 }
@@ -342,56 +350,52 @@ impl UploadRound<'_> {
             wanted.push((path.clone(), FOLDER_MODE));
         }
         for (path, source) in sources.iter().filter(|(_, source)| source.is_folder()) {
-            wanted.push((
-                path.clone(),
-                new_mode(source.stat.change_token.mode) | 0o700,
-            ));
+            let mode = new_mode(source.stat.change_token.mode) | 0o700;
+            wanted.push((path.clone(), mode));
         }
+
         let mut paths = Vec::new();
         let mut entries = Vec::new();
         for (path, mode) in wanted {
-            match (
-                self.remote.get(&path),
-                self.folders.get(parent(&path)),
-                node_name(&path),
-            ) {
-                (Some(found), ..) if found.node.is_folder() => {
-                    _ = self.folders.insert(path, found.node.id)
+            if let Some(found) = self.remote.get(&path) {
+                if found.node.is_folder() {
+                    self.folders.insert(path, found.node.id);
+                } else {
+                    let message = "it is not a folder on the server";
+                    self.fail(&path, Error::new(ErrorKind::NotADirectory, message))?;
                 }
-                (Some(_), ..) => {
-                    self.fail(
-                        &path,
-                        Error::new(ErrorKind::NotADirectory, "it is not a folder on the server"),
-                    )?;
-                }
-                (None, None, _) => {}
-                (None, _, Err(error)) => self.fail(&path, error)?,
-                (None, Some(parent), Ok(name)) => {
-                    let xattrs = match sources
-                        .get(&path)
-                        .map(|source| self.xattrs(source))
-                        .transpose()
-                    {
-                        Ok(xattrs) => xattrs.unwrap_or_default(),
-                        Err(error) => {
-                            self.fail(&path, error)?;
-                            continue;
-                        }
-                    };
-                    let attributes = Attributes {
-                        mode,
-                        mtime: self.writer.now,
-                        xattrs,
-                    };
-                    let item = new_item(ItemContent::Folder, attributes);
-                    let (id, step) = self.writer.create((*parent, name), &item)?;
-                    entries.push(self.writer.entry(vec![step]));
-                    self.folders.insert(path.clone(), id);
-                    paths.push(path);
-                }
+                continue;
             }
+            let Some(&parent) = self.folders.get(parent(&path)) else {
+                continue;
+            };
+
+            let name_and_xattrs = node_name(&path).and_then(|name| match sources.get(&path) {
+                Some(source) => Ok((name, self.xattrs(source)?)),
+                None => Ok((name, Vec::new())),
+            });
+            let (name, xattrs) = match name_and_xattrs {
+                Ok(found) => found,
+                Err(error) => {
+                    self.fail(&path, error)?;
+                    continue;
+                }
+            };
+
+            let attributes = Attributes {
+                mode,
+                mtime: self.writer.now,
+                xattrs,
+            };
+            let item = new_item(ItemContent::Folder, attributes);
+            let (id, step) = self.writer.create((parent, name), &item)?;
+            entries.push(self.writer.entry(vec![step]));
+            self.folders.insert(path.clone(), id);
+            paths.push(path);
         }
-        for (path, outcome) in paths.iter().zip(self.writer.commit(&entries)?) {
+
+        let outcomes = self.writer.commit(&entries)?;
+        for (path, outcome) in paths.iter().zip(outcomes) {
             if let Err(error) = outcome {
                 self.folders.remove(path);
                 if self.folders.contains_key(parent(path)) {
@@ -414,6 +418,7 @@ impl UploadRound<'_> {
             // Each byte is counted twice: when it is sent, and when it is read back.
             return self.move_files(files.collect(), &|bytes| advance(bytes / 2));
         }
+
         let active = AtomicUsize::new(0);
         let groups = group_by_size(
             files.collect(),
@@ -430,6 +435,7 @@ impl UploadRound<'_> {
         advance: &(dyn Fn(u64) + Sync),
     ) -> Result<()> {
         self.check_not_published(&files)?;
+
         // Large files go last, so that a file that does not fit holds up no smaller ones. Hard
         // links stay together, because only the last link frees any space.
         let order = |source: &Source| {
@@ -442,6 +448,7 @@ impl UploadRound<'_> {
         files.sort_by_key(|(_, source)| order(source));
         let mut groups = group_by_size(files, |(_, source)| source.size_bytes(), MAX_PUSH_ENTRIES);
         groups.sort_by_key(|group| (order(group[0].1), group[0].0));
+
         let active = AtomicUsize::new(0);
         for mut group in groups {
             let (_, first) = group[0];
@@ -474,9 +481,11 @@ impl UploadRound<'_> {
                     .remote
                     .get(*path)
                     .and_then(|found| remote_item(found, false));
-                let last_chunk = known_chunks(origin, remote.as_ref())?.ids().last();
-                samples.extend(last_chunk.map(|id| (id, &path[..])));
+                if let Some(last_chunk) = known_chunks(origin, remote.as_ref())?.ids().last() {
+                    samples.insert(last_chunk, &path[..]);
+                }
             }
+
             let absent = missing(origin, samples.keys().copied().collect())?;
             let Some(path) = absent.iter().find_map(|id| samples.get(id)) else {
                 continue;
@@ -526,6 +535,7 @@ impl UploadRound<'_> {
             }
         }
         chunks.flush()?;
+
         let mut versions = HashMap::new();
         let outcomes = self.writer.commit_and_observe(&entries, |change| {
             if let RemoteChange::Name {
@@ -536,6 +546,8 @@ impl UploadRound<'_> {
                 versions.insert(found.node.id, found.node.version);
             }
         })?;
+
+        // Every committed file is handled, even after an error that ends the upload.
         let mut result = Ok(());
         let mut committed = Vec::new();
         for (original, outcome) in changed.into_iter().zip(outcomes) {
@@ -553,7 +565,8 @@ impl UploadRound<'_> {
             };
             result = result.and(reported);
         }
-        result.and(self.delete_originals(&mut committed, &versions, advance))
+        let deleted = self.delete_originals(&mut committed, &versions, advance);
+        result.and(deleted)
     }
 
     /// Verifies the committed files of a move, and deletes their originals.
@@ -565,11 +578,10 @@ impl UploadRound<'_> {
     ) -> Result<()> {
         let origin = self.writer.origin;
         let root = &self.upload.root;
+        let verified = originals::read_back(origin, root, files, advance)?;
+
         let mut has_checked_copy = false;
-        for (index, is_equal) in originals::read_back(origin, root, files, advance)?
-            .into_iter()
-            .enumerate()
-        {
+        for (index, is_equal) in verified.into_iter().enumerate() {
             let Original { path, node, .. } = files[index];
             let version = versions.get(&node).copied();
             let deleted = if is_equal && version.is_some() {
@@ -584,19 +596,19 @@ impl UploadRound<'_> {
                 continue;
             }
             self.succeed(path, version)?;
+
             // If the server already had the file, the source may be the destination itself, mounted
             // over WebDAV or SMB. Stop before a second file ends up in the trash.
             if !has_checked_copy && self.remote.contains_key(path) {
                 has_checked_copy = true;
-                if origin
-                    .lookup(self.folders[parent(path)], &node_name(path)?)?
-                    .is_none()
-                {
+                let copy = origin.lookup(self.folders[parent(path)], &node_name(path)?)?;
+                if copy.is_none() {
                     let path = String::from_utf8_lossy(path);
                     let message =
                         format!("deleting the original also deleted {path} on the server");
                     return Err(Error::conflict(message).with_hint(
-                        "the source seems to be a mount of the destination; restore the file from the trash",
+                        "the source seems to be a mount of the destination; restore the file from \
+                         the trash",
                     ));
                 }
             }
@@ -615,22 +627,22 @@ impl UploadRound<'_> {
             ..
         } = self.upload;
         let destination = tree_path(to);
-        for (path, source) in moved_folders
-            .iter()
-            .rev()
-            .filter(|(path, _)| self.folders.contains_key(path))
-        {
+        for (path, source) in moved_folders.iter().rev() {
+            if !self.folders.contains_key(path) {
+                continue;
+            }
+
             // `.` stays. So does a mount point, or a folder in a read-only parent.
             if source.shown.file_name().is_some() {
                 let _ = root
                     .entry(&source.absolute)
                     .and_then(|entry| entry.remove_folder());
             }
+
             let is_named = parent(path) == destination;
             if is_named
-                && root
-                    .names(&source.absolute)
-                    .is_ok_and(|(_, names)| !names.is_empty())
+                && let Ok((_, names)) = root.names(&source.absolute)
+                && !names.is_empty()
             {
                 let error = Error::conflict("the folder still contains items that were not moved");
                 (deps.on_event)(UploadEvent::Skipped(&source.shown, error));
@@ -663,6 +675,7 @@ impl UploadRound<'_> {
         } = *self.upload;
         let absolute = &source.absolute[..];
         let at = (self.folders[parent(path)], node_name(path)?);
+
         // The listing may be hours old.
         let (stat, _) = inspect(root, absolute, None, is_move)?;
         let io_error = |e| LocalRoot::io_error(absolute, e);
@@ -672,6 +685,7 @@ impl UploadRound<'_> {
             .map_err(io_error)?
             .map(|item| item.content);
         let symlink = local.filter(|content| matches!(content, ItemContent::Symlink(_)));
+
         let existing = self.remote.get(path);
         if symlink.is_none() && existing.is_some_and(|found| !found.node.is_file()) {
             return Err(Error::unsupported("it is not a regular file on the server"));
@@ -682,29 +696,30 @@ impl UploadRound<'_> {
             path: absolute,
             change_token: stat.change_token,
         };
+
         if is_move {
             originals::check_deletable(&entry)?;
-            if let Some(remote) = &remote
-                && ![&source.committed, &symlink]
-                    .iter()
-                    .any(|own| own.as_ref() == Some(&remote.content))
-                && (symlink.is_some() || !self.has_same_content(&file, remote)?)
-            {
-                return Err(Error::unsupported(
-                    "a different file with this name is on the server",
-                ));
+            if let Some(remote) = &remote {
+                let content = Some(&remote.content);
+                let is_own_copy = source.committed.as_ref() == content
+                    || symlink.as_ref() == content
+                    || (symlink.is_none() && self.has_same_content(&file, remote)?);
+                if !is_own_copy {
+                    return Err(Error::unsupported(
+                        "a different file with this name is on the server",
+                    ));
+                }
             }
         }
+
         let ChangeToken { mode, mtime, .. } = stat.change_token;
         let item = if let Some(symlink) = symlink {
-            new_item(
-                symlink,
-                Attributes {
-                    mode,
-                    mtime,
-                    xattrs: Vec::new(),
-                },
-            )
+            let attributes = Attributes {
+                mode,
+                mtime,
+                xattrs: Vec::new(),
+            };
+            new_item(symlink, attributes)
         } else {
             let mode = match &remote {
                 Some(old) => (old.attributes.mode & !EXECUTABLE) | (mode & EXECUTABLE),
@@ -715,11 +730,10 @@ impl UploadRound<'_> {
                 mtime,
                 xattrs: self.xattrs(source)?,
             };
-            new_item(
-                ItemContent::File(chunks.add_file(&file, remote.as_ref())?),
-                attributes,
-            )
+            let manifest_root = chunks.add_file(&file, remote.as_ref())?;
+            new_item(ItemContent::File(manifest_root), attributes)
         };
+
         let (node, mut steps) = self.writer.replace(at, remote.as_ref(), &item, false)?;
         // Commit an unchanged file too, which adds nothing to its history. Only a commit proves
         // that the file still exists, makes its chunks durable, and makes the server keep a copy of
@@ -741,16 +755,15 @@ impl UploadRound<'_> {
                 },
             });
         }
-        Ok((
-            Original {
-                path,
-                absolute,
-                stat,
-                node,
-                content: item.content,
-            },
-            steps,
-        ))
+
+        let original = Original {
+            path,
+            absolute,
+            stat,
+            node,
+            content: item.content,
+        };
+        Ok((original, steps))
     }
 
     /// Compares a file with the server's version by its hashes, without uploading anything.
@@ -810,6 +823,7 @@ fn resolve(
     let name = shown.file_name().or(real.file_name());
     let name =
         name.ok_or_else(|| Error::invalid("cannot upload /: name the folders in it instead"))?;
+
     if let Some(check) = check {
         // It is unclear whether the user wants to delete the link or its target.
         if shown.is_symlink() {
@@ -820,6 +834,7 @@ fn resolve(
         }
         real.ancestors().skip(1).try_for_each(check)?;
     }
+
     Ok((
         join(&tree_path(to), name.as_bytes()),
         real.as_os_str().as_bytes().to_vec(),

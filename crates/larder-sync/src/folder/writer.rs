@@ -152,6 +152,7 @@ impl<'a> ServerWriter<'a> {
             }
             ItemContent::Folder | ItemContent::Unread(_) => (NodeKind::Folder, NodeContent::None),
         };
+
         let Attributes {
             mode,
             mtime,
@@ -174,13 +175,8 @@ impl<'a> ServerWriter<'a> {
             draft: false,
             content,
         };
-        Ok((
-            id,
-            OutboxStep::Create {
-                at,
-                node: Box::new(NodeWithXattrs::new(node, xattrs)),
-            },
-        ))
+        let node = Box::new(NodeWithXattrs::new(node, xattrs));
+        Ok((id, OutboxStep::Create { at, node }))
     }
 
     /// Returns the resulting node id and the steps that replace the server's item with the local
@@ -193,13 +189,13 @@ impl<'a> ServerWriter<'a> {
         needs_new_node: bool,
     ) -> Result<(NodeId, Vec<OutboxStep>)> {
         let Some(remote) = remote else {
-            return self
-                .create(at, local)
-                .map(|(node, step)| (node, vec![step]));
+            let (node, create) = self.create(at, local)?;
+            return Ok((node, vec![create]));
         };
         if remote.content == local.content && remote.attributes == local.attributes {
             return Ok((NodeId(remote.id.number), Vec::new()));
         }
+
         let node = NodeId(remote.id.number);
         let mut steps = self.attribute_steps(node, &remote.attributes, &local.attributes);
         let mtime = local.attributes.mtime;
@@ -209,16 +205,13 @@ impl<'a> ServerWriter<'a> {
             {
                 // Include the content step even if only the attributes differ. Its precondition
                 // ensures that the attributes are applied only to the content that they belong to.
-                let expected_content = Some(expected_content.clone());
-                steps.insert(
-                    0,
-                    OutboxStep::Content {
-                        node,
-                        was: expected_content,
-                        head: manifest_root.clone(),
-                        mtime,
-                    },
-                );
+                let content = OutboxStep::Content {
+                    node,
+                    was: Some(expected_content.clone()),
+                    head: manifest_root.clone(),
+                    mtime,
+                };
+                steps.insert(0, content);
             }
             (ItemContent::Folder, ItemContent::Folder) => {}
             (old_content, new_content) if old_content == new_content && !needs_new_node => {
@@ -228,20 +221,10 @@ impl<'a> ServerWriter<'a> {
                 };
                 steps.push(OutboxStep::Attrs { node, attrs });
             }
-            (old_content, _) => {
+            _ => {
                 // Replace the node. A symlink cannot change its type or target, and other hard
                 // links must keep the old file.
-                let expected_content = if let ItemContent::File(manifest_root) = old_content {
-                    Some(manifest_root.clone())
-                } else {
-                    None
-                };
-                let unlink = OutboxStep::Unlink {
-                    at: at.clone(),
-                    node,
-                    was: expected_content,
-                    what: Removal::File,
-                };
+                let unlink = unlink_file_step(at.clone(), remote);
                 let (node, create) = self.create(at, local)?;
                 return Ok((node, vec![unlink, create]));
             }
@@ -267,9 +250,10 @@ impl<'a> ServerWriter<'a> {
             has_hard_links: false,
         };
         let (_, step) = self.create((self.folder.id, name.clone()), &item)?;
-        self.commit(&[self.entry(vec![step])])?
-            .into_iter()
-            .collect::<Result<Vec<()>>>()?;
+        for outcome in self.commit(&[self.entry(vec![step])])? {
+            outcome?;
+        }
+
         let created = self.origin.lookup(self.folder.id, name)?;
         created
             .map(|created| created.node)
@@ -294,19 +278,26 @@ impl<'a> ServerWriter<'a> {
                 },
             });
         }
-        let is_removed = |name: &Vec<u8>| !after.xattrs.iter().any(|(kept, _)| kept == name);
-        let removed = before.xattrs.iter().filter(|(name, _)| is_removed(name));
-        let removed = removed.map(|(name, _)| (name.clone(), None));
-        let added = after
-            .xattrs
-            .iter()
-            .filter(|xattr| !before.xattrs.contains(xattr));
-        let added = added.map(|(name, value)| (name.clone(), Some(value.clone())));
-        steps.extend(removed.chain(added).map(|(name, value)| OutboxStep::Xattr {
-            node,
-            name,
-            value,
-        }));
+
+        for (name, _) in &before.xattrs {
+            if !after.xattrs.iter().any(|(kept, _)| kept == name) {
+                steps.push(OutboxStep::Xattr {
+                    node,
+                    name: name.clone(),
+                    value: None,
+                });
+            }
+        }
+        for xattr in &after.xattrs {
+            if !before.xattrs.contains(xattr) {
+                let (name, value) = xattr.clone();
+                steps.push(OutboxStep::Xattr {
+                    node,
+                    name,
+                    value: Some(value),
+                });
+            }
+        }
         steps
     }
 
@@ -329,42 +320,54 @@ impl<'a> ServerWriter<'a> {
         let mut outcomes = Vec::new();
         while outcomes.len() < entries.len() {
             let rest = &entries[outcomes.len()..];
+            let batch = &rest[..rest.len().min(MAX_PUSH_ENTRIES)];
             let PushOutcome {
                 applied,
                 rejected,
                 changes,
                 ..
-            } = self
-                .origin
-                .push(&rest[..rest.len().min(MAX_PUSH_ENTRIES)])?;
+            } = self.origin.push(batch)?;
             changes.into_iter().for_each(&mut observe);
             self.has_sent.fetch_or(applied > 0, Ordering::Relaxed);
             outcomes.extend((0..applied).map(|_| Ok(())));
-            outcomes.extend(match rejected {
-                // The response reached its size limit. Send the rest in another request.
-                Some(PushRejection::Failed(error))
-                    if error.kind() == ErrorKind::Unavailable && applied > 0 =>
-                {
-                    None
-                }
-                Some(PushRejection::Failed(error)) => {
-                    if error.kind() == ErrorKind::Invalid {
-                        self.drop_ids()?;
+
+            match rejected {
+                Some(PushRejection::Failed(error)) => match error.kind() {
+                    // The response reached its size limit. Send the rest in another request.
+                    ErrorKind::Unavailable if applied > 0 => {}
+                    // The server is responding, so it is not unavailable as a whole. Something
+                    // that this entry touches is locked, which affects only this entry.
+                    ErrorKind::Unavailable => {
+                        outcomes.push(Err(Error::new(ErrorKind::Locked, error.to_string())));
                     }
-                    Some(Err(match error.kind() {
-                        // The server is responding, so it is not unavailable as a whole. Something
-                        // that this entry touches is locked, which affects only this entry.
-                        ErrorKind::Unavailable => Error::new(ErrorKind::Locked, error.to_string()),
-                        _ => error,
-                    }))
+                    ErrorKind::Invalid => {
+                        self.drop_ids()?;
+                        outcomes.push(Err(error));
+                    }
+                    _ => outcomes.push(Err(error)),
+                },
+                Some(PushRejection::MissingChunks(_)) => {
+                    let error = Error::conflict("the server is missing some of its chunks again");
+                    outcomes.push(Err(error));
                 }
-                Some(PushRejection::MissingChunks(_)) => Some(Err(Error::conflict(
-                    "the server is missing some of its chunks again",
-                ))),
-                None => None,
-            });
+                None => {}
+            }
         }
         Ok(outcomes)
+    }
+}
+
+/// Returns the step that removes the server's file or symlink `remote`, unless it has changed.
+pub(super) fn unlink_file_step(at: Location, remote: &Item) -> OutboxStep {
+    let was = match &remote.content {
+        ItemContent::File(manifest_root) => Some(manifest_root.clone()),
+        _ => None,
+    };
+    OutboxStep::Unlink {
+        at,
+        node: NodeId(remote.id.number),
+        was,
+        what: Removal::File,
     }
 }
 

@@ -19,6 +19,7 @@ impl Journal {
         if id.number == 0 {
             return None;
         }
+
         let synced = &self.synced;
         let by_id = self.by_id.get_or_insert_with(|| {
             let ids = |(path, synced): (&TreePath, &CommonState)| {
@@ -26,6 +27,7 @@ impl Journal {
             };
             synced.iter().flat_map(ids).collect()
         });
+
         let names = by_id
             .range((id, TreePath::new())..)
             .take_while(|(other, _)| *other == id);

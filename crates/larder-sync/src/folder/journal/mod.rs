@@ -86,6 +86,7 @@ impl Journal {
         let io_error = |e| Error::io(data_dir.display().to_string(), e);
         let created = Disk::new(data_dir.to_owned(), None).create_root();
         created.map_err(|error| error.context(data_dir.display()))?;
+
         let mut options = OpenOptions::new();
         options
             .read(true)
@@ -96,6 +97,7 @@ impl Journal {
         let lock = options.open(data_dir.join(LOCK_FILE)).map_err(io_error)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| Error::conflict("another `larder sync` is syncing this folder"))?;
+
         let bytes = match std::fs::read(data_dir.join(JOURNAL_FILE)) {
             Err(e) if e.kind() == std::io::ErrorKind::NotFound => Vec::new(),
             read => read.map_err(io_error)?,
@@ -118,6 +120,7 @@ impl Journal {
             by_id: None,
             _lock: lock,
         };
+
         let mut rest = &bytes[..];
         while let Some((records, tail)) = decode_transaction(rest) {
             journal.apply_transaction(records, (rest.len() - tail.len()) as u64);
@@ -140,6 +143,7 @@ impl Journal {
         if records.is_empty() {
             return Ok(());
         }
+
         let bytes = encode_transaction(&records);
         let written = self
             .file
@@ -147,10 +151,13 @@ impl Journal {
             .and_then(|()| self.file.sync_data());
         // If the write fails partway, the next transaction overwrites the partial data.
         written.map_err(|e| Error::io("the folder sync journal", e))?;
+
         let is_change = |record: &JournalRecord| {
             !matches!(record, JournalRecord::Begun(..) | JournalRecord::Ended(_))
         };
-        self.commit_count += u64::from(records.iter().any(is_change));
+        if records.iter().any(is_change) {
+            self.commit_count += 1;
+        }
         self.apply_transaction(records, bytes.len() as u64);
         self.compact_if_stale()
     }
@@ -165,7 +172,9 @@ impl Journal {
         {
             self.position_bytes += bytes;
         }
-        records.into_iter().for_each(|record| self.apply(record));
+        for record in records {
+            self.apply(record);
+        }
     }
 
     /// Compacts the file if most of it is stale.
@@ -209,8 +218,12 @@ impl Journal {
             JournalRecord::Reserved(_) => {}
             JournalRecord::Alias(path, name) => self.aliases.write().set(path, name),
             JournalRecord::Times(node, times) => self.set_times(node, times),
-            JournalRecord::Begun(path, step) => drop(self.pending_steps.insert(path, step)),
-            JournalRecord::Ended(path) => drop(self.pending_steps.remove(&path)),
+            JournalRecord::Begun(path, step) => {
+                self.pending_steps.insert(path, step);
+            }
+            JournalRecord::Ended(path) => {
+                self.pending_steps.remove(&path);
+            }
         }
     }
 
@@ -250,35 +263,27 @@ impl Journal {
             JournalRecord::Pair(self.pair.clone()),
             JournalRecord::FeedPosition(self.position.clone()),
         ];
-        records.extend(
-            self.synced
-                .iter()
-                .map(|(path, synced)| JournalRecord::Synced(path.clone(), synced.clone())),
-        );
-        let aliases = self.aliases.read();
-        let alias_entries = aliases.iter();
-        records.extend(
-            alias_entries
-                .map(|(path, name)| JournalRecord::Alias(path.clone(), Some(name.clone()))),
-        );
-        drop(aliases);
+        for (path, synced) in &self.synced {
+            records.push(JournalRecord::Synced(path.clone(), synced.clone()));
+        }
+        for (path, name) in self.aliases.read().iter() {
+            records.push(JournalRecord::Alias(path.clone(), Some(name.clone())));
+        }
         // This includes the times of folders that do not exist yet.
-        records.extend(
-            self.times
-                .iter()
-                .map(|(node, times)| JournalRecord::Times(*node, *times)),
-        );
-        records.extend(
-            self.pending_steps
-                .iter()
-                .map(|(path, step)| JournalRecord::Begun(path.clone(), step.clone())),
-        );
+        for (node, times) in &self.times {
+            records.push(JournalRecord::Times(*node, *times));
+        }
+        for (path, step) in &self.pending_steps {
+            records.push(JournalRecord::Begun(path.clone(), step.clone()));
+        }
+
         let bytes = records
             .chunks(RECORDS_PER_TRANSACTION)
             .map(encode_transaction)
             .collect::<Vec<_>>()
             .concat();
         Disk::new(self.data_dir.clone(), None).replace(JOURNAL_FILE, &bytes)?;
+
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -352,6 +357,7 @@ impl Journal {
         };
         let (from, end) = below(folder);
         let mut rest = self.synced.range((from, end.clone()));
+
         let mut entries = Vec::new();
         while let Some((path, synced)) = rest.next() {
             match path[start..].iter().position(|byte| *byte == b'/') {

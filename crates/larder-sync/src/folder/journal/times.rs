@@ -42,8 +42,9 @@ impl Journal {
         if !has_many_stale && !self.times.values().any(is_pending) {
             return Vec::new();
         }
+
         let synced = self.synced.values().map(|synced| &synced.remote);
-        let pending = self
+        let unsynced = self
             .position
             .unsynced_changes
             .values()
@@ -51,17 +52,18 @@ impl Journal {
                 SideState::Present(item) => Some(item),
                 _ => None,
             });
-        let present = synced
-            .chain(pending)
-            .filter(|item| item.content.is_folder());
-        let present: HashSet<NodeId> = present.map(|item| NodeId(item.id.number)).collect();
+        let present: HashSet<NodeId> = synced
+            .chain(unsynced)
+            .filter(|item| item.content.is_folder())
+            .map(|item| NodeId(item.id.number))
+            .collect();
         self.times.retain(|node, _| present.contains(node));
+
         let mut pending_folders = Vec::new();
-        for (path, common_state) in self
-            .synced
-            .iter()
-            .filter(|(_, common_state)| common_state.remote.content.is_folder())
-        {
+        for (path, common_state) in &self.synced {
+            if !common_state.remote.content.is_folder() {
+                continue;
+            }
             let node = NodeId(common_state.remote.id.number);
             if let Some(record) = self.times(node).filter(is_pending) {
                 pending_folders.push(PendingFolderTime {

@@ -7,7 +7,7 @@ use crate::folder::round::Round;
 use crate::folder::summary::is_server_failure;
 use larder_core::{OutboxEntry, Result};
 use larder_policy::folder_sync::path::{join, parent};
-use larder_policy::folder_sync::{ChangeToken, ItemId, TreePath};
+use larder_policy::folder_sync::{ItemId, TreePath};
 
 /// A change to make on the server.
 pub(crate) struct ServerChange {
@@ -26,41 +26,33 @@ impl Round<'_> {
     /// Any error from the journal or the server. The next round then determines which changes took
     /// effect.
     pub(crate) fn commit(&self, changes: &[ServerChange]) -> Result<Vec<Result<()>>> {
-        // Deleting an item that is then gone on both sides needs no intent record.
-        let needs_intent = changes
-            .iter()
-            .filter(|change| !matches!(change.on_success[..], [JournalRecord::Forgotten(_)]));
-        let intents = needs_intent.map(
-            |ServerChange {
-                 path,
-                 entry,
-                 on_success,
-             }| {
-                let kind = StepKind::Commit(entry.op_id, entry.steps.clone());
-                JournalRecord::Begun(
-                    path.clone(),
-                    PendingStep {
-                        kind,
-                        on_completion: on_success.clone(),
-                    },
-                )
-            },
-        );
-        self.record(intents.collect())?;
+        let mut intents = Vec::new();
+        for change in changes {
+            // Deleting an item that is then gone on both sides needs no intent record.
+            if matches!(change.on_success[..], [JournalRecord::Forgotten(_)]) {
+                continue;
+            }
+            let step = PendingStep {
+                kind: StepKind::Commit(change.entry.op_id, change.entry.steps.clone()),
+                on_completion: change.on_success.clone(),
+            };
+            intents.push(JournalRecord::Begun(change.path.clone(), step));
+        }
+        self.record(intents)?;
+
         let entries: Vec<OutboxEntry> = changes.iter().map(|change| change.entry.clone()).collect();
         let outcomes = self.writer.commit(&entries)?;
-        let ended = changes
+
+        let mut records: Vec<_> = changes
             .iter()
-            .map(|change| JournalRecord::Ended(change.path.clone()));
-        let applied = changes
-            .iter()
-            .zip(&outcomes)
-            .filter(|(_, outcome)| outcome.is_ok());
-        self.record(
-            ended
-                .chain(applied.flat_map(|(change, _)| change.on_success.clone()))
-                .collect(),
-        )?;
+            .map(|change| JournalRecord::Ended(change.path.clone()))
+            .collect();
+        for (change, outcome) in changes.iter().zip(&outcomes) {
+            if outcome.is_ok() {
+                records.extend_from_slice(&change.on_success);
+            }
+        }
+        self.record(records)?;
         Ok(outcomes)
     }
 
@@ -69,16 +61,10 @@ impl Round<'_> {
         let intents = self.journal.lock().pending_steps().clone();
         let mut records = Vec::new();
         let mut changes = Vec::new();
-        for (
-            path,
-            PendingStep {
-                kind,
-                on_completion: on_success,
-            },
-        ) in intents
-        {
+        for (path, step) in intents {
             records.push(JournalRecord::Ended(path.clone()));
-            match kind {
+            let on_success = step.on_completion;
+            match step.kind {
                 // Resend with fresh timestamps, because the server may not have received the entry.
                 StepKind::Commit(op_id, steps) => {
                     changes.push(ServerChange {
@@ -94,16 +80,17 @@ impl Round<'_> {
                 StepKind::Place { .. } => {}
             }
         }
+
         // Resend the changes in the order in which they were originally made.
         changes.sort_by_key(|change| change.entry.op_id.0);
         let entries: Vec<OutboxEntry> = changes.iter().map(|change| change.entry.clone()).collect();
         match self.writer.commit(&entries) {
             Ok(outcomes) => {
-                let applied = changes
-                    .into_iter()
-                    .zip(outcomes)
-                    .filter(|(_, outcome)| outcome.is_ok());
-                records.extend(applied.flat_map(|(change, _)| change.on_success));
+                for (change, outcome) in changes.into_iter().zip(outcomes) {
+                    if outcome.is_ok() {
+                        records.extend(change.on_success);
+                    }
+                }
             }
             Err(error) if is_server_failure(&error) => return Err(error),
             // This device no longer has write access, so it cannot find out which changes were
@@ -133,28 +120,24 @@ impl Round<'_> {
         if id.number != 0 && found(path).is_some_and(|found| found.change_token.id == *id) {
             return true;
         }
+
         let is_same_folder = self
             .root
             .folder_id(parent(from))
             .is_ok_and(|id| id == *folder);
         let is_still_staged = found(from).is_some_and(|found| found.change_token.id == *id);
-        let still_has_old_item = |old: &ChangeToken| {
-            let is_same = |now: ChangeToken| {
-                if old.id.number == 0 {
-                    now == *old
-                } else {
-                    now.id == old.id
-                }
-            };
-            found(path).is_some_and(|found| is_same(found.change_token))
-        };
         let is_same_boot = !boot_id.is_empty() && boot_id == self.boot_id;
-        let was_not_replaced =
-            |old: &ChangeToken| still_has_old_item(old) || self.is_trashed(path, *id);
-        is_same_boot
-            && is_same_folder
-            && !is_still_staged
-            && !replaces.as_ref().is_some_and(was_not_replaced)
+        if !is_same_boot || !is_same_folder || is_still_staged {
+            return false;
+        }
+
+        let Some(old) = replaces else { return true };
+        let still_has_old_item = match found(path) {
+            Some(now) if old.id.number == 0 => now.change_token == *old,
+            Some(now) => now.change_token.id == old.id,
+            None => false,
+        };
+        !still_has_old_item && !self.is_trashed(path, *id)
     }
 
     /// Returns true if the trash holds the item `id` under `path`. A downloaded item passes through

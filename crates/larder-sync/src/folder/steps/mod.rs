@@ -36,7 +36,11 @@ impl Round<'_> {
         let mut deletions = [Vec::new(), Vec::new()];
         for action in plan.actions {
             match action {
-                SyncAction::Adopt(path) => records.extend(self.adoption_record(path)),
+                SyncAction::Adopt(path) => {
+                    if let Some(record) = self.adoption_record(path) {
+                        records.push(record);
+                    }
+                }
                 SyncAction::Forget(path) => records.push(JournalRecord::Forgotten(path)),
                 SyncAction::SetAside { path, to } => self.set_aside(&path, &to)?,
                 SyncAction::MakeFolder(..) | SyncAction::Rename { .. } => {
@@ -46,8 +50,10 @@ impl Round<'_> {
                 SyncAction::Delete(side, path) => deletions[side as usize].push(path),
             }
         }
+
         self.record(records)?;
         self.create_and_rename(creates_and_renames)?;
+
         for side in Side::BOTH {
             self.record_conflicts(side, &copies[side as usize], &plan.conflicts)?;
             let size = |path: &TreePath| {
@@ -55,13 +61,11 @@ impl Round<'_> {
                     .content(side.other())
                     .map_or(0, ItemContent::size_bytes)
             };
-            self.tracker.add_planned_bytes(
-                copies[side as usize]
-                    .iter()
-                    .map(size)
-                    .fold(0, u64::saturating_add),
-            );
+            let sizes = copies[side as usize].iter().map(size);
+            self.tracker
+                .add_planned_bytes(sizes.fold(0, u64::saturating_add));
         }
+
         let [local, remote] = deletions;
         // Delete hard links first. Otherwise a change made through another link would look like a
         // change to the deleted item.
@@ -72,11 +76,13 @@ impl Round<'_> {
         };
         let (linked, remote): (Vec<_>, Vec<_>) = remote.into_iter().partition(is_linked);
         self.delete_remote(linked)?;
+
         let [to_receive, to_send] = copies;
         self.record_gone(Side::Remote, &to_receive)?;
         self.record_gone(Side::Local, &to_send)?;
         self.send(to_send)?;
         self.receive(to_receive)?;
+
         self.delete_remote(remote)?;
         self.delete_local(local)
     }
@@ -106,10 +112,12 @@ impl Round<'_> {
                 _ => continue,
             };
             match planned {
-                Ok(change) => changes.extend(change),
+                Ok(Some(change)) => changes.push(change),
+                Ok(None) => {}
                 Err(error) => self.tracker.record_failure(path, error)?,
             }
         }
+
         self.commit_remote(changes)?;
         self.create_and_rename_local(actions)
     }
@@ -126,6 +134,7 @@ impl Round<'_> {
         });
         let mut records: Vec<JournalRecord> = ended.collect();
         self.record(intents)?;
+
         for action in actions {
             let has_folder =
                 |path: &[u8]| paths.contains(parent(path)) || self.has_local_parent(path);
@@ -156,6 +165,7 @@ impl Round<'_> {
                 _ => {}
             }
         }
+
         self.root
             .sync_names(paths.iter())
             .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
@@ -175,44 +185,35 @@ impl Round<'_> {
         else {
             return None;
         };
-        let is_taken = || {
-            self.root
-                .entry(to)
-                .and_then(|new_entry| new_entry.stat())
-                .is_ok()
-        };
         let id = self.rows[base_path].base.as_ref()?.local.id;
         let folder = self.root.folder_id(parent(from)).ok()?;
-        let boot_id = self.boot_id.to_owned();
-        let kind = StepKind::Place {
-            id,
-            from: from.clone(),
-            folder,
-            replaces: None,
-            boot_id,
+        if from == to || self.root.entry(to).and_then(|entry| entry.stat()).is_ok() {
+            return None;
+        }
+
+        let step = PendingStep {
+            kind: StepKind::Place {
+                id,
+                from: from.clone(),
+                folder,
+                replaces: None,
+                boot_id: self.boot_id.to_owned(),
+            },
+            on_completion: vec![JournalRecord::Moved {
+                from: base_path.clone(),
+                to: to.clone(),
+            }],
         };
-        let on_completion = vec![JournalRecord::Moved {
-            from: base_path.clone(),
-            to: to.clone(),
-        }];
-        (from != to && !is_taken()).then(|| {
-            JournalRecord::Begun(
-                to.clone(),
-                PendingStep {
-                    kind,
-                    on_completion,
-                },
-            )
-        })
+        Some(JournalRecord::Begun(to.clone(), step))
     }
 
     /// Returns the server location of `path`, or `None` if its parent folder does not exist there
     /// yet.
     fn location(&self, path: &[u8], created: &CreatedFolders) -> Result<Option<Location>> {
-        let folder = self.remote_folder(parent(path), created);
-        folder
-            .map(|folder| Ok((folder, node_name(path)?)))
-            .transpose()
+        match self.remote_folder(parent(path), created) {
+            Some(folder) => Ok(Some((folder, node_name(path)?))),
+            None => Ok(None),
+        }
     }
 
     /// Returns the change that creates a folder on the server.
@@ -224,6 +225,7 @@ impl Round<'_> {
         let Some(at) = self.location(path, created)? else {
             return Ok(None);
         };
+
         let row = &self.rows[path];
         let found = self
             .root
@@ -240,9 +242,11 @@ impl Round<'_> {
             attributes,
             has_hard_links: false,
         };
+
         let (node, step) = self.writer.create(at, &remote)?;
         self.record_new_folder_time(node, found.mtime);
         created.insert(path.clone(), node);
+
         remote.id = ItemId {
             number: node.0,
             birth_time: self.writer.now,
@@ -252,12 +256,10 @@ impl Round<'_> {
             local: row.local_change_token().unwrap_or_default(),
             remote,
         };
-        let times = self.journal.lock().times(node);
-        let times = times.map(|times| JournalRecord::Times(node, times));
-        let on_success = [JournalRecord::Synced(path.clone(), synced)]
-            .into_iter()
-            .chain(times)
-            .collect();
+        let mut on_success = vec![JournalRecord::Synced(path.clone(), synced)];
+        if let Some(times) = self.journal.lock().times(node) {
+            on_success.push(JournalRecord::Times(node, times));
+        }
         Ok(Some(ServerChange {
             path: path.clone(),
             entry: self.writer.entry(vec![step]),
@@ -272,13 +274,12 @@ impl Round<'_> {
         to: &TreePath,
         created: &mut CreatedFolders,
     ) -> Result<Option<ServerChange>> {
-        let locations = [
-            self.location(base_path, created)?,
-            self.location(to, created)?,
-        ];
-        let ([Some(from), Some(at)], Some(base)) = (locations, &self.rows[base_path].base) else {
+        let from = self.location(base_path, created)?;
+        let at = self.location(to, created)?;
+        let (Some(from), Some(at), Some(base)) = (from, at, &self.rows[base_path].base) else {
             return Ok(None);
         };
+
         let node = NodeId(base.remote.id.number);
         if base.remote.content.is_folder() {
             created.insert(to.clone(), node);
@@ -311,6 +312,7 @@ impl Round<'_> {
             let Some(at) = self.location(&path, &CreatedFolders::new())? else {
                 continue;
             };
+
             let (expected_content, removal) = match &item.content {
                 ItemContent::File(manifest_root) => (Some(manifest_root.clone()), Removal::File),
                 ItemContent::Folder => (None, Removal::Folder),
@@ -343,12 +345,14 @@ impl Round<'_> {
                 continue;
             };
             let row = &self.rows[path];
-            let is_kept =
-                |item: &Item| item.id == base.id(side) && item.content == base.remote.content;
             // The item is still there, and only its attributes differ.
-            if matches!(row.state(side), SideState::Present(item) if is_kept(item)) {
+            if let SideState::Present(item) = row.state(side)
+                && item.id == base.id(side)
+                && item.content == base.remote.content
+            {
                 continue;
             }
+
             let mut gone = base.clone().mark_gone(side);
             if side == Side::Local {
                 gone.local.ctime = row.change_token.ctime;
@@ -369,12 +373,13 @@ impl Round<'_> {
             Ok(outcomes) => outcomes,
             // The error applies to the whole batch, for example a missing permission.
             Err(error) => {
-                let copy_error = || Error::new(error.kind(), error.to_string());
-                return changes
-                    .iter()
-                    .try_for_each(|change| self.handle_rejection(change, copy_error()));
+                for change in &changes {
+                    self.handle_rejection(change, Error::new(error.kind(), error.to_string()))?;
+                }
+                return Ok(());
             }
         };
+
         for (change, outcome) in changes.iter().zip(outcomes) {
             match outcome {
                 Ok(()) => self.tracker.update(|summary| match change.on_success[0] {
@@ -407,6 +412,7 @@ impl Round<'_> {
             .remote_item()
             .ok_or_else(|| Error::conflict("it changed during the sync"))?;
         let wanted = row.wanted_attributes(Side::Local);
+
         // Create the folder with its final permissions, so that it is never too permissive, even if
         // the run stops here.
         let create = || self.create_new(path, |entry| entry.make_folder(wanted.mode));
@@ -414,6 +420,7 @@ impl Round<'_> {
         entry.set_attributes(&wanted).map_err(io_error)?;
         let times = self.apply_local_time(&entry, NodeId(remote.id.number));
         let local = entry.stat().map_err(io_error)?.change_token;
+
         let created = JournalRecord::Synced(
             path.clone(),
             CommonState {
@@ -436,7 +443,10 @@ impl Round<'_> {
             from: base_path.clone(),
             to: to.clone(),
         }];
-        let Some(base) = self.rows[base_path].base.as_ref().filter(|_| from != to) else {
+        if from == to {
+            return Ok(records);
+        }
+        let Some(base) = &self.rows[base_path].base else {
             return Ok(records);
         };
         if is_ignore_file(to) {
@@ -444,6 +454,7 @@ impl Round<'_> {
                 "its patterns are checked when it is copied",
             ));
         }
+
         let io_error = |e| LocalRoot::io_error(to, e);
         let entry = self.root.entry(from).map_err(io_error)?;
         let found = entry.stat().map_err(io_error)?;
@@ -451,6 +462,7 @@ impl Round<'_> {
         if before.id != base.local.id {
             return Err(Error::conflict("it changed during the sync"));
         }
+
         let rename = |new_entry: &LocalEntry| {
             // On a case-insensitive file system, both names may refer to the same item.
             let is_same = !found.is_linked && new_entry.stat().is_ok_and(|other| other == found);
@@ -463,28 +475,22 @@ impl Round<'_> {
         let new_entry = self
             .root
             .preserving_times([from, to], || self.create_new(to, rename))?;
-        let local = new_entry.stat().map_err(io_error)?.change_token;
+
+        let after = new_entry.stat().map_err(io_error)?.change_token;
         // The rename should have changed only the ctime. If anything else differs, the next round
         // must detect it. An item that is marked as gone needs the new ctime too, or it would count
         // as restored.
-        if before.ctime == base.local.ctime
-            && local
-                == (ChangeToken {
-                    ctime: local.ctime,
-                    ..before
-                })
-        {
-            let local = ChangeToken {
-                ctime: local.ctime,
-                ..base.local
-            };
-            records.push(JournalRecord::Synced(
-                to.clone(),
-                CommonState {
-                    local,
-                    remote: base.remote.clone(),
+        let ctime = after.ctime;
+        let expected = ChangeToken { ctime, ..before };
+        if before.ctime == base.local.ctime && after == expected {
+            let synced = CommonState {
+                local: ChangeToken {
+                    ctime,
+                    ..base.local
                 },
-            ));
+                remote: base.remote.clone(),
+            };
+            records.push(JournalRecord::Synced(to.clone(), synced));
         }
         Ok(records)
     }
@@ -494,23 +500,11 @@ impl Round<'_> {
         self.record_gone(Side::Remote, &paths)?;
         let mut deleted = Vec::new();
         for path in paths {
-            let io_error = |e| LocalRoot::io_error(&path, e);
             let row = &self.rows[&path];
-            let delete = || {
-                let entry = self.root.entry(&path).map_err(io_error)?;
-                if row.content(Side::Local).is_some_and(ItemContent::is_folder) {
-                    return entry.remove_folder().map_err(io_error);
-                }
-                let change_token = row.local_change_token().unwrap_or_default();
-                self.root.check_unchanged(&entry, &change_token)?;
-                let old = self.root.trash_entry(&path).map_err(io_error)?;
-                entry
-                    .rename_if_unchanged(&old, &change_token)
-                    .map_err(io_error)?;
-                self.root.record_rename(&change_token, &old);
-                Ok(())
-            };
-            match self.root.preserving_times([&path], delete) {
+            let outcome = self
+                .root
+                .preserving_times([&path], || self.delete_local_item(&path));
+            match outcome {
                 Ok(()) => deleted.push(path),
                 // Keep the folder, because it still contains excluded items.
                 Err(error)
@@ -518,11 +512,30 @@ impl Round<'_> {
                 Err(error) => self.tracker.record_failure(&path, error)?,
             }
         }
+
         self.root
             .sync_names(deleted.iter())
             .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
         self.tracker
             .update(|summary| summary.deleted += deleted.len() as u64);
         self.record(deleted.into_iter().map(JournalRecord::Forgotten).collect())
+    }
+
+    fn delete_local_item(&self, path: &TreePath) -> Result<()> {
+        let row = &self.rows[path];
+        let io_error = |e| LocalRoot::io_error(path, e);
+        let entry = self.root.entry(path).map_err(io_error)?;
+        if row.content(Side::Local).is_some_and(ItemContent::is_folder) {
+            return entry.remove_folder().map_err(io_error);
+        }
+
+        let change_token = row.local_change_token().unwrap_or_default();
+        self.root.check_unchanged(&entry, &change_token)?;
+        let old = self.root.trash_entry(path).map_err(io_error)?;
+        entry
+            .rename_if_unchanged(&old, &change_token)
+            .map_err(io_error)?;
+        self.root.record_rename(&change_token, &old);
+        Ok(())
     }
 }
