@@ -89,6 +89,7 @@ impl Mirror {
         let acknowledged = self.acknowledged_cursor()?;
         let acknowledged =
             acknowledged.filter(|cursor| progress.acknowledged.as_ref() != Some(&cursor.0));
+
         for cursor in [followed].into_iter().chain(acknowledged) {
             match self.origin.changes(&cursor, 1) {
                 Err(error) if error.code() == ErrorCode::ServerRestored => {
@@ -96,7 +97,8 @@ impl Mirror {
                     return Ok(true);
                 }
                 Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Invalid) => {}
-                response => drop(response?),
+                Err(error) => return Err(error),
+                Ok(_) => {}
             }
         }
         Ok(false)

@@ -113,6 +113,7 @@ impl Mirror {
             on_changed: OnceLock::new(),
             space: Mutex::default(),
         };
+
         if mirror.local().record(RawTable::Mirror, CURSOR)?.is_none() {
             let project = mirror.origin.project()?;
             if project.root.node.id != NodeId::ROOT {
@@ -120,17 +121,13 @@ impl Mirror {
                     "the root folder of the server's project has the wrong id",
                 ));
             }
-            let remote_changes = vec![RemoteChange::Node(Box::new(project.root))];
-            let records = vec![cursor_record(project.cursor)];
-            mirror.store_server_state(
-                ServerUpdate {
-                    changes: remote_changes,
-                    records,
-                },
-                None,
-                |_| Ok(()),
-            )?;
+            let update = ServerUpdate {
+                changes: vec![RemoteChange::Node(Box::new(project.root))],
+                records: vec![cursor_record(project.cursor)],
+            };
+            mirror.store_server_state(update, None, |_| Ok(()))?;
         }
+
         // From here on, the existing entries can be sent without claiming them again.
         mirror.store.edit(now(), Durability::Power, |txn| {
             outbox::start_session(txn, session_id)
@@ -202,12 +199,13 @@ impl Mirror {
             Some(flight) => flight.drop_superseded(&mut remote_changes),
             None => self.single_flight.record_feed_changes(&remote_changes),
         }
+
         let commit = |at| {
             let Committed { changes, .. } = self.store.edit(at, Durability::Process, |txn| {
                 prepare(txn)?;
-                remote_changes
-                    .into_iter()
-                    .try_for_each(|change| outbox::apply_remote(txn, change))?;
+                for change in remote_changes {
+                    outbox::apply_remote(txn, change)?;
+                }
                 records.into_iter().try_for_each(|record| txn.apply(record))
             })?;
             Ok(if request.is_some() {
@@ -221,7 +219,10 @@ impl Mirror {
             Some(drive) => drive.commits().store_and_show_server_state(commit),
             None => commit((self.now)()),
         }?;
-        if let Some(notify) = self.on_changed.get().filter(|_| request.is_none()) {
+
+        if request.is_none()
+            && let Some(notify) = self.on_changed.get()
+        {
             notify(&changes);
         }
         Ok(changes)
@@ -243,6 +244,7 @@ impl Mirror {
         if let Some(known) = find_locally()? {
             return Ok(Some(known));
         }
+
         let (mut remote_changes, mut known) = query()?;
         let _request_guard;
         let mut store_guard = self.store_lock.lock();
@@ -252,15 +254,12 @@ impl Mirror {
             (remote_changes, known) = query()?;
             store_guard = self.store_lock.lock();
         }
-        let records = vec![known.record(folder)];
-        self.store_server_state(
-            ServerUpdate {
-                changes: remote_changes,
-                records,
-            },
-            Some(&flight),
-            |_| Ok(()),
-        )?;
+
+        let update = ServerUpdate {
+            changes: remote_changes,
+            records: vec![known.record(folder)],
+        };
+        self.store_server_state(update, Some(&flight), |_| Ok(()))?;
         let found = find_locally();
         drop(store_guard);
         found
@@ -323,27 +322,28 @@ impl Mirror {
                 .into_iter()
                 .filter(|entry| coverage.covers(&entry.name));
             gone.extend(covered.map(|entry| (entry.name, entry.node.id)));
-            if !last_listed
+            let has_more = last_listed
                 .as_ref()
-                .is_some_and(|last| coverage.covers(last))
-            {
+                .is_some_and(|last| coverage.covers(last));
+            if !has_more {
                 break;
             }
         }
+
         let mut remote_changes = Vec::with_capacity(page.entries.len());
         let mut replaces_files = false;
         for (name, node) in page.entries {
             let stored = existing(self.local().node(node.node.id))?;
             replaces_files |= stored.is_some_and(|stored| stored.content != node.node.content);
-            replaces_files |= gone
-                .remove(&name)
-                .is_some_and(|stored_id| stored_id != node.node.id);
+            let stored_id = gone.remove(&name);
+            replaces_files |= stored_id.is_some_and(|id| id != node.node.id);
             remote_changes.push(RemoteChange::Name {
                 parent: folder,
                 name,
                 node: Some(Box::new(node)),
             });
         }
+
         replaces_files |= !gone.is_empty();
         remote_changes.extend(gone.into_keys().map(|name| RemoteChange::Name {
             parent: folder,
@@ -364,6 +364,7 @@ impl Catalog for Mirror {
         if let Some(known) = self.known_name(parent, name)? {
             return known.ok_or_else(not_found_error);
         }
+
         // Register the miss before the response arrives, so that callers are notified if the name
         // appears later.
         self.single_flight.record_miss(parent, name);
@@ -375,15 +376,13 @@ impl Catalog for Mirror {
                 if node.is_some() {
                     self.single_flight.clear_miss(parent, name);
                 }
+                let change = RemoteChange::Name {
+                    parent,
+                    name: name.clone(),
+                    node,
+                };
                 // Without a coverage marker, reconciliation would skip the folder.
-                Ok((
-                    vec![RemoteChange::Name {
-                        parent,
-                        name: name.clone(),
-                        node,
-                    }],
-                    self.store.known_entries(parent)?,
-                ))
+                Ok((vec![change], self.store.known_entries(parent)?))
             },
         );
         match found {
@@ -415,8 +414,10 @@ impl Catalog for Mirror {
             if coverage == KnownEntries::All || is_complete {
                 return Ok(listed);
             }
+
             if coverage == KnownEntries::Nothing {
-                drop(self.subtrees_lock.try_lock_for(MAX_SUBTREES_WAIT));
+                // Wait for a running request for subtrees, because it may list this folder.
+                let _guard = self.subtrees_lock.try_lock_for(MAX_SUBTREES_WAIT);
             }
             let fetched = self.query(
                 parent,

@@ -111,6 +111,7 @@ impl Mirror {
         );
         earlier.sort_unstable();
         earlier.dedup();
+
         if earlier.len() > count && earlier.len() <= MAX_SKIPPED_OPEN {
             self.store.edit((self.now)(), Durability::Process, |txn| {
                 record_sent(txn, all_from, earlier)

@@ -50,6 +50,7 @@ impl Mirror {
             self.check_acknowledged(last, &cursor)?;
         }
         *self.space.lock() = space;
+
         let store_guard = self.store_lock.lock();
         let mut records = Vec::new();
         // A poll that finds nothing must not wake the disk.
@@ -59,15 +60,14 @@ impl Mirror {
         if acknowledged.is_some() && !more {
             records.push(acknowledged_record(None));
         }
-        let changes = self.store_server_state(
-            ServerUpdate {
-                changes: remote_changes,
-                records,
-            },
-            None,
-            |_| Ok(()),
-        )?;
-        drop((store_guard, request_guard));
+        let update = ServerUpdate {
+            changes: remote_changes,
+            records,
+        };
+        let changes = self.store_server_state(update, None, |_| Ok(()))?;
+        drop(store_guard);
+        drop(request_guard);
+
         // If this fails, the old ids remain in use and the next call retries. The initial ids are
         // requested by `require_ids`.
         if !self.is_awaiting_ids()
@@ -137,6 +137,7 @@ impl Mirror {
         let Some(_guard) = ids.begin_renewal() else {
             return Ok(());
         };
+
         if !ids.may_write() {
             self.probe_write_access()?;
             ids.set_writable(true);
@@ -192,6 +193,7 @@ impl Mirror {
         let mut used = stored
             .filter(|used| used.range == range)
             .unwrap_or_else(|| UsedBlocks::new(range));
+
         // A server restored from a backup may assign a range twice; with random blocks, two devices
         // are unlikely to collide in it.
         let ids = self.reserve_block(&mut used, self.session_id)?;
@@ -330,6 +332,7 @@ impl Mirror {
             });
         }
         self.ensure_claims_durable()?;
+
         // Block the feed during the push. A page requested before this response would be older than
         // the response.
         let _guard = self.server_request_lock.lock();
@@ -348,6 +351,7 @@ impl Mirror {
             changes: remote_changes,
             cursor,
         } = pushed?;
+
         let mut acknowledged = None;
         if let Some(cursor) = cursor {
             if !is_same_session(&self.cursor()?, &cursor) {
@@ -357,18 +361,19 @@ impl Mirror {
                 acknowledged = self.acknowledge(&cursor)?;
             }
         }
+
         let _store_guard = self.store_lock.lock();
         let update = ServerUpdate {
             changes: remote_changes.clone(),
             records: Vec::from_iter(acknowledged),
         };
         self.store_server_state(update, None, |txn| {
-            entries
-                .iter()
-                .take(applied)
-                .try_for_each(|entry| outbox::acknowledge(txn, entry.number))?;
+            for entry in entries.iter().take(applied) {
+                outbox::acknowledge(txn, entry.number)?;
+            }
             times.record_accepted(txn, &remote_changes)
         })?;
+
         Ok(MirrorPush {
             applied,
             rejected: rejected.map(|rejection| (rejection, remote_changes)),

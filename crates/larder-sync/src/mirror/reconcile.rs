@@ -28,11 +28,9 @@ impl Mirror {
     /// error, the part already compared stays current, and the next call resumes from there.
     pub fn reconcile(&self, mut on_commit: impl FnMut(&[CatalogChange])) -> Result<()> {
         let mut pending = self.reconcile_queue.lock();
-        let mut progress = match ReconcileProgress::load(self.local())?
-            .filter(|progress| progress.cursor.is_some())
-        {
-            Some(progress) => progress,
-            None => {
+        let mut progress = match ReconcileProgress::load(self.local())? {
+            Some(progress) if progress.cursor.is_some() => progress,
+            _ => {
                 *pending = None;
                 let marker = self.satisfiable_marker()?;
                 // Read the acknowledged cursor before comparing, so that the comparison covers all
@@ -46,17 +44,18 @@ impl Mirror {
                 }
             }
         };
+
         // From here on, a restore is detected by the new cursor.
         self.store_progress(Some(&progress))?;
         while !self.reconcile_batch(&mut progress, &mut pending, &mut on_commit)? {}
         drop(pending);
+
         // A concurrent call to `reconcile_some` may have returned early because this call held the
         // lock, so wake the pusher to try again.
-        if let Some(notify) = self.on_queued.get().filter(|_| {
-            self.store
-                .queue_state()
-                .is_ok_and(|state| state.needs_reconcile)
-        }) {
+        if let Some(notify) = self.on_queued.get()
+            && let Ok(state) = self.store.queue_state()
+            && state.needs_reconcile
+        {
             notify();
         }
         Ok(())
@@ -85,6 +84,7 @@ impl Mirror {
         let Some(mut pending) = self.reconcile_queue.try_lock() else {
             return Ok(true);
         };
+
         let mut progress = match ReconcileProgress::load(self.local())? {
             Some(progress) => progress,
             None => {
@@ -99,6 +99,7 @@ impl Mirror {
                 }
             }
         };
+
         let is_complete = self.reconcile_batch(&mut progress, &mut pending, &mut |_| ())?;
         // Reconciliation requests made in the meantime need another round.
         Ok(is_complete && !self.store.queue_state()?.needs_reconcile)
@@ -135,21 +136,23 @@ impl Mirror {
             None => pending.insert(self.remaining_folders(progress)?),
         };
         let Some(first) = folders.front().copied() else {
-            on_commit(&self.finish_reconciliation(progress)?);
+            let changes = self.finish_reconciliation(progress)?;
+            on_commit(&changes);
             *pending = None;
             return Ok(true);
         };
+
         // The feed must not be applied meanwhile: its changes would be newer than the pages.
         let _request_guard = self.server_request_lock.lock();
-        let after = progress
-            .last_name
-            .take()
-            .filter(|_| progress.folder == Some(first.0));
-        let after = after.map(Name::new).transpose()?;
+        let after = match progress.last_name.take() {
+            Some(name) if progress.folder == Some(first.0) => Some(Name::new(name)?),
+            _ => None,
+        };
         let batch = match &after {
             Some(after) => vec![(first, self.fetch_page(first, Some(after))?)],
             None => self.fetch_first_pages(folders.iter().copied())?,
         };
+
         let mut is_restore_ruled_out = false;
         for (folder, page) in batch {
             // The folder may be gone on either side.
@@ -161,7 +164,9 @@ impl Mirror {
                 self.check_recovered()?;
                 is_restore_ruled_out = true;
             }
-            on_commit(&self.store_page(folder, diff, progress)?);
+
+            let changes = self.store_page(folder, diff, progress)?;
+            on_commit(&changes);
             if progress.last_name.is_some() {
                 break;
             }
@@ -215,6 +220,7 @@ impl Mirror {
     ) -> Result<Vec<CatalogChange>> {
         progress.folder = Some(folder.0);
         let _store_guard = self.store_lock.lock();
+
         let mut update = ServerUpdate {
             changes: Vec::new(),
             records: Vec::new(),
@@ -252,6 +258,7 @@ impl Mirror {
         update
             .records
             .push(ReconcileProgress::record(Some(progress)));
+
         let listed = update.changes.iter().filter_map(|change| match change {
             RemoteChange::Name {
                 node: Some(remote), ..
@@ -267,14 +274,12 @@ impl Mirror {
     fn finish_reconciliation(&self, progress: &ReconcileProgress) -> Result<Vec<CatalogChange>> {
         let _request_guard = self.server_request_lock.lock();
         let remote_changes = vec![RemoteChange::Node(Box::new(self.origin.project()?.root))];
+
         let _store_guard = self.store_lock.lock();
         let mut records = vec![ReconcileProgress::record(None)];
-        records.extend(
-            progress
-                .cursor
-                .clone()
-                .map(|cursor| cursor_record(Cursor(cursor))),
-        );
+        if let Some(cursor) = &progress.cursor {
+            records.push(cursor_record(Cursor(cursor.clone())));
+        }
         // Keep the record if more changes were acknowledged in the meantime, because those come
         // after the cursor.
         if progress.acknowledged.is_some()
@@ -282,19 +287,18 @@ impl Mirror {
         {
             records.push(acknowledged_record(None));
         }
-        self.store_server_state(
-            ServerUpdate {
-                changes: remote_changes,
-                records,
-            },
-            None,
-            |txn| {
-                mark_stale(txn, NodeId::ROOT)?;
-                progress
-                    .marker
-                    .map_or(Ok(()), |marker| finish_reconcile(txn, marker))
-            },
-        )
+
+        let update = ServerUpdate {
+            changes: remote_changes,
+            records,
+        };
+        self.store_server_state(update, None, |txn| {
+            mark_stale(txn, NodeId::ROOT)?;
+            if let Some(marker) = progress.marker {
+                finish_reconcile(txn, marker)?;
+            }
+            Ok(())
+        })
     }
 }
 

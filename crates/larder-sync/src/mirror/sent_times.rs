@@ -40,13 +40,16 @@ impl SentTimes {
             .collect();
         nodes.sort_unstable();
         nodes.dedup();
+
         let mut times = Vec::with_capacity(nodes.len());
         for id in nodes {
             let sent = match self.nodes.entry(id) {
                 Entry::Occupied(sent) => *sent.get(),
                 Entry::Vacant(vacant) => *vacant.insert(local_times(id, store)?),
             };
-            times.extend(sent);
+            if let Some(sent) = sent {
+                times.push(sent);
+            }
             if let Some(ctime) = name_loss_time(id, &queued.steps, store)?
                 && sent.is_none_or(|sent| sent.ctime != ctime)
             {
@@ -58,6 +61,7 @@ impl SentTimes {
                 });
             }
         }
+
         Ok(OutboxEntry {
             op_id: queued.op_id,
             steps: queued.steps.clone(),
@@ -131,10 +135,13 @@ fn name_loss_time(
             }
             _ => continue,
         };
-        let file = existing(store.catalog().node(id))?.filter(Node::is_file);
-        return file
-            .map(|file| departure_time(&file, at, follows_saves, store))
-            .transpose();
+
+        return match existing(store.catalog().node(id))? {
+            Some(file) if file.is_file() => {
+                departure_time(&file, at, follows_saves, store).map(Some)
+            }
+            _ => Ok(None),
+        };
     }
     Ok(None)
 }
@@ -149,13 +156,8 @@ fn departure_time(
 ) -> Result<Timestamp> {
     let catalog = store.catalog();
     // The file may have been created on a machine whose clock is ahead.
-    let since = Timestamp(
-        file.btime
-            .min(file.ctime)
-            .0
-            .saturating_sub(MAX_CLOCK_SKEW_NS)
-            .max(0),
-    );
+    let earliest = file.btime.min(file.ctime);
+    let since = Timestamp(earliest.0.saturating_sub(MAX_CLOCK_SKEW_NS).max(0));
     let (parent, name) = at.clone();
     let deletion = Deleted {
         parent,
@@ -170,6 +172,7 @@ fn departure_time(
         node: file.id,
         moved_at: since,
     };
+
     let deleted = catalog.deletions_at(at, Some(&deletion), MAX_MERGED_SAVES)?;
     let moved = catalog.former_names(at, Some(&former), MAX_MERGED_SAVES)?;
     let mut departures: Vec<_> = deleted
@@ -178,6 +181,7 @@ fn departure_time(
         .collect();
     departures.extend(moved.iter().map(|moved| (moved.moved_at, moved.node)));
     departures.sort_unstable();
+
     let Some(own) = departures.iter().rposition(|(_, id)| *id == file.id) else {
         return Ok(file.ctime);
     };
@@ -185,6 +189,7 @@ fn departure_time(
     if !follows_saves {
         return Ok(time);
     }
+
     for &(left_at, id) in &departures[own + 1..] {
         let Some(next) = existing(catalog.node(id))? else {
             break;

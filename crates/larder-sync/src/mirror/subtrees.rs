@@ -49,6 +49,7 @@ impl Mirror {
         if !self.is_unlisted(folder)? {
             return Ok(());
         }
+
         let FolderPage { entries, next } = page;
         let coverage = next.map_or(KnownEntries::All, KnownEntries::UpTo);
         // If the mirror disagrees about a name, a lookup may have fetched newer state during the
@@ -60,12 +61,15 @@ impl Mirror {
                 return Ok(());
             }
         }
-        let change = |(name, node)| RemoteChange::Name {
-            parent: folder,
-            name,
-            node: Some(Box::new(node)),
-        };
-        let changes = entries.into_iter().map(change).collect();
+
+        let changes = entries
+            .into_iter()
+            .map(|(name, node)| RemoteChange::Name {
+                parent: folder,
+                name,
+                node: Some(Box::new(node)),
+            })
+            .collect();
         let update = ServerUpdate {
             changes,
             records: vec![coverage.record(folder)],
