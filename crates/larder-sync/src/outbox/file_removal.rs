@@ -45,6 +45,7 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
     let Some(flag) = dirty::node_flag(txn, id)? else {
         return Ok(dropped);
     };
+
     let first = flag.last_entry.saturating_sub(MAX_SEARCH);
     let mut remaining = flag.count;
     let mut own_entries = Vec::new();
@@ -56,17 +57,18 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
         let Some(entry) = queue::get_entry(txn, number)? else {
             continue;
         };
-        if !entry
+        let touches_file = entry
             .steps
             .iter()
-            .any(|step| step.touched().nodes.contains(&id))
-        {
+            .any(|step| step.touched().nodes.contains(&id));
+        if !touches_file {
             continue;
         }
         let [step] = &entry.steps[..] else { break };
         if queue::is_sent(txn, number)? {
             break;
         }
+
         remaining = remaining.saturating_sub(1);
         match step {
             OutboxStep::Content {
@@ -87,11 +89,9 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
             _ => break,
         }
     }
-    record_unsent_removal(
-        txn,
-        id,
-        dropped.server_content.as_ref().and_then(Option::as_ref),
-    )?;
+
+    let server_content = dropped.server_content.as_ref().and_then(Option::as_ref);
+    record_unsent_removal(txn, id, server_content)?;
     Ok(dropped)
 }
 
@@ -122,6 +122,7 @@ pub(super) fn cancel_creation(txn: &mut Txn<'_>, creation: Vec<QueuedEntry>) -> 
             dirty::release_name(txn, &location)?;
             folders.insert(location.0);
         }
+
         let OutboxStep::Rename {
             to,
             over: Some((node, expected_content)),
@@ -131,19 +132,19 @@ pub(super) fn cancel_creation(txn: &mut Txn<'_>, creation: Vec<QueuedEntry>) -> 
             queue::dequeue(txn, entry)?;
             continue;
         };
-        let node = *node;
-        let removal = Removal::File;
         let steps = vec![OutboxStep::Unlink {
             at: to.clone(),
-            node,
+            node: *node,
             was: expected_content.clone(),
-            what: removal,
+            what: Removal::File,
         }];
         queue::replace(txn, &entry, &QueuedEntry { steps, ..entry })?;
     }
-    folders
-        .into_iter()
-        .try_for_each(|folder| queue_mtime(txn, folder))
+
+    for folder in folders {
+        queue_mtime(txn, folder)?;
+    }
+    Ok(())
 }
 
 /// Takes a file's deletion out of the outbox, if it is the last change to both the file and its
@@ -174,11 +175,13 @@ pub(super) fn take_removal(
     else {
         return Ok(None);
     };
+
     let removed = (*node, expected_content.clone());
     let is_last = dirty::node_flag(txn, *node)?.is_some_and(|flag| flag.last_entry == entry.number);
     if location != at || *node == replacement || !is_last || queue::is_sent(txn, entry.number)? {
         return Ok(None);
     }
+
     queue::dequeue(txn, entry)?;
     Ok(Some(removed))
 }
@@ -194,28 +197,24 @@ pub(super) fn queue_mtime(txn: &mut Txn<'_>, folder: NodeId) -> Result<()> {
     let Some(node) = txn.find_node(folder)?.filter(|node| node.nlink > 0) else {
         return Ok(());
     };
-    let attrs = Attrs {
-        mtime: Some(node.mtime),
+
+    let only_mtime = |mtime| Attrs {
+        mtime,
         ..Attrs::default()
     };
     if let Some(entry) = last_entry(txn, folder)?
         && let [OutboxStep::Attrs { attrs: earlier, .. }] = entry.steps[..]
-        && earlier
-            == (Attrs {
-                mtime: earlier.mtime,
-                ..Attrs::default()
-            })
+        && earlier == only_mtime(earlier.mtime)
         && !queue::is_sent(txn, entry.number)?
     {
         queue::dequeue(txn, entry)?;
     }
-    queue::coalesce_or_append(
-        txn,
-        OutboxStep::Attrs {
-            node: folder,
-            attrs,
-        },
-    )
+
+    let step = OutboxStep::Attrs {
+        node: folder,
+        attrs: only_mtime(Some(node.mtime)),
+    };
+    queue::coalesce_or_append(txn, step)
 }
 
 /// Returns the last entry that touches a folder. The folder's dirty flag may still point at a later

@@ -10,13 +10,24 @@
 use super::queue::QueueState;
 use super::{dirty, file_removal, keys, known_entries, link_counts, queue, rewrite};
 use larder_core::{
-    Error, MAX_CREATE_XATTRS_BYTES, Node, NodeId, NodeWithXattrs, OutboxStep, Result,
+    Error, Location, MAX_CREATE_XATTRS_BYTES, ManifestRoot, Node, NodeId, NodeWithXattrs,
+    OutboxStep, Result,
 };
 use larder_store::catalog::{Op, Unlink};
 use larder_store::kv_catalog::Txn;
 
 /// Names and values of extended attributes.
 type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// The effect of a local change on the existence of a node.
+enum Creation {
+    /// A draft is created, which the server does not learn about yet.
+    Draft(Location),
+    /// A draft gets its first content.
+    Published(NodeId),
+    /// A node is created without being a draft first.
+    Immediate(NodeId),
+}
 
 /// Applies a local change and queues it.
 pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
@@ -35,70 +46,72 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
             _ => txn.apply_local(op),
         };
     };
-    let published_draft = match &op {
-        Op::SetContent { node, .. } => Some(txn.node(*node)?).filter(|node| node.draft),
-        _ => None,
-    };
-    let draft = match &op {
-        Op::Create { parent, name, node } if node.draft => Some((*parent, name.clone())),
-        _ => None,
-    };
-    let new_node = match &op {
-        Op::Create { node, .. } => Some(node.id),
+
+    let creation = match &op {
+        Op::Create { parent, name, node } if node.draft => {
+            Some(Creation::Draft((*parent, name.clone())))
+        }
+        Op::Create { node, .. } => Some(Creation::Immediate(node.id)),
+        Op::SetContent { node, .. } if txn.node(*node)?.draft => Some(Creation::Published(*node)),
         _ => None,
     };
     txn.apply_local(op)?;
     for step in &steps {
-        let restored = if let OutboxStep::Undelete { node, .. } = step {
-            Some(*node)
-        } else {
-            None
-        };
-        if let Some(id) = step.removed_file().or(restored) {
+        if let Some(id) = step.removed_file() {
             file_removal::forget_removal(txn, id)?;
+        } else if let OutboxStep::Undelete { node, .. } = step {
+            file_removal::forget_removal(txn, *node)?;
         }
     }
-    if let Some(location) = draft {
-        // The parent folder's local version is now ahead of the server's.
-        dirty::mark_stale(txn, location.0)?;
-        return dirty::mark_draft(txn, &location);
+
+    match creation {
+        Some(Creation::Draft(location)) => {
+            // The parent folder's local version is now ahead of the server's.
+            dirty::mark_stale(txn, location.0)?;
+            dirty::mark_draft(txn, &location)?;
+        }
+        Some(Creation::Published(id)) => {
+            let (parent, name) = queue_creation(txn, id)?;
+            dirty::unmark(txn, keys::dirty_name(parent, &name))?;
+        }
+        Some(Creation::Immediate(id)) => {
+            queue_creation(txn, id)?;
+        }
+        None => {
+            for step in steps {
+                queue_step(txn, step)?;
+            }
+        }
     }
-    if let Some(id) = published_draft.as_ref().map(|node| node.id).or(new_node) {
-        let node = txn.node(id)?;
-        if node.is_folder() {
-            known_entries::mark_fully_known(txn, id)?;
-        }
-        let location = (
-            node.parent,
-            node.name
-                .clone()
-                .ok_or_else(|| Error::corrupt(format!("node {id} has no name")))?,
-        );
-        let (created, rest) = with_xattrs(txn, node)?;
-        queue::append(
-            txn,
-            vec![OutboxStep::Create {
-                at: location.clone(),
-                node: Box::new(created),
-            }],
-        )?;
-        for (name, value) in rest {
-            queue::append(
-                txn,
-                vec![OutboxStep::Xattr {
-                    node: id,
-                    name,
-                    value: Some(value),
-                }],
-            )?;
-        }
-        return if published_draft.is_some() {
-            dirty::unmark(txn, keys::dirty_name(location.0, &location.1)).map(drop)
-        } else {
-            Ok(())
+    Ok(())
+}
+
+/// Queues the creation of a node in its current state, and returns its location.
+fn queue_creation(txn: &mut Txn<'_>, id: NodeId) -> Result<Location> {
+    let node = txn.node(id)?;
+    if node.is_folder() {
+        known_entries::mark_fully_known(txn, id)?;
+    }
+    let Some(name) = node.name.clone() else {
+        return Err(Error::corrupt(format!("node {id} has no name")));
+    };
+    let location = (node.parent, name);
+
+    let (created, remaining_xattrs) = with_xattrs(txn, node)?;
+    let create = OutboxStep::Create {
+        at: location.clone(),
+        node: Box::new(created),
+    };
+    queue::append(txn, vec![create])?;
+    for (name, value) in remaining_xattrs {
+        let step = OutboxStep::Xattr {
+            node: id,
+            name,
+            value: Some(value),
         };
+        queue::append(txn, vec![step])?;
     }
-    steps.into_iter().try_for_each(|step| queue_step(txn, step))
+    Ok(location)
 }
 
 /// Returns the steps that send `op` to the server, or `None` if nothing needs to be sent. Must be
@@ -124,6 +137,7 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
                 // the file on the server.
                 return Err(Error::not_found(format!("node {node} was removed")));
             }
+
             let expected_content = base.as_ref().or(before.manifest_root()).cloned();
             OutboxStep::Content {
                 node: *node,
@@ -155,30 +169,31 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
             if node.draft {
                 return Ok(None);
             }
-            let expected_content = node.manifest_root().filter(|_| node.nlink == 1).cloned();
             OutboxStep::Unlink {
                 at: (*parent, name.clone()),
                 node: node.id,
-                was: expected_content,
+                was: content_if_last_link(&node),
                 what: (*mode).into(),
             }
         }
         Op::Rename { from, to, .. } => {
             let node = txn.lookup(from.0, &from.1)?;
-            let target = txn.entry(to.0, &to.1)?.map(|id| txn.node(id)).transpose()?;
+            let target = match txn.entry(to.0, &to.1)? {
+                Some(id) => Some(txn.node(id)?),
+                None => None,
+            };
             // rename(2): if both names lead to the same node, nothing changes.
             if target.as_ref().is_some_and(|target| target.id == node.id) {
                 return Ok(None);
             }
+
             // The server does not have drafts, so the name is free there.
             let replaced = target.filter(|target| !target.draft);
-            let replaces =
-                replaced.map(|t| (t.id, t.manifest_root().filter(|_| t.nlink == 1).cloned()));
             OutboxStep::Rename {
                 node: node.id,
                 from: from.clone(),
                 to: to.clone(),
-                over: replaces,
+                over: replaced.map(|replaced| (replaced.id, content_if_last_link(&replaced))),
             }
         }
         Op::Exchange { a, b } => {
@@ -193,20 +208,27 @@ fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
             return Ok(None);
         }
         Op::Undelete { node, to } | Op::Revive { node, to } => {
-            let undelete = OutboxStep::Undelete {
+            let mut steps = vec![OutboxStep::Undelete {
                 node: *node,
                 to: to.clone(),
-            };
-            return Ok(Some(
-                [undelete]
-                    .into_iter()
-                    .chain(file_removal::unsent_content(txn, *node)?)
-                    .collect(),
-            ));
+            }];
+            if let Some(content) = file_removal::unsent_content(txn, *node)? {
+                steps.push(content);
+            }
+            return Ok(Some(steps));
         }
         _ => return Ok(None),
     };
     Ok(Some(vec![step]))
+}
+
+/// Returns the content that disappears when one of a node's names is removed.
+fn content_if_last_link(node: &Node) -> Option<ManifestRoot> {
+    if node.nlink == 1 {
+        node.manifest_root().cloned()
+    } else {
+        None
+    }
 }
 
 /// Returns a node with as many of its extended attributes as fit into one step, along with the
@@ -251,6 +273,7 @@ fn queue_step(txn: &mut Txn<'_>, mut step: OutboxStep) -> Result<()> {
             *replaces = file_removal::take_removal(txn, to, *node)?;
         }
     }
+
     if rename_creation(txn, &step)? {
         Ok(())
     } else {
@@ -279,12 +302,12 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     else {
         return Ok(false);
     };
-    let sole_step_flag = dirty::node_flag(txn, *node)?.filter(|flag| flag.count == 1);
-    let entry = sole_step_flag
-        .map(|flag| queue::get_entry(txn, flag.last_entry))
-        .transpose()?
-        .flatten();
-    let Some(entry) = entry else { return Ok(false) };
+    let Some(flag) = dirty::node_flag(txn, *node)?.filter(|flag| flag.count == 1) else {
+        return Ok(false);
+    };
+    let Some(entry) = queue::get_entry(txn, flag.last_entry)? else {
+        return Ok(false);
+    };
     let [
         OutboxStep::Create {
             at: from,
@@ -294,6 +317,7 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     else {
         return Ok(false);
     };
+
     // Check that the entry creates this very node. If the node is a folder, the only entry that
     // refers to it may instead create something inside it.
     if new_node.node.id != *node
@@ -307,15 +331,13 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     if dirty::name_flag(txn, from)?.is_some_and(|flag| flag.count > 1) {
         return Ok(false);
     }
+
     let from = from.clone();
-    queue::append_as(
-        txn,
-        entry.op_id,
-        vec![OutboxStep::Create {
-            at: to.clone(),
-            node: new_node.clone(),
-        }],
-    )?;
+    let create = OutboxStep::Create {
+        at: to.clone(),
+        node: new_node.clone(),
+    };
+    queue::append_as(txn, entry.op_id, vec![create])?;
     dirty::release_name(txn, &from)?;
     queue::dequeue(txn, entry)?;
     if from.0 != to.0 {
@@ -339,6 +361,7 @@ pub(crate) fn start_session(txn: &mut Txn<'_>, session_id: u64) -> Result<()> {
             ..state
         },
     );
+
     // On a device, only files can be drafts.
     for Node { parent, name, .. } in txn.drafts()? {
         let name = name.ok_or_else(|| Error::corrupt("draft without a name"))?;

@@ -68,14 +68,18 @@ pub(super) fn coalesce_or_append(txn: &mut Txn<'_>, step: OutboxStep) -> Result<
         | OutboxStep::Xattr { node, .. } => *node,
         _ => return append(txn, vec![step]),
     };
-    let last = dirty::node_flag(txn, id)?.map(|flag| flag.last_entry);
-    if let Some(last) = last
-        && !is_sent(txn, last)?
-        && let Some(mut entry) = get_entry(txn, last)?
+
+    if let Some(flag) = dirty::node_flag(txn, id)?
+        && !is_sent(txn, flag.last_entry)?
+        && let Some(mut entry) = get_entry(txn, flag.last_entry)?
         && let [only_step] = &mut entry.steps[..]
         && only_step.subject() == Some(id)
-        && only_step.coalesce(&step)
     {
+        let is_coalesced = only_step.coalesce(&step);
+        if !is_coalesced {
+            return append(txn, vec![step]);
+        }
+
         if matches!(step, OutboxStep::Content { .. }) {
             // Move the entry to the end. The outbox is ordered by last write, because the content
             // may refer to files from the entries in between. None of those entries touches this
@@ -145,6 +149,7 @@ pub(super) fn request_reconcile(txn: &mut Txn<'_>) -> Result<()> {
         keys::RECONCILE_MARKER,
         Some(keys::to_json(&marker)),
     )?;
+
     if !state.needs_reconcile {
         save_queue_state(
             txn,

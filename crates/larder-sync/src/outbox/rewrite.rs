@@ -66,18 +66,19 @@ impl Rewrite {
             merged,
             records,
         } = self;
+
         // Rewrite the steps first, because folders may be merged into a folder that those steps
         // create.
         rewrite(txn, number, steps)?;
-        merged
-            .into_iter()
-            .try_for_each(|(from, to)| merge_queued(txn, number, from, *to))?;
+        for (from, to) in merged {
+            merge_queued(txn, number, from, *to)?;
+        }
         if let Some((node, from, to)) = moved {
             move_queued(txn, number, node, [from, to])?;
         }
-        redirected
-            .into_iter()
-            .try_for_each(|redirect| redirect_queued(txn, number, redirect))?;
+        for redirect in redirected {
+            redirect_queued(txn, number, redirect)?;
+        }
         records.into_iter().try_for_each(|record| txn.apply(record))
     }
 }
@@ -89,14 +90,13 @@ pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> R
     let state = queue::queue_state(txn)?;
     let before = before.min(state.next_number);
     if before > state.sealed_below {
-        queue::save_queue_state(
-            txn,
-            QueueState {
-                sealed_below: before,
-                ..state
-            },
-        );
+        let sealed = QueueState {
+            sealed_below: before,
+            ..state
+        };
+        queue::save_queue_state(txn, sealed);
     }
+
     // At startup, an unreadable record is simply replaced.
     let open = match queue::open_numbers(txn) {
         Err(_) if except.is_empty() => return queue::save_open_numbers(txn, &[]),
@@ -105,12 +105,14 @@ pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> R
     if open != except {
         queue::save_open_numbers(txn, &except)?;
     }
-    let is_reopened =
-        |number: &u64| *number < state.sealed_below && open.binary_search(number).is_err();
-    except
-        .into_iter()
-        .filter(is_reopened)
-        .try_for_each(|number| coalesce_later(txn, number))
+
+    for number in except {
+        let is_reopened = number < state.sealed_below && open.binary_search(&number).is_err();
+        if is_reopened {
+            coalesce_later(txn, number)?;
+        }
+    }
+    Ok(())
 }
 
 /// Replaces the steps of an entry; without steps the entry is removed.
@@ -122,29 +124,27 @@ fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()>
     for id in entry.steps.iter().flat_map(|step| step.touched().nodes) {
         times::forget_server_ctime(txn, id)?;
     }
+
     if steps.is_empty() {
         return queue::dequeue(txn, entry);
     }
-    let creates = |steps: &[OutboxStep], id| {
-        steps
-            .iter()
-            .any(|step| matches!(step, OutboxStep::Create { node, .. } if node.node.id == id))
+    let rewritten = QueuedEntry {
+        steps: steps.clone(),
+        ..entry
     };
-    queue::replace(
-        txn,
-        &entry,
-        &QueuedEntry {
-            steps: steps.clone(),
-            ..entry
-        },
-    )?;
+    queue::replace(txn, &entry, &rewritten)?;
+
     for step in steps {
         let OutboxStep::Create { at, node } = &step else {
             continue;
         };
         let id = node.node.id;
         if let Some(existing) = txn.find_node(id)? {
-            if !creates(&entry.steps, id) {
+            let was_created = entry.steps.iter().any(|step| match step {
+                OutboxStep::Create { node, .. } => node.node.id == id,
+                _ => false,
+            });
+            if !was_created {
                 queue_other_xattrs(txn, id, node)?;
                 txn.save(&Node {
                     btime: node.node.btime,
@@ -156,10 +156,10 @@ fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()>
                 known_entries::mark_fully_known(txn, id)?;
             }
             // Make the conflict copy appear locally right away.
-            step_to_ops(step)
-                .1
-                .into_iter()
-                .try_for_each(|op| txn.apply(op))?;
+            let (_, ops) = step_to_ops(step);
+            for op in ops {
+                txn.apply(op)?;
+            }
         }
     }
     Ok(())
@@ -174,6 +174,7 @@ fn queue_other_xattrs(txn: &mut Txn<'_>, from: NodeId, created: &NodeWithXattrs)
         if included.contains(&name[..]) {
             continue;
         }
+
         let value = txn.xattr(from, &name)?;
         if txn.find_node(to)?.is_some() {
             txn.put_xattr(to, &name, value.clone());
@@ -210,6 +211,7 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
     if cancel_if_removed(txn, &entry)? {
         return Ok(());
     }
+
     let mut later = LaterEntries::touching(id, number, txn)?;
     while let Some(mut next) = later.next(txn)? {
         let [step] = &mut entry.steps[..] else {
@@ -218,7 +220,13 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
         let [later_step] = &mut next.steps[..] else {
             return Ok(());
         };
-        if later_step.subject() == Some(id) && step.coalesce(later_step) {
+
+        let is_coalesced = if later_step.subject() == Some(id) {
+            step.coalesce(later_step)
+        } else {
+            false
+        };
+        if is_coalesced {
             if matches!(later_step, OutboxStep::Content { .. }) {
                 entry = queue::replace_later(txn, entry, next)?;
             } else {
@@ -227,6 +235,7 @@ fn coalesce_later(txn: &mut Txn<'_>, number: u64) -> Result<()> {
             }
             continue;
         }
+
         // If the file has been restored since its removal, this content is still needed.
         let is_last = dirty::node_flag(txn, id)?.is_some_and(|flag| flag.last_entry == next.number);
         if let OutboxStep::Content {
@@ -265,6 +274,7 @@ fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> 
     if last.removed_file() != Some(id) {
         return Ok(false);
     }
+
     let mut own_entries = vec![creation.clone()];
     let mut later = LaterEntries::touching(id, creation.number, txn)?;
     while own_entries.len() + 1 < flag.count as usize {
@@ -273,6 +283,7 @@ fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> 
             _ => return Ok(false),
         }
     }
+
     own_entries.reverse();
     queue::dequeue(txn, removal)?;
     file_removal::cancel_creation(txn, own_entries)?;
@@ -292,14 +303,11 @@ fn move_queued(
 ) -> Result<()> {
     let mut occupant = Some(node);
     let mut later = LaterEntries::touching(node, number, txn)?;
-    while let Some(QueuedEntry {
-        number, mut steps, ..
-    }) = later.next(txn)?
-    {
+    while let Some(entry) = later.next(txn)? {
         let Some(mut node) = occupant else {
             return Ok(());
         };
-        let old_steps = steps.clone();
+        let mut steps = entry.steps.clone();
         for step in &mut steps {
             match rename_in_step(step, node, &from, &to) {
                 NameChange::Unchanged => {}
@@ -311,10 +319,11 @@ fn move_queued(
                 }
             }
         }
-        if steps != old_steps {
-            rewrite(txn, number, steps)?;
+        if steps != entry.steps {
+            rewrite(txn, entry.number, steps)?;
         }
     }
+
     // If the folder has been deleted locally, skip the rename. The server's changes will correct
     // the name.
     if let Some(node) = occupant
@@ -331,26 +340,25 @@ fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs
     let id = to.node.id;
     server_state::apply_node(txn, to, true)?;
     known_entries::mark_merged(txn, id)?;
+
     let mut later = LaterEntries::touching(from, number, txn)?;
-    while let Some(QueuedEntry {
-        number, mut steps, ..
-    }) = later.next(txn)?
-    {
-        let old_steps = steps.clone();
+    while let Some(entry) = later.next(txn)? {
+        let mut steps = entry.steps.clone();
         // Drops attributes of `from`, because the server will never have that folder.
         steps.retain(|step| match step {
             OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. } => *node != from,
             _ => true,
         });
-        steps
-            .iter_mut()
-            .flat_map(OutboxStep::locations_mut)
-            .filter(|location| location.0 == from)
-            .for_each(|location| location.0 = id);
-        if steps != old_steps {
-            rewrite(txn, number, steps)?;
+        for location in steps.iter_mut().flat_map(OutboxStep::locations_mut) {
+            if location.0 == from {
+                location.0 = id;
+            }
+        }
+        if steps != entry.steps {
+            rewrite(txn, entry.number, steps)?;
         }
     }
+
     for name in txn.names_in(from, usize::MAX)? {
         // If `to` already contains this name, the existing node keeps it. The server's changes will
         // correct the rest.
@@ -358,6 +366,7 @@ fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs
             move_entry(txn, (from, name.clone()), (id, name))?;
         }
     }
+
     // The moves raised the versions of both folders, but the server's next states must count as
     // newer.
     dirty::mark_stale(txn, from)?;
@@ -384,23 +393,20 @@ fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result
         to,
         server_content,
     } = redirect;
-    for step in queue::get_entry(txn, number)?
-        .into_iter()
-        .flat_map(|entry| entry.steps)
-    {
-        if let OutboxStep::Create { node, .. } = step
-            && node.node.id == to
-        {
-            queue_other_xattrs(txn, from, &node)?;
+    if let Some(entry) = queue::get_entry(txn, number)? {
+        for step in entry.steps {
+            if let OutboxStep::Create { node, .. } = step
+                && node.node.id == to
+            {
+                queue_other_xattrs(txn, from, &node)?;
+            }
         }
     }
+
     let mut newest = None;
     let mut later = LaterEntries::touching(from, number, txn)?;
-    while let Some(QueuedEntry {
-        number, mut steps, ..
-    }) = later.next(txn)?
-    {
-        let old_steps = steps.clone();
+    while let Some(entry) = later.next(txn)? {
+        let mut steps = entry.steps.clone();
         for step in &mut steps {
             if let OutboxStep::Content {
                 node,
@@ -410,14 +416,16 @@ fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result
             } = step
                 && *node == from
             {
-                (*node, *expected_content) = (to, None);
+                *node = to;
+                *expected_content = None;
                 newest = Some((manifest_root.clone(), *mtime));
             }
         }
-        if steps != old_steps {
-            rewrite(txn, number, steps)?;
+        if steps != entry.steps {
+            rewrite(txn, entry.number, steps)?;
         }
     }
+
     if let Some((manifest_root, mtime)) = newest
         && txn.find_node(to)?.is_some()
     {
@@ -425,12 +433,12 @@ fn redirect_queued(txn: &mut Txn<'_>, number: u64, redirect: Redirect) -> Result
     }
     // Apply the server's content explicitly. Other changes to the file may be queued, and until
     // they are sent, the mirror ignores the server's updates to the file.
-    match server_content {
-        Some((manifest_root, mtime)) if txn.find_node(from)?.is_some() => {
-            txn.set_content(from, manifest_root, mtime, None)
-        }
-        _ => Ok(()),
+    if let Some((manifest_root, mtime)) = server_content
+        && txn.find_node(from)?.is_some()
+    {
+        txn.set_content(from, manifest_root, mtime, None)?;
     }
+    Ok(())
 }
 
 /// Iterates in order over the entries after a given entry that touch a node. The node's dirty flag
@@ -532,17 +540,20 @@ fn rename_in_step(step: &mut OutboxStep, id: NodeId, from: &Location, to: &Locat
             return NameChange::TakenBy(*node);
         }
         OutboxStep::Exchange { a, b } => {
-            let ends = [(&*a, &*b), (&*b, &*a)];
-            let taken = ends
-                .iter()
-                .find(|(one, _)| (&one.0, one.1) == (from, id))
-                .map(|(_, other)| other.1);
+            let has_old_name = |end: &(Location, NodeId)| end.0 == *from && end.1 == id;
+            let change = if has_old_name(a) {
+                NameChange::TakenBy(b.1)
+            } else if has_old_name(b) {
+                NameChange::TakenBy(a.1)
+            } else {
+                NameChange::Unchanged
+            };
             for end in [a, b] {
-                if (&end.0, end.1) == (from, id) {
+                if has_old_name(end) {
                     end.0 = to.clone();
                 }
             }
-            return taken.map_or(NameChange::Unchanged, NameChange::TakenBy);
+            return change;
         }
         _ => return NameChange::Unchanged,
     }

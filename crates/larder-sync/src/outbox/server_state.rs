@@ -29,66 +29,67 @@ pub fn apply_remote(txn: &mut Txn<'_>, change: RemoteChange) -> Result<()> {
 /// Stores a node. A node that is unknown locally is stored only if `is_new` is set. Returns true if
 /// the node was added.
 pub(super) fn apply_node(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Result<bool> {
-    let mut node = remote.node.clone();
-    let before = txn.find_node(node.id)?;
-    if before.is_some() && dirty::is_node_dirty(txn, node.id)? {
+    let id = remote.node.id;
+    if let Some(before) = txn.find_node(id)? {
+        if !dirty::is_node_dirty(txn, id)? {
+            update_node(txn, &before, remote)?;
+        }
         return Ok(false);
     }
-    let mut is_reported = false;
-    match &before {
-        None if !is_new => return Ok(false),
-        // A node that was purged and recreated restarts at version 1.
-        Some(before)
-            if before.version > node.version
-                && !node.was_purged_since(before)
-                && txn.is_alive(node.id)? =>
-        {
-            return Ok(false);
-        }
-        Some(before) => {
-            if let Some(name) = before.name.as_ref().filter(|_| before.nlink == 1) {
-                txn.record_link(before.parent, name, &node, true);
-            }
-            node = times::with_local_times(txn, before, node)?;
-            link_counts::adjust_link_count(txn, before, node.nlink)?;
-            txn.update_totals(Some(before), &node);
-            let (content_changed, attributes_changed) = differences(before, &node);
-            if content_changed {
-                txn.report(CatalogChange::Content(node.id));
-            }
-            if attributes_changed {
-                txn.report(CatalogChange::Attrs(node.id));
-                is_reported = true;
-            }
-        }
-        None => txn.update_totals(None, &node),
+    if !is_new {
+        return Ok(false);
     }
-    if let Some(before) = &before {
-        drop_old_name(txn, before, &node)?;
+
+    let node = remote.node.clone();
+    txn.update_totals(None, &node);
+    apply_xattrs(txn, remote, true)?;
+    txn.save(&node);
+    Ok(true)
+}
+
+/// Replaces a node that has no local changes with the server's state, unless that state is older.
+fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Result<()> {
+    let node = remote.node.clone();
+    // A node that was purged and recreated restarts at version 1.
+    if before.version > node.version && !node.was_purged_since(before) && txn.is_alive(node.id)? {
+        return Ok(());
     }
-    let is_changed = apply_xattrs(txn, remote, before.is_none())?;
-    if is_changed && before.is_some() && !is_reported {
+
+    if before.nlink == 1
+        && let Some(name) = &before.name
+    {
+        txn.record_link(before.parent, name, &node, true);
+    }
+    let node = times::with_local_times(txn, before, node)?;
+    link_counts::adjust_link_count(txn, before, node.nlink)?;
+    txn.update_totals(Some(before), &node);
+
+    let (content_changed, attributes_changed) = differences(before, &node);
+    if content_changed {
+        txn.report(CatalogChange::Content(node.id));
+    }
+    if attributes_changed {
         txn.report(CatalogChange::Attrs(node.id));
     }
-    let is_restored = match before.as_ref().filter(|_| node.is_folder()) {
-        Some(before) => was_deleted(txn, before, &node)?,
-        None => false,
-    };
-    if before.as_ref() != Some(&node) {
+    drop_old_name(txn, before, &node)?;
+    let xattrs_changed = apply_xattrs(txn, remote, false)?;
+    if xattrs_changed && !attributes_changed {
+        txn.report(CatalogChange::Attrs(node.id));
+    }
+
+    let is_restored = node.is_folder() && was_deleted(txn, before, &node)?;
+    if *before != node {
         txn.save(&node);
     }
     if is_restored {
         mark_tree_stale(txn, node.id)?;
-        if before
-            .as_ref()
-            .is_some_and(|before| node.was_purged_since(before))
-        {
+        if node.was_purged_since(before) {
             // Request reconciliation, because lookups would find purged names until the folder is
             // listed again.
             queue::request_reconcile(txn)?;
         }
     }
-    Ok(before.is_none())
+    Ok(())
 }
 
 /// Returns true if a folder had been deleted, directly or through an ancestor, rather than just
@@ -121,17 +122,17 @@ fn mark_tree_stale(txn: &mut Txn<'_>, top: NodeId) -> Result<()> {
             return queue::request_reconcile(txn);
         }
         budget -= names.len();
+
         for name in names {
             let Some(id) = txn.entry(folder, &name)? else {
                 continue;
             };
             dirty::mark_stale(txn, id)?;
-            folders.extend(
-                txn.find_node(id)?
-                    .filter(Node::is_folder)
-                    .map(|folder| folder.id),
-            );
+            if txn.find_node(id)?.is_some_and(|node| node.is_folder()) {
+                folders.push(id);
+            }
         }
+
         // The server cannot list a folder with local changes until it has received those changes.
         match dirty::node_flag(txn, folder)? {
             Some(_) => queue::request_reconcile(txn)?,
@@ -169,17 +170,19 @@ fn apply_xattrs(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Resu
         damaged,
     } = remote;
     let mut is_changed = false;
+
     let old_names = if is_new {
         Vec::new()
     } else {
         txn.xattr_names(id)?
     };
     for name in old_names {
-        if xattrs.iter().all(|(local, _)| *local != name) && !damaged.contains(&name) {
+        if xattrs.iter().all(|(kept, _)| *kept != name) && !damaged.contains(&name) {
             txn.put_xattr(id, &name, None);
             is_changed = true;
         }
     }
+
     for (name, value) in xattrs {
         let is_same = match txn.xattr(id, &name) {
             // The server's value replaces a corrupt local value.
@@ -202,9 +205,8 @@ fn apply_name(
     name: Name,
     remote: Option<NodeWithXattrs>,
 ) -> Result<()> {
-    if remote
-        .as_ref()
-        .is_some_and(|remote| remote.node.id == NodeId::ROOT)
+    if let Some(remote) = &remote
+        && remote.node.id == NodeId::ROOT
     {
         return Ok(());
     }
@@ -215,11 +217,18 @@ fn apply_name(
         // The name has pending changes or its folder is unknown, so skip it. Still update the node,
         // which may be known under another name and must not appear deleted when it loses that
         // name.
-        return remote.map_or(Ok(()), |remote| apply_node(txn, remote, false).map(drop));
+        if let Some(remote) = remote {
+            apply_node(txn, remote, false)?;
+        }
+        return Ok(());
     }
+
     let before = txn.entry(parent, &name)?;
     let Some(remote) = remote else {
-        return before.map_or(Ok(()), |id| apply_name_removal(txn, parent, name, id));
+        if let Some(id) = before {
+            apply_name_removal(txn, parent, name, id)?;
+        }
+        return Ok(());
     };
     let updated = remote.node.clone();
     let id = updated.id;
@@ -227,6 +236,7 @@ fn apply_name(
     if before == Some(id) {
         return Ok(());
     }
+
     let is_dirty = dirty::is_node_dirty(txn, id)?;
     if is_dirty {
         if has_pending_name(txn, id)? {
@@ -234,17 +244,16 @@ fn apply_name(
         }
         move_dirty_node(txn, &updated, (parent, name.clone()))?;
     }
+
     if let Some(before) = before {
         drop_name(txn, parent, name.clone(), before)?;
     }
     link_counts::add_name(txn, (parent, name), &updated, is_new)?;
     if is_dirty {
-        txn.node(id)
-            .and_then(|node| link_counts::raise_link_count(txn, node))
-            .map(drop)
-    } else {
-        Ok(())
+        let node = txn.node(id)?;
+        link_counts::raise_link_count(txn, node)?;
     }
+    Ok(())
 }
 
 /// Removes a name that no longer exists on the server. A node with local changes keeps its last
@@ -271,7 +280,10 @@ fn apply_name_removal(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId)
 /// the server has acknowledged them, because with two names it could be moved into itself.
 fn has_pending_name(txn: &mut Txn<'_>, id: NodeId) -> Result<bool> {
     let node = txn.node(id)?;
-    let Some(name) = node.name.as_ref().filter(|_| node.is_folder()) else {
+    if !node.is_folder() {
+        return Ok(false);
+    }
+    let Some(name) = &node.name else {
         return Ok(false);
     };
     Ok(txn.entry(node.parent, name)? == Some(id) && dirty::is_name_dirty(txn, node.parent, name)?)
@@ -297,6 +309,7 @@ fn move_dirty_node(txn: &mut Txn<'_>, remote: &Node, to: Location) -> Result<()>
         }
         txn.report(CatalogChange::Content(id));
     }
+
     // If the old name has local changes, the node keeps both names for now.
     if let Some(name) = node.name.clone()
         && (node.is_folder() || nlink <= 1)
@@ -305,10 +318,12 @@ fn move_dirty_node(txn: &mut Txn<'_>, remote: &Node, to: Location) -> Result<()>
     {
         link_counts::remove_name(txn, node.parent, name, &node)?;
     }
+
     if node.is_folder() {
         node.nlink = node.nlink.max(1);
     }
-    (node.parent, node.name) = (to.0, Some(to.1));
+    node.parent = to.0;
+    node.name = Some(to.1);
     txn.save(&node);
     Ok(())
 }
@@ -323,20 +338,22 @@ fn drop_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId) -> Resul
     let is_recorded_name = node.parent == parent && node.name.as_ref() == Some(&name);
     let has_other_names = link_counts::has_other_names(txn, &node)?;
     link_counts::remove_name(txn, parent, name.clone(), &node)?;
+
     if !is_recorded_name || has_other_names {
         if !has_other_names && node.name.is_none() {
             // The server does not report which hard link was removed last, so the history shows
             // this one.
-            (node.parent, node.name) = (parent, Some(name));
+            node.parent = parent;
+            node.name = Some(name);
             txn.save(&node);
         }
         // The server's link count is ignored while the node has local changes.
-        return if dirty::is_node_dirty(txn, id)? {
-            link_counts::unlink_lost_name(txn, node)
-        } else {
-            Ok(())
-        };
+        if dirty::is_node_dirty(txn, id)? {
+            link_counts::unlink_lost_name(txn, node)?;
+        }
+        return Ok(());
     }
+
     node.nlink = link_counts::adjust_link_count(txn, &node, 0)?;
     txn.save(&node);
     move_to_history(txn, parent, name, id)
@@ -354,13 +371,13 @@ fn move_to_history(txn: &mut Txn<'_>, parent: NodeId, name: Name, node: NodeId) 
 
 /// Records that a node has no names left on the server.
 fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
-    let node = txn
-        .find_node(id)?
-        .filter(|node| node.nlink > 0 && node.id != NodeId::ROOT);
-    let Some(mut node) = node else { return Ok(()) };
-    if dirty::is_node_dirty(txn, id)? {
+    let Some(mut node) = txn.find_node(id)? else {
+        return Ok(());
+    };
+    if node.nlink == 0 || node.id == NodeId::ROOT || dirty::is_node_dirty(txn, id)? {
         return Ok(());
     }
+
     if let Some(name) = node.name.clone()
         && txn.entry(node.parent, &name)? == Some(id)
         && !dirty::is_name_dirty(txn, node.parent, &name)?
@@ -370,15 +387,17 @@ fn apply_gone(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
     for (parent, name) in txn.links(id)? {
         if txn.entry(parent, &name)? == Some(id) && !dirty::is_name_dirty(txn, parent, &name)? {
             link_counts::remove_name(txn, parent, name.clone(), &node)?;
-            (node.parent, node.name) = (parent, Some(name));
+            node.parent = parent;
+            node.name = Some(name);
         }
     }
+
     // If the last name is unknown, the id stands in for it, so that the history has a record that
     // can expire.
-    let name = node
-        .name
-        .clone()
-        .map_or_else(|| Name::new(id.to_string()), Ok)?;
+    let name = match &node.name {
+        Some(name) => name.clone(),
+        None => Name::new(id.to_string())?,
+    };
     node.nlink = link_counts::adjust_link_count(txn, &node, 0)?;
     node.name = Some(name.clone());
     txn.save(&node);

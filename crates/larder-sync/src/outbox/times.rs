@@ -54,28 +54,30 @@ pub(super) fn forget_server_ctime(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
 pub(super) fn with_local_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -> Result<Node> {
     let is_same_state =
         server_ctime(txn, remote.id)? == Some(remote.ctime) && before.ctime != remote.ctime;
-    if !is_same_state || !may_differ(txn, before, &remote)? || !txn.was_alive(remote.id)? {
-        if before.ctime != remote.ctime && remote.is_folder() && has_draft(txn, remote.id)? {
-            txn.write(keys::server_ctime(remote.id), Some(encode(&remote.ctime)));
-            return Ok(Node {
-                mtime: txn.at(),
-                ctime: txn.at(),
-                ..remote
-            });
-        }
-        forget_server_ctime(txn, remote.id)?;
-        return Ok(remote);
+    if is_same_state && may_differ(txn, before, &remote)? && txn.was_alive(remote.id)? {
+        let mtime = if remote.is_folder() {
+            before.mtime
+        } else {
+            remote.mtime
+        };
+        return Ok(Node {
+            mtime,
+            ctime: before.ctime,
+            ..remote
+        });
     }
-    let mtime = if remote.is_folder() {
-        before.mtime
-    } else {
-        remote.mtime
-    };
-    Ok(Node {
-        mtime,
-        ctime: before.ctime,
-        ..remote
-    })
+
+    if before.ctime != remote.ctime && remote.is_folder() && has_draft(txn, remote.id)? {
+        txn.write(keys::server_ctime(remote.id), Some(encode(&remote.ctime)));
+        return Ok(Node {
+            mtime: txn.at(),
+            ctime: txn.at(),
+            ..remote
+        });
+    }
+
+    forget_server_ctime(txn, remote.id)?;
+    Ok(remote)
 }
 
 /// Returns true if a node without queued changes may keep different times than the server has. This
