@@ -66,33 +66,33 @@ impl ChunkFinder {
             return Ok(());
         };
         let (_, offset, length) = file.chunks[index];
-        if file.file.is_none() {
-            let Some(path) = shared.path_of(node)? else {
-                return Ok(());
-            };
-            file.file = Some(shared.open_tree()?.open_file(&path)?);
-        }
+
+        let handle = match &mut file.file {
+            Some(handle) => handle,
+            None => {
+                let Some(path) = shared.path_of(node)? else {
+                    return Ok(());
+                };
+                file.file.insert(shared.open_tree()?.open_file(&path)?)
+            }
+        };
+
         let start = buffer.len();
         buffer.resize(start + length as usize, 0);
-        let is_read = file
-            .file
-            .as_ref()
-            .is_some_and(|file| file.read_exact_at(&mut buffer[start..], offset).is_ok());
-        if is_read && ChunkId::from_body(&buffer[start..]) == *id {
+        let read = handle.read_exact_at(&mut buffer[start..], offset);
+        if read.is_ok() && ChunkId::from_body(&buffer[start..]) == *id {
             return Ok(());
         }
+
         buffer.truncate(start);
         self.open_files.retain(|file| file.node != node);
         // Force the next scan to reread the file, even if two changes were too close together to
         // alter its timestamp.
         shared.stale_files.lock().insert(node);
         if let Some(path) = shared.path_of(node)? {
-            shared.changes.mark_changed(
-                shared
-                    .local_path(&path)
-                    .parent()
-                    .unwrap_or(&shared.settings.dir),
-            );
+            let local_path = shared.local_path(&path);
+            let folder = local_path.parent().unwrap_or(&shared.settings.dir);
+            shared.changes.mark_changed(folder);
         }
         Ok(())
     }
@@ -104,15 +104,18 @@ impl ChunkFinder {
             return Ok(None);
         };
         let manifest_root = item.manifest_root;
-        if let Some(at) = self
+
+        let position = self
             .open_files
             .iter()
-            .position(|file| file.node == node && file.manifest_root == manifest_root)
+            .position(|file| file.node == node && file.manifest_root == manifest_root);
+        if let Some(at) = position
             && let Some(file) = self.open_files.remove(at)
         {
             self.open_files.push_back(file);
             return Ok(self.open_files.back_mut());
         }
+
         let mut manifest = LazyManifest::new(&manifest_root)?;
         for _ in 0..manifest_root.depth {
             manifest.expand_pages(&(0..manifest_root.size_bytes), |page| {
@@ -127,18 +130,16 @@ impl ChunkFinder {
             .map(|at| (at.extent.id, at.start, at.extent.len_bytes as u32))
             .collect();
         chunks.sort_unstable();
-        let mut cached = chunks.len()
-            + self
-                .open_files
-                .iter()
-                .map(|file| file.chunks.len())
-                .sum::<usize>();
+
+        let mut cached: usize = self.open_files.iter().map(|file| file.chunks.len()).sum();
+        cached += chunks.len();
         while self.open_files.len() >= MAX_OPEN_FILES || cached > MAX_CACHED_CHUNKS {
             let Some(oldest) = self.open_files.pop_front() else {
                 break;
             };
             cached -= oldest.chunks.len();
         }
+
         self.open_files.push_back(OpenFile {
             node,
             manifest_root,

@@ -58,14 +58,13 @@ impl Publication {
             login_hash: ChunkId([0; 32]),
             max_delete: MaxDelete::default(),
         };
-        let shared = PublishState::new(
-            PublishDeps {
-                drive,
-                actor,
-                origin: None,
-            },
-            settings,
-        );
+        let deps = PublishDeps {
+            drive,
+            actor,
+            origin: None,
+        };
+        let shared = PublishState::new(deps, settings);
+
         attach(Arc::new(FolderChunks(Arc::downgrade(&shared))));
         shared.deps.drive.hosted().mark_in_place();
         let scanning = Worker::spawn("larder-show", &shared, PublishState::scan_in_place)?;
@@ -97,15 +96,18 @@ impl PublishState {
                 watcher.reset();
             }
             // A watch ends when its disk is unmounted, even if the disk is back by now.
-            if watcher.watch(&self.settings.dir) || self.outcome.lock().1.is_some() {
+            let is_newly_watched = watcher.watch(&self.settings.dir);
+            if is_newly_watched || self.outcome.lock().last_error.is_some() {
                 changed = ChangedFolders::All;
             }
+
             let outcome = PublishScan::new(self, &watcher, &changed).and_then(PublishScan::run);
             let is_missing = outcome
                 .as_ref()
                 .is_err_and(|error| error.kind() == ErrorKind::NotFound);
             self.is_missing.store(is_missing, Ordering::Relaxed);
             self.record_outcome(&outcome, changed == ChangedFolders::All);
+
             if changed == ChangedFolders::All {
                 next_full_scan = None;
             }
@@ -184,6 +186,7 @@ impl ChunkSource for FolderChunks {
             if cancel.is_cancelled() {
                 return Err(Error::unavailable("the read was canceled"));
             }
+
             let mut body = Vec::new();
             let mut finder = shared.peer_finder.lock();
             finder.find(&shared, file, id, &mut body);

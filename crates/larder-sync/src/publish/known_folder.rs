@@ -33,7 +33,8 @@ impl PublishState {
     /// `Unavailable` if too many files are missing or publishing has stopped, or any error from the
     /// index. For a folder that is shown in place, missing files are `NotFound`.
     pub(super) fn check_missing(&self, tree: &LocalTree, root_node: NodeId) -> Result<()> {
-        let [mut files, mut missing] = [0_u64; 2];
+        let mut files = 0_u64;
+        let mut missing = 0_u64;
         let mut folders = vec![(TreePath::new(), root_node)];
         // Guard against cycles, which the records can form if another client moved a folder into a
         // former descendant.
@@ -44,14 +45,17 @@ impl PublishState {
                 let path = join(&path, item.name.as_bytes());
                 if !item.is_folder {
                     files += 1;
-                    missing += u64::from(!tree.exists(&path));
+                    if !tree.exists(&path) {
+                        missing += 1;
+                    }
                 } else if seen.insert(item.node) {
                     folders.push((path, item.node));
                 }
             }
         }
+
         // The user's override of the limit applies only once, not for the lifetime of the process.
-        let is_first_scan = !self.outcome.lock().0;
+        let is_first_scan = !self.outcome.lock().is_complete;
         let max_delete = if is_first_scan {
             self.settings.max_delete
         } else {
@@ -60,6 +64,7 @@ impl PublishState {
         if max_delete.allows(missing, files) {
             return Ok(());
         }
+
         if self.is_in_place() {
             let message =
                 format!("{missing} of {files} files are missing: mount the folder's disk");
@@ -67,8 +72,8 @@ impl PublishState {
         }
         let dir = self.settings.dir.display();
         Err(Error::unavailable(format!(
-            "{missing} of {files} published files are missing from {dir}: mount its disk, or, if they were \
-             deleted, run `larder publish` once with --max-delete 100"
+            "{missing} of {files} published files are missing from {dir}: mount its disk, or, if \
+             they were deleted, run `larder publish` once with --max-delete 100"
         )))
     }
 }

@@ -35,7 +35,6 @@ use larder_policy::retry::MAX_SYNC_DELAY;
 use larder_store::catalog::NewNode;
 use larder_store::{Catalog, Durability, Op};
 use parking_lot::Mutex;
-use records::PublishedItem;
 use scan::PublishScan;
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
@@ -113,6 +112,14 @@ struct PublishDeps {
     origin: Option<Arc<dyn Origin>>,
 }
 
+#[derive(Clone, Default)]
+struct ScanOutcome {
+    /// Whether a full scan has completed.
+    is_complete: bool,
+    /// The error from the last scan, if it failed.
+    last_error: Option<String>,
+}
+
 struct PublishState {
     deps: PublishDeps,
     settings: PublishSettings,
@@ -132,8 +139,7 @@ struct PublishState {
     skipped: Mutex<HashMap<NodeId, u64>>,
     /// Other users' files that differ from the local files of the same name.
     known_differences: Mutex<HashMap<NodeId, FileDifference>>,
-    /// Whether a full scan has completed, and the error from the last scan if it failed.
-    outcome: Mutex<(bool, Option<String>)>,
+    outcome: Mutex<ScanOutcome>,
 }
 
 /// The states of two files that are known to differ, cached so that they are compared only once.
@@ -171,7 +177,10 @@ impl Publication {
 
     /// Returns the current status.
     pub fn status(&self) -> PublishStatus {
-        let (is_complete, last_error) = self.shared.outcome.lock().clone();
+        let ScanOutcome {
+            is_complete,
+            last_error,
+        } = self.shared.outcome.lock().clone();
         PublishStatus {
             is_complete,
             read_bytes: self.shared.read_bytes.load(Ordering::Relaxed),
@@ -296,6 +305,7 @@ impl PublishState {
             return Ok(());
         };
         self.register_again_after_login(&**origin)?;
+
         let PublishState { deps, settings, .. } = self;
         let catalog = deps.drive.catalog();
         loop {
@@ -303,25 +313,26 @@ impl PublishState {
             if nodes.is_empty() {
                 return Ok(());
             }
+
             let mut files = Vec::new();
             for node in &nodes {
                 // The file may no longer be published.
-                let found = records::item_by_node(catalog, *node)?;
-                files.extend(found.map(|(_, item)| HostedFile {
-                    node: *node,
-                    root: item.manifest_root,
-                    hash: None,
-                }));
+                if let Some((_, item)) = records::item_by_node(catalog, *node)? {
+                    files.push(HostedFile {
+                        node: *node,
+                        root: item.manifest_root,
+                        hash: None,
+                    });
+                }
             }
             if !files.is_empty() {
                 origin.register_hosted(&files, settings.keep)?;
             }
-            self.commit(
-                nodes
-                    .into_iter()
-                    .map(|node| records::set_unreported(node, false))
-                    .collect(),
-            )?;
+
+            let ops = nodes
+                .into_iter()
+                .map(|node| records::set_unreported(node, false));
+            self.commit(ops.collect())?;
         }
     }
 
@@ -333,19 +344,16 @@ impl PublishState {
         if records::last_login(catalog)?.as_deref() == Some(&settings.login_hash.0[..]) {
             return Ok(());
         }
+
         // No hashes are sent and nothing is asked to be kept, because the server already knows the
         // hashes of the files, and continues to keep the content that it has.
         let report = |files: &[HostedFile]| origin.register_hosted(files, KeepHosted::Never);
         let mut files = Vec::new();
         for item in records::files(catalog) {
-            let PublishedItem {
-                node,
-                manifest_root,
-                ..
-            } = item?;
+            let item = item?;
             files.push(HostedFile {
-                node,
-                root: manifest_root,
+                node: item.node,
+                root: item.manifest_root,
                 hash: None,
             });
             if files.len() == MAX_HOSTED_FILES {
@@ -356,27 +364,28 @@ impl PublishState {
         if !files.is_empty() {
             report(&files)?;
         }
+
         self.commit(vec![records::set_last_login(&settings.login_hash)])
     }
 
     /// Makes a folder that was missing readable again, without waiting for the end of the scan.
     fn record_found(&self) {
         if self.is_missing.swap(false, Ordering::Relaxed) {
-            *self.outcome.lock() = (false, None);
+            *self.outcome.lock() = ScanOutcome::default();
         }
     }
 
     fn record_outcome(&self, outcome: &Result<()>, was_full_scan: bool) {
         let last_error = outcome.as_ref().err().map(ToString::to_string);
         let mut last_outcome = self.outcome.lock();
-        if let Some(error) = last_error
-            .as_ref()
-            .filter(|_| last_error != last_outcome.1 && !self.changes.is_stopped())
+        if let Some(error) = &last_error
+            && last_error != last_outcome.last_error
+            && !self.changes.is_stopped()
         {
             tracing::warn!(%error, "publishing stalled");
         }
-        last_outcome.0 |= was_full_scan && last_error.is_none();
-        last_outcome.1 = last_error;
+        last_outcome.is_complete |= was_full_scan && last_error.is_none();
+        last_outcome.last_error = last_error;
     }
 
     /// Serves the server's chunk requests until stopped.
@@ -410,6 +419,7 @@ impl PublishState {
         if let Some(root_node) = self.root_node.get() {
             return Ok(*root_node);
         }
+
         let mut current = NodeId::ROOT;
         for name in self.settings.folder.names() {
             current = match self.deps.drive.catalog().lookup(current, name) {
@@ -538,9 +548,11 @@ impl PublishState {
             .split(|byte| *byte == b'/')
             .filter(|name| !name.is_empty())
         {
-            let item = records::item(self.deps.drive.catalog(), current, &Name::new(name).ok()?)
-                .ok()??;
-            current = Some(item.node).filter(|_| item.is_folder)?;
+            let name = Name::new(name).ok()?;
+            match records::item(self.deps.drive.catalog(), current, &name) {
+                Ok(Some(item)) if item.is_folder => current = item.node,
+                _ => return None,
+            }
         }
         Some(current)
     }

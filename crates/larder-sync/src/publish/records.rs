@@ -115,14 +115,13 @@ pub(super) fn items(catalog: &dyn Catalog, folder: NodeId) -> Result<HashMap<Nam
 /// Returns the nonempty published files, in no particular order.
 pub(super) fn files(catalog: &dyn Catalog) -> impl Iterator<Item = Result<PublishedItem>> {
     let items = records(catalog, RawTable::Published).filter_map(|record| match record {
-        Ok((key, value)) => key
-            .starts_with(b"i")
-            .then(|| decode::<PublishedItem>(&value)),
+        Ok((key, value)) if key.starts_with(b"i") => Some(decode::<PublishedItem>(&value)),
+        Ok(_) => None,
         Err(error) => Some(Err(error)),
     });
-    items.filter(|item| {
-        item.as_ref()
-            .map_or(true, |item| item.manifest_root.size_bytes > 0)
+    items.filter(|item| match item {
+        Ok(item) => item.manifest_root.size_bytes > 0,
+        Err(_) => true,
     })
 }
 
@@ -190,17 +189,20 @@ pub(super) fn item_by_node(
     let Some(location) = catalog.record(RawTable::Published, &node_key(node))? else {
         return Ok(None);
     };
-    let folder = location
-        .first_chunk::<8>()
-        .filter(|_| location.len() == 8 + HASH_BYTES);
-    let folder = folder.ok_or_else(|| Error::corrupt("invalid record of a published file"))?;
-    let item = catalog.record(RawTable::Published, &[b"i", &location[..]].concat())?;
-    let item = item.as_deref().map(decode::<PublishedItem>).transpose()?;
-    let folder = NodeId(u64::from_be_bytes(*folder));
+    let folder = match location.split_first_chunk::<8>() {
+        Some((folder, hash)) if hash.len() == HASH_BYTES => NodeId(u64::from_be_bytes(*folder)),
+        _ => return Err(Error::corrupt("invalid record of a published file")),
+    };
+
+    let Some(record) = catalog.record(RawTable::Published, &[b"i", &location[..]].concat())? else {
+        return Ok(None);
+    };
+    let item: PublishedItem = decode(&record)?;
     // The name may refer to a different node by now.
-    Ok(item
-        .filter(|item| item.node == node)
-        .map(|item| (folder, item)))
+    if item.node != node {
+        return Ok(None);
+    }
+    Ok(Some((folder, item)))
 }
 
 fn item_key(folder: NodeId, name: &Name) -> Vec<u8> {

@@ -71,6 +71,7 @@ impl<'a> PublishScan<'a> {
         let tree = shared.open_tree()?.excluding(&shared.settings.excluded);
         let tree = tree.excluding_inodes(shared.update_excluded_inodes());
         let root_node = shared.root_node()?;
+
         let is_same_folder = shared.is_same_folder(&tree, root_node)?;
         let folders = match changed {
             ChangedFolders::Some(changed) if is_same_folder => {
@@ -85,14 +86,14 @@ impl<'a> PublishScan<'a> {
             }
             _ => vec![(TreePath::new(), root_node, true)],
         };
-        let [new_folders, new_files] = [Vec::new(), Vec::new()];
+
         Ok(Self {
             shared,
             watcher,
             tree,
             folders,
-            new_folders,
-            new_files,
+            new_folders: Vec::new(),
+            new_files: Vec::new(),
             missing: HashMap::new(),
         })
     }
@@ -112,24 +113,26 @@ impl<'a> PublishScan<'a> {
                 break;
             }
         }
+
         let (maybe_renamed, new_items): (Vec<_>, Vec<_>) = std::mem::take(&mut self.new_files)
             .into_iter()
             .partition(|item| self.missing.contains_key(&item.entry.change_token.id));
-        maybe_renamed
-            .into_iter()
-            .try_for_each(|item| self.publish_item(item, None, true))?;
-        let missing = std::mem::take(&mut self.missing);
-        missing
-            .into_values()
-            .try_for_each(|(folder, item)| self.withdraw(folder, &item))?;
-        new_items
-            .into_iter()
-            .try_for_each(|item| self.publish_item(item, None, true))
+        for item in maybe_renamed {
+            self.publish_item(item, None, true)?;
+        }
+        for (folder, item) in std::mem::take(&mut self.missing).into_values() {
+            self.withdraw(folder, &item)?;
+        }
+        for item in new_items {
+            self.publish_item(item, None, true)?;
+        }
+        Ok(())
     }
 
     /// Compares the folder at `path` with its published items.
     fn compare(&mut self, path: &[u8], folder: NodeId, recursive: bool) -> Result<()> {
         self.shared.check_stopped()?;
+
         // Watch before reading, so that no change is missed.
         self.watcher.watch(&self.shared.local_path(path));
         let mut published = items(self.shared.deps.drive.catalog(), folder)?;
@@ -143,12 +146,13 @@ impl<'a> PublishScan<'a> {
             }
             listing => listing?,
         };
-        if listing.names().next().is_none() && path.is_empty() {
-            self.shared.check_missing(&self.tree, folder)?;
-        }
         if path.is_empty() {
+            if listing.names().next().is_none() {
+                self.shared.check_missing(&self.tree, folder)?;
+            }
             self.shared.record_found();
         }
+
         self.shared.skipped.lock().remove(&folder);
         for name in &listing.unknown {
             published.remove(name);
@@ -160,6 +164,7 @@ impl<'a> PublishScan<'a> {
                 );
             }
         }
+
         for entry in listing.entries {
             let previous = published.remove(&entry.name);
             let item = FoundItem {
@@ -167,8 +172,8 @@ impl<'a> PublishScan<'a> {
                 folder,
                 entry,
             };
-            if previous.is_some() || self.new_folders.len() + self.new_files.len() >= MAX_HELD_BACK
-            {
+            let held_back = self.new_folders.len() + self.new_files.len();
+            if previous.is_some() || held_back >= MAX_HELD_BACK {
                 self.publish_item(item, previous, recursive)?;
             } else if item.entry.kind == LocalKind::Folder {
                 self.new_folders.push(item);
@@ -176,19 +181,21 @@ impl<'a> PublishScan<'a> {
                 self.new_files.push(item);
             }
         }
+
         // A file replaced during the listing may be missing from it. The watcher will report that
         // change.
-        if published
+        let has_reappeared = published
             .keys()
-            .any(|name| self.tree.exists(&join(path, name.as_bytes())))
-        {
+            .any(|name| self.tree.exists(&join(path, name.as_bytes())));
+        if has_reappeared {
             let Ok(fresh_listing) = self.tree.entries(path) else {
                 return Ok(());
             };
-            fresh_listing
-                .names()
-                .for_each(|name| drop(published.remove(name)));
+            for name in fresh_listing.names() {
+                published.remove(name);
+            }
         }
+
         for item in published.into_values() {
             let id = item.change_token.id;
             // Hard links to the same file share an id.
@@ -224,27 +231,32 @@ impl<'a> PublishScan<'a> {
         } else {
             self.try_rename(folder, &entry)
         };
-        let subfolder =
-            match previous.and_then(|previous| self.publish(&path, folder, &entry, previous)) {
-                Err(error) if error.kind() == ErrorKind::NotFound => {
-                    self.skip(folder, &path, "its folder was deleted in the project");
-                    None
-                }
-                // The item is nested too deeply, or a rule on this device hides its name. Retrying
-                // would not help.
-                Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied) => {
-                    self.skip(folder, &path, error.message());
-                    None
-                }
-                subfolder => subfolder?,
-            };
-        // After a rename, a known name may refer to a different folder that is not watched yet.
-        let needs_scan = |_: &NodeId| {
-            recursive || !was_folder || self.watcher.watch(&self.shared.local_path(&path))
+
+        let published = previous.and_then(|previous| self.publish(&path, folder, &entry, previous));
+        let subfolder = match published {
+            Ok(Some(subfolder)) => subfolder,
+            Ok(None) => return Ok(()),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                self.skip(folder, &path, "its folder was deleted in the project");
+                return Ok(());
+            }
+            // The item is nested too deeply, or a rule on this device hides its name. Retrying
+            // would not help.
+            Err(error) if matches!(error.kind(), ErrorKind::Invalid | ErrorKind::Denied) => {
+                self.skip(folder, &path, error.message());
+                return Ok(());
+            }
+            Err(error) => return Err(error),
         };
-        if let Some(subfolder) = subfolder.filter(needs_scan) {
-            self.folders.push((path, subfolder, true));
+
+        if was_folder && !recursive {
+            // After a rename, a known name may refer to a different folder that is not watched yet.
+            let is_newly_watched = self.watcher.watch(&self.shared.local_path(&path));
+            if !is_newly_watched {
+                return Ok(());
+            }
         }
+        self.folders.push((path, subfolder, true));
         Ok(())
     }
 
@@ -261,19 +273,18 @@ impl<'a> PublishScan<'a> {
         };
         // Of these attributes, a rename changes only the ctime. A folder is compared next in any
         // case.
-        let is_same = item.is_folder
-            || ChangeToken {
-                ctime: entry.change_token.ctime,
-                ..item.change_token
-            } == entry.change_token;
+        let expected = ChangeToken {
+            ctime: entry.change_token.ctime,
+            ..item.change_token
+        };
+        let is_same = item.is_folder || entry.change_token == expected;
         if !is_same
-            || !self
-                .lookup_remote(*from, &item.name)?
-                .is_some_and(|remote| item.matches(&remote))
+            || !self.is_unchanged_in_project(*from, item)?
             || self.lookup_remote(folder, &entry.name)?.is_some()
         {
             return Ok(None);
         }
+
         let to = (folder, entry.name.clone());
         let rename = Op::Rename {
             from: (*from, item.name.clone()),
@@ -290,18 +301,23 @@ impl<'a> PublishScan<'a> {
             change_token,
             ..item.clone()
         };
+
         // This is one commit, so that an interruption leaves either the old name or the new one.
-        let ops = [rename]
-            .into_iter()
-            .chain(item.delete_ops(*from))
-            .chain(renamed.store_ops(folder))
-            .collect();
+        let mut ops = vec![rename];
+        ops.extend(item.delete_ops(*from));
+        ops.extend(renamed.store_ops(folder));
         if self.shared.commit(ops).is_err() {
             // Fall back to publishing the entry as new, which will report the error if it persists.
             return Ok(None);
         }
         self.missing.remove(&entry.change_token.id);
         Ok(Some(renamed))
+    }
+
+    /// Returns true if the project still has `item` in `folder`, as it was published.
+    fn is_unchanged_in_project(&self, folder: NodeId, item: &PublishedItem) -> Result<bool> {
+        let remote = self.lookup_remote(folder, &item.name)?;
+        Ok(remote.is_some_and(|remote| item.matches(&remote)))
     }
 
     /// Returns the project's node called `name` in `folder`.
@@ -345,22 +361,21 @@ impl<'a> PublishScan<'a> {
             self.update_folder(folder, item, entry.change_token)?;
             return Ok(Some(item.node));
         }
-        let has_changed = |item: &PublishedItem| {
-            // FAT and exFAT assign new inode numbers whenever the disk is mounted.
-            let id = if self.shared.is_in_place() {
-                entry.change_token.id
-            } else {
-                item.change_token.id
-            };
-            ChangeToken {
-                id,
-                ..item.change_token
-            } != entry.change_token
-                || self.shared.stale_files.lock().remove(&item.node)
-        };
-        if previous.as_ref().is_some_and(|item| !has_changed(item)) {
-            return Ok(None);
+
+        if let Some(item) = &previous {
+            let mut expected = item.change_token;
+            if self.shared.is_in_place() {
+                // FAT and exFAT assign new inode numbers whenever the disk is mounted.
+                expected.id = entry.change_token.id;
+            }
+            if entry.change_token == expected {
+                let is_stale = self.shared.stale_files.lock().remove(&item.node);
+                if !is_stale {
+                    return Ok(None);
+                }
+            }
         }
+
         if entry.kind == LocalKind::File
             && let Some(remote) = self.lookup_remote(folder, &entry.name)?
             && !previous.as_ref().is_some_and(|item| item.matches(&remote))
@@ -369,6 +384,7 @@ impl<'a> PublishScan<'a> {
             self.skip(folder, path, OTHER_FILE);
             return Ok(None);
         }
+
         // Protects the pages of a manifest until the outbox refers to them.
         let lease = self.shared.deps.drive.chunks().lease();
         let (content, hash, change_token) = match &entry.kind {
@@ -398,17 +414,16 @@ impl<'a> PublishScan<'a> {
                 }
             },
         };
-        self.commit(
-            path,
-            &WantedItem {
-                folder,
-                entry,
-                previous: previous.as_ref(),
-                content,
-                hash,
-                change_token,
-            },
-        )
+
+        let wanted = WantedItem {
+            folder,
+            entry,
+            previous: previous.as_ref(),
+            content,
+            hash,
+            change_token,
+        };
+        self.commit(path, &wanted)
     }
 
     /// Publishes a change to the permissions of an already published folder, and records its
@@ -422,17 +437,16 @@ impl<'a> PublishScan<'a> {
         if item.change_token == change_token {
             return Ok(());
         }
-        // Skip the by-node record, which may point to a different name by now.
-        let [record, _] = PublishedItem {
+
+        let updated = PublishedItem {
             change_token,
             ..item.clone()
-        }
-        .store_ops(folder);
+        };
+        // Skip the by-node record, which may point to a different name by now.
+        let [record, _] = updated.store_ops(folder);
         let mut ops = vec![record];
         if item.change_token.mode != change_token.mode
-            && self
-                .lookup_remote(folder, &item.name)?
-                .is_some_and(|remote| item.matches(&remote))
+            && self.is_unchanged_in_project(folder, item)?
         {
             let attrs = Attrs {
                 mode: Some(change_token.mode),
@@ -459,6 +473,7 @@ impl<'a> PublishScan<'a> {
         let manifest =
             known.and_then(|item| drive.contents().local_manifest(&item.manifest_root).ok());
         let known = manifest.map(KnownChunks::new).unwrap_or_default();
+
         for _ in 0..MAX_READ_ATTEMPTS {
             let read = self.tree.read(path, &known, |id, page| {
                 self.shared.check_stopped()?;
@@ -489,6 +504,7 @@ impl<'a> PublishScan<'a> {
         let is_folder = *content == NodeContent::None;
         let remote = self.lookup_remote(folder, &entry.name)?;
         let is_own = |node: &Node| previous.is_some_and(|previous| previous.matches(node));
+
         let mut ops = Vec::new();
         let node = match remote {
             None => {
@@ -523,14 +539,12 @@ impl<'a> PublishScan<'a> {
             }
             Some(node) if is_own(&node) => match content {
                 NodeContent::File(manifest_root) if node.is_file() => {
-                    let manifest_root = manifest_root.clone();
-                    let mtime = change_token.mtime;
                     // Others may change the file before this reaches the server.
                     let base = node.manifest_root().cloned();
                     ops.push(Op::SetContent {
                         node: node.id,
-                        root: manifest_root,
-                        mtime,
+                        root: manifest_root.clone(),
+                        mtime: change_token.mtime,
                         interim: None,
                         base,
                     });
@@ -554,28 +568,30 @@ impl<'a> PublishScan<'a> {
                 return Ok(None);
             }
         };
-        if !self.shared.is_in_place() {
-            ops.extend(wanted.host_op(drive, node, self.shared.settings.keep)?);
-        } else if let Some(record) = wanted.in_place_op(drive) {
+
+        if self.shared.is_in_place() {
             // A server accepts a file without its chunks only if this record exists already.
-            self.shared.commit(vec![record])?;
-        }
-        let manifest_root = if let NodeContent::File(manifest_root) = content {
-            manifest_root.clone()
-        } else {
-            ManifestRoot::default()
-        };
-        ops.extend(
-            PublishedItem {
-                name: entry.name.clone(),
-                node,
-                is_folder,
-                change_token,
-                manifest_root,
+            if let Some(record) = wanted.in_place_op(drive) {
+                self.shared.commit(vec![record])?;
             }
-            .store_ops(folder),
-        );
+        } else if let Some(record) = wanted.host_op(drive, node, self.shared.settings.keep)? {
+            ops.push(record);
+        }
+
+        let manifest_root = match content {
+            NodeContent::File(manifest_root) => manifest_root.clone(),
+            _ => ManifestRoot::default(),
+        };
+        let item = PublishedItem {
+            name: entry.name.clone(),
+            node,
+            is_folder,
+            change_token,
+            manifest_root,
+        };
+        ops.extend(item.store_ops(folder));
         self.shared.commit(ops)?;
+
         if self.shared.is_in_place() {
             // Read the date taken now, while the file is in the page cache.
             drive.media().read_missing([&drive.catalog().node(node)?])?;
@@ -593,35 +609,32 @@ impl<'a> PublishScan<'a> {
         let is_renamed =
             current.is_some_and(|(parent, current)| parent != folder || current.name != item.name);
         if item.is_folder && !is_renamed {
-            let child = items(drive.catalog(), item.node)?;
-            child
-                .into_values()
-                .try_for_each(|child| self.withdraw(item.node, &child))?;
+            for child in items(drive.catalog(), item.node)?.into_values() {
+                self.withdraw(item.node, &child)?;
+            }
             self.shared.skipped.lock().remove(&item.node);
         }
-        let is_unchanged = self
-            .lookup_remote(folder, &item.name)?
-            .is_some_and(|remote| item.matches(&remote));
-        let mode = if item.is_folder {
-            Unlink::EmptyFolder
-        } else {
-            Unlink::File
-        };
-        let unlink = Op::Unlink {
-            parent: folder,
-            name: item.name.clone(),
-            mode,
-        };
+
+        let mut ops = Vec::new();
+        if self.is_unchanged_in_project(folder, item)? {
+            let mode = if item.is_folder {
+                Unlink::EmptyFolder
+            } else {
+                Unlink::File
+            };
+            ops.push(Op::Unlink {
+                parent: folder,
+                name: item.name.clone(),
+                mode,
+            });
+        }
         let mut delete_records = item.delete_ops(folder).to_vec();
         if is_renamed {
             // Keep the by-node record, which now points to the new name.
             delete_records.pop();
         }
-        let ops = is_unchanged
-            .then_some(unlink)
-            .into_iter()
-            .chain(delete_records.iter().cloned())
-            .collect();
+        ops.extend_from_slice(&delete_records);
+
         match self.shared.commit(ops) {
             // Others have put something into the folder.
             Err(error) if error.kind() == ErrorKind::NotEmpty => self.shared.commit(delete_records),

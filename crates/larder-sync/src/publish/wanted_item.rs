@@ -2,7 +2,7 @@
 
 use super::records::PublishedItem;
 use crate::folder::tree::PublishedEntry;
-use larder_core::{ChunkId, KeepHosted, NodeContent, NodeId, NodeKind, Result};
+use larder_core::{ChunkId, KeepHosted, ManifestRoot, NodeContent, NodeId, NodeKind, Result};
 use larder_drive::{Actor, Drive};
 use larder_policy::folder_sync::ChangeToken;
 use larder_store::Op;
@@ -28,17 +28,15 @@ impl WantedItem<'_> {
             _ => NodeKind::Folder,
         };
         let mtime = (kind != NodeKind::Folder).then_some(self.change_token.mtime);
-        let Actor { uid, gid, .. } = *actor;
-        // Use the current mode, which may have changed since the item was listed.
-        let mode = self.change_token.mode;
-        let content = self.content.clone();
+
         let node = NewNode {
             id,
             kind,
-            mode,
-            uid,
-            gid,
-            content,
+            // Use the current mode, which may have changed since the item was listed.
+            mode: self.change_token.mode,
+            uid: actor.uid,
+            gid: actor.gid,
+            content: self.content.clone(),
             mtime,
             draft: false,
         };
@@ -55,14 +53,11 @@ impl WantedItem<'_> {
         let NodeContent::File(manifest_root) = &self.content else {
             return None;
         };
-        let hash = self.hash.filter(|_| manifest_root.content_hash().is_none());
+        if manifest_root.size_bytes == 0 {
+            return None;
+        }
         let hosted = HostedContent::new(drive.now(), KeepHosted::Never, Vec::new());
-        let hosted = HostedContent {
-            is_committed: true,
-            hash,
-            ..hosted
-        };
-        (manifest_root.size_bytes > 0).then(|| hosted.to_op(manifest_root))
+        Some(self.record_op(hosted, manifest_root))
     }
 
     /// Returns the operation that records this device as a host of the item's content, where `node`
@@ -82,27 +77,34 @@ impl WantedItem<'_> {
         if manifest_root.size_bytes == 0 {
             return Ok(None);
         }
+
         let existing = HostedContent::read(drive.catalog(), manifest_root)?;
         // Several files may have the same content.
         let mut hosts = existing.map(|existing| existing.hosts).unwrap_or_default();
         hosts.retain(|host| host.node != node);
         hosts.truncate(MAX_HOSTS - 1);
-        hosts.insert(
-            0,
-            HostDevice {
-                device: String::new(),
-                node,
-            },
-        );
-        let hash = self.hash.filter(|_| manifest_root.content_hash().is_none());
+        let this_device = HostDevice {
+            device: String::new(),
+            node,
+        };
+        hosts.insert(0, this_device);
+
         let hosted = HostedContent::new(drive.now(), keep, hosts);
-        Ok(Some(
-            HostedContent {
-                is_committed: true,
-                hash,
-                ..hosted
-            }
-            .to_op(manifest_root),
-        ))
+        Ok(Some(self.record_op(hosted, manifest_root)))
+    }
+
+    /// Returns the operation that stores `hosted` as committed. The record includes the file's
+    /// hash, unless the manifest root already provides it.
+    fn record_op(&self, hosted: HostedContent, manifest_root: &ManifestRoot) -> Op {
+        let hash = match manifest_root.content_hash() {
+            Some(_) => None,
+            None => self.hash,
+        };
+        let committed = HostedContent {
+            is_committed: true,
+            hash,
+            ..hosted
+        };
+        committed.to_op(manifest_root)
     }
 }
