@@ -69,27 +69,30 @@ impl Batch {
         let mut number = 0;
         let mut seen = 0;
         let end = schedule.cut().end.unwrap_or(u64::MAX);
+
         while seen < MAX_LOOKAHEAD && !batch.has_enough() && !schedule.is_full() {
             let mut page = outbox.queued(number, MAX_PUSH_ENTRIES)?;
             let is_last_page = page.len() < MAX_PUSH_ENTRIES;
             batch.is_last = is_last_page || page.last().is_some_and(|last| last.number >= end);
-            schedule.handle(
-                now,
-                PushEvent::Listed {
-                    from: number,
-                    page: &page,
-                    is_last_page,
-                },
-            );
+            let listed = PushEvent::Listed {
+                from: number,
+                page: &page,
+                is_last_page,
+            };
+            schedule.handle(now, listed);
             seen += page.len();
-            number = page.last().map_or(number, |last| last.number + 1);
+            if let Some(last) = page.last() {
+                number = last.number + 1;
+            }
+
             page.retain(|entry| entry.number < end);
             let held_back = &schedule.cut().held_back;
             for entry in page {
-                if (!held_back.is_empty()
+                let is_held_back = !held_back.is_empty()
                     && changed_folders(&entry, outbox)?
                         .iter()
-                        .any(|id| held_back.contains(id)))
+                        .any(|id| held_back.contains(id));
+                if is_held_back
                     || schedule.is_deferred(&entry)
                     || (schedule.lacks_space_for(&entry) && !is_removed(&entry, outbox))
                     || waiting.blocks(&entry)
@@ -104,6 +107,7 @@ impl Batch {
                 break;
             }
         }
+
         batch.blocked.clone_from(&batch.skipped);
         Ok(batch)
     }
@@ -119,25 +123,26 @@ impl Batch {
     }
 
     fn apply_size_limits(&mut self, max_len: usize) {
-        let mut bytes = 0;
-        let fits = |entry: &&QueuedEntry| {
-            let is_first_entry = bytes == 0;
-            bytes += entry
-                .manifest_roots()
-                .map(|manifest_root| manifest_root.allocated_bytes)
-                .sum::<u64>();
-            is_first_entry || bytes <= MAX_BATCH_BYTES
-        };
         let addition_count = self
             .entries
             .iter()
             .take_while(|entry| is_addition(entry))
             .count();
-        let send_ahead_count = self.entries[..addition_count]
-            .iter()
-            .take(max_len)
-            .take_while(fits)
-            .count();
+
+        let mut bytes = 0;
+        let mut send_ahead_count = 0;
+        for entry in &self.entries[..addition_count.min(max_len)] {
+            let is_first_entry = bytes == 0;
+            bytes += entry
+                .manifest_roots()
+                .map(|root| root.allocated_bytes)
+                .sum::<u64>();
+            if !is_first_entry && bytes > MAX_BATCH_BYTES {
+                break;
+            }
+            send_ahead_count += 1;
+        }
+
         let fits_one_request = self.is_last && self.entries.len() <= MAX_PUSH_ENTRIES;
         if addition_count > 0 && (send_ahead_count < addition_count || !fits_one_request) {
             self.truncate(send_ahead_count);
@@ -167,19 +172,21 @@ impl Batch {
                 .iter()
                 .any(|step| matches!(step, OutboxStep::Unlink { .. }))
         };
-        for is_preferred in [
-            is_addition as fn(&QueuedEntry) -> bool,
-            deletes_nothing,
-            |_| true,
-        ] {
+        let preferences: [fn(&QueuedEntry) -> bool; 3] = [is_addition, deletes_nothing, |_| true];
+
+        for is_preferred in preferences {
             let mut waiting = DeferredEntries::default();
-            let (selected, others): (Vec<_>, Vec<_>) = self.entries.drain(..).partition(|entry| {
-                let is_selected = is_preferred(entry) && !waiting.blocks(entry);
-                if !is_selected {
-                    waiting.add(entry);
+            let mut selected = Vec::new();
+            let mut others = Vec::new();
+            for entry in self.entries.drain(..) {
+                if is_preferred(&entry) && !waiting.blocks(&entry) {
+                    selected.push(entry);
+                } else {
+                    waiting.add(&entry);
+                    others.push(entry);
                 }
-                is_selected
-            });
+            }
+
             if selected.is_empty() {
                 self.entries = others;
                 continue;
@@ -189,6 +196,7 @@ impl Batch {
             self.entries = selected;
             break;
         }
+
         self.truncate(max_len);
         self.skipped.sort_unstable();
     }
@@ -215,23 +223,21 @@ fn folders_with_name_changes(cut: &Cut, outbox: &MirrorStore) -> Result<BTreeSet
         if found.len() == cut.held_back.len() || number >= end {
             break;
         }
+
         let page = outbox.queued(number, MAX_PUSH_ENTRIES)?;
         number = page.last().map_or(end, |last| last.number + 1);
-        for entry in &page {
-            if entry.number < end
-                && entry
-                    .steps
-                    .iter()
-                    .any(|step| !step.touched().names.is_empty())
-            {
-                found.extend(
-                    changed_folders(entry, outbox)?
-                        .into_iter()
-                        .filter(|id| cut.held_back.contains(id)),
-                );
+        for entry in page.iter().filter(|entry| entry.number < end) {
+            let changes_names = entry
+                .steps
+                .iter()
+                .any(|step| !step.touched().names.is_empty());
+            if changes_names {
+                let folders = changed_folders(entry, outbox)?;
+                found.extend(folders.into_iter().filter(|id| cut.held_back.contains(id)));
             }
         }
     }
+
     Ok(if number < end {
         cut.held_back.clone()
     } else {
@@ -263,14 +269,11 @@ pub(super) fn changed_folders(entry: &QueuedEntry, outbox: &MirrorStore) -> Resu
         {
             // A folder's times change along with its entries, so they count as a change in that
             // folder.
-            let node = existing(outbox.catalog().node(*node))?;
-            folders.extend(node.map(|node| {
-                if node.is_folder() {
-                    node.id
-                } else {
-                    node.parent
-                }
-            }));
+            match existing(outbox.catalog().node(*node))? {
+                Some(node) if node.is_folder() => folders.push(node.id),
+                Some(node) => folders.push(node.parent),
+                None => {}
+            }
         }
     }
     Ok(folders)

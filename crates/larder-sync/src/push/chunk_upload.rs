@@ -97,6 +97,7 @@ impl ChunkUploader {
             .filter_map(QueuedEntry::growth_bytes)
             .max()
             .unwrap_or(0);
+
         let mut candidates: Vec<ChunkId> = Vec::new();
         let mut hosted_files: BTreeMap<KeepHosted, Vec<HostedFile>> = BTreeMap::new();
         let mut read_error = None;
@@ -119,12 +120,16 @@ impl ChunkUploader {
             }
         }
         self.send_missing(&mut candidates, growth_bytes, &mut read_error)?;
+
         for (keep, files) in hosted_files {
-            files
-                .chunks(MAX_HOSTED_FILES)
-                .try_for_each(|files| self.origin.register_hosted(files, keep))?;
+            for batch in files.chunks(MAX_HOSTED_FILES) {
+                self.origin.register_hosted(batch, keep)?;
+            }
         }
-        read_error.map_or(Ok(()), Err)
+        match read_error {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Returns the hosting record if this device hosts the content, in which case the server does
@@ -144,9 +149,13 @@ impl ChunkUploader {
                 return self.upload_missing(std::slice::from_ref(entry));
             }
         }
+
         let mut read_error = None;
         self.send(ids, &mut read_error)?;
-        read_error.map_or(Ok(()), Err)
+        match read_error {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 
     /// Collects the ids of a file's manifest pages and, unless `is_hosted` is set, of its chunks. A
@@ -163,7 +172,9 @@ impl ChunkUploader {
         for _ in 0..manifest_root.depth {
             lazy_manifest.expand_pages(&whole_file, |id| {
                 let page = existing(self.drive.chunks().get(id))?;
-                candidates.extend(page.is_some().then_some(*id));
+                if page.is_some() {
+                    candidates.push(*id);
+                }
                 Ok(page)
             })?;
         }
@@ -215,6 +226,7 @@ impl ChunkUploader {
                 }
                 body => body?,
             };
+
             if bytes + body.len() > MAX_UPLOAD_BYTES {
                 self.flush(&mut bodies, &mut bytes)?;
             }

@@ -24,11 +24,13 @@ impl Uploader {
                 return Ok(claimed);
             }
         }
+
         while self.schedule.cut().end.is_none() {
             self.mirror.claim_all(&batch.blocked)?;
             self.report(PushEvent::Claimed(self.mirror.queue_state()?.sealed_below));
             *batch = self.next_batch()?;
         }
+
         let claimed = self.mirror.claim(&batch.entries, &batch.skipped)?;
         let uploaded = self.chunk_upload.upload_missing(&claimed);
         if uploaded.is_err() && batch.is_last {

@@ -139,18 +139,15 @@ impl Pusher {
             ..
         } = *self.shared.resolutions.lock();
         let recovered = self.shared.mirror.recovered_count();
+
         let (entries, mut state) = self.shared.update_queue_times()?;
-        let first = self
-            .shared
-            .mirror
-            .store
-            .queued(0, 1)?
+        let head = self.shared.mirror.store.queued(0, 1)?;
+        let oldest_age = head
             .first()
-            .map(|entry| entry.number);
-        let oldest_age = first
-            .and_then(|first| state.queue_times.arrival_time(first))
+            .and_then(|entry| state.queue_times.arrival_time(entry.number))
             .map(|at| at.elapsed());
         let stall_reason = state.stall_reason.clone();
+
         Ok(PushStatus {
             entries,
             oldest_age,
@@ -171,7 +168,7 @@ impl Pusher {
         let deadline = Instant::now() + timeout;
         let _waiter = Waiter::new(&self.shared);
         let drive = &self.shared.chunk_upload.drive;
-        let mut retries = 0..MAX_UNSAVED_RETRIES;
+        let mut retries = 0;
         loop {
             // Lock before reading the outbox, so that an upload that finishes afterward wakes this
             // thread.
@@ -180,11 +177,13 @@ impl Pusher {
             if is_sent && drive.unsaved().is_empty() {
                 return Ok(true);
             }
-            if state.stopped || Instant::now() >= deadline || (is_sent && retries.next().is_none())
-            {
+            let has_given_up = is_sent && retries == MAX_UNSAVED_RETRIES;
+            if state.stopped || Instant::now() >= deadline || has_given_up {
                 return Ok(false);
             }
+
             if is_sent {
+                retries += 1;
                 drop(state);
                 // Uploaded chunks can be evicted, so a full disk may have room again.
                 drive.unsaved().retry();

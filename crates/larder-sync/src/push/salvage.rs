@@ -42,12 +42,11 @@ impl Uploader {
         sources: Option<&[NodeId]>,
     ) -> Result<bool> {
         if self.mirror.is_blocked(entry)? {
-            self.report(PushEvent::Deferred(
-                entry,
-                Error::unavailable("an earlier change has not been sent yet"),
-            ));
+            let reason = Error::unavailable("an earlier change has not been sent yet");
+            self.report(PushEvent::Deferred(entry, reason));
             return Ok(true);
         }
+
         let leading_entries = self.mirror.store.queued(0, MAX_PUSH_ENTRIES)?;
         let skipped: Vec<u64> = leading_entries
             .iter()
@@ -57,6 +56,7 @@ impl Uploader {
         let Some(entry) = self.mirror.claim(slice::from_ref(entry), &skipped)?.pop() else {
             return Ok(true);
         };
+
         let response = match sources {
             Some(sources) => self.mirror.push_hosted(slice::from_ref(&entry), sources)?,
             None => self.mirror.push(slice::from_ref(&entry))?,
@@ -68,10 +68,12 @@ impl Uploader {
             }
             // Later writes may still replace the missing chunks.
             Some((PushRejection::MissingChunks(_), _)) => {
-                self.mirror.reopen(slice::from_ref(&entry)).map(|()| false)
+                self.mirror.reopen(slice::from_ref(&entry))?;
+                Ok(false)
             }
             Some((PushRejection::Failed(error), changes)) => {
-                self.on_rejected(&entry, error, changes).map(|_| true)
+                self.on_rejected(&entry, error, changes)?;
+                Ok(true)
             }
         }
     }
@@ -80,9 +82,13 @@ impl Uploader {
     /// been lost. Returns false if nothing is lost, in which case the entry can be sent later.
     pub(super) fn salvage(&mut self, entry: &QueuedEntry) -> Result<bool> {
         let sources = self.source_files(entry)?;
-        if !sources.is_empty() && self.push_without_chunks(entry, Some(&sources))? {
-            return Ok(true);
+        if !sources.is_empty() {
+            let is_handled = self.push_without_chunks(entry, Some(&sources))?;
+            if is_handled {
+                return Ok(true);
+            }
         }
+
         // Claim it first, so that later writes are not merged into it.
         let Some(mut entry) = self.mirror.claim(slice::from_ref(entry), &[])?.pop() else {
             return Ok(true);
@@ -98,6 +104,7 @@ impl Uploader {
                 return Ok(true);
             }
         };
+
         let path = self.mirror.entry_path(&entry)?.unwrap_or_default();
         tracing::error!(
             path,
@@ -107,7 +114,8 @@ impl Uploader {
         let rewrite = self.with_options(RetryStage::Recover, |options| {
             self.mirror.recover_salvaged(&entry, options)
         })?;
-        self.mirror.rewrite(rewrite, Vec::new()).map(|()| true)
+        self.mirror.rewrite(rewrite, Vec::new())?;
+        Ok(true)
     }
 
     /// Returns the files that contain an entry's locally missing chunks. An application must have
@@ -121,6 +129,7 @@ impl Uploader {
                 Ok(())
             })?;
         }
+
         let changed_nodes: Vec<NodeId> =
             entry.steps.iter().filter_map(OutboxStep::subject).collect();
         let mut sources = Vec::new();
@@ -129,19 +138,26 @@ impl Uploader {
             self.chunk_upload.check_stopped()?;
             for entry in entries(self.mirror.local(), folder) {
                 let node = entry?.node;
-                folders.extend(node.is_folder().then_some(node.id));
-                let Some(manifest_root) = node
-                    .manifest_root()
-                    .filter(|_| !changed_nodes.contains(&node.id))
-                else {
+                if node.is_folder() {
+                    folders.push(node.id);
+                }
+                if changed_nodes.contains(&node.id) {
+                    continue;
+                }
+                let Some(manifest_root) = node.manifest_root() else {
                     continue;
                 };
+
                 let before = absent.len();
                 drive.contents().for_each_chunk(manifest_root, |ids| {
-                    ids.iter().for_each(|id| _ = absent.remove(id));
+                    for id in ids {
+                        absent.remove(id);
+                    }
                     Ok(())
                 })?;
-                sources.extend((absent.len() < before).then_some(node.id));
+                if absent.len() < before {
+                    sources.push(node.id);
+                }
                 if absent.is_empty() || sources.len() == MAX_SOURCES {
                     return Ok(sources);
                 }
@@ -166,18 +182,15 @@ impl ChunkUploader {
         for step in &mut entry.steps {
             // Only an existing file can be searched for chunks on the server, which does not have a
             // new file yet.
-            let existing_file = if let OutboxStep::Content { node, .. } = step {
-                Some(*node)
-            } else {
-                None
-            };
+            let mut files = Vec::new();
+            if let OutboxStep::Content { node, .. } = step {
+                files.push(*node);
+            }
+            files.extend_from_slice(sources);
             let Some(manifest_root) = step.manifest_root_mut() else {
                 continue;
             };
-            let files: Vec<NodeId> = existing_file
-                .into_iter()
-                .chain(sources.iter().copied())
-                .collect();
+
             let salvaged = self.without_lost(&files, manifest_root, lease)?;
             lost_bytes += manifest_root.allocated_bytes - salvaged.allocated_bytes;
             *manifest_root = salvaged;
@@ -199,12 +212,18 @@ impl ChunkUploader {
         let mut salvaged = ManifestBuilder::default();
         let mut offset = 0;
         let mut pending_extents: Vec<LocatedExtent> = Vec::new();
+
         loop {
             let next = cursor.locate(offset, |id| self.load_page(files, id))?;
             let located = next.map(ManifestEntry::located);
-            offset = located.map_or(offset, |located| located.start + located.extent.len_bytes);
             let is_lost_page = matches!(next, Some(ManifestEntry::Page(_)));
-            pending_extents.extend(located.filter(|_| !is_lost_page));
+            if let Some(located) = located {
+                offset = located.start + located.extent.len_bytes;
+                if !is_lost_page {
+                    pending_extents.push(located);
+                }
+            }
+
             if pending_extents.len() == MAX_MISSING_QUERY_IDS || next.is_none() || is_lost_page {
                 let lost_chunks = self.lost_chunks(files, &pending_extents, lease)?;
                 for LocatedExtent { extent, .. } in pending_extents.drain(..) {
@@ -216,6 +235,7 @@ impl ChunkUploader {
                     salvaged.push(id, extent.len_bytes, put)?;
                 }
             }
+
             match located {
                 Some(page) if is_lost_page => {
                     salvaged.push(ChunkId::HOLE, page.extent.len_bytes, put)?
@@ -264,14 +284,15 @@ impl ChunkUploader {
     ) -> Result<HashSet<ChunkId>> {
         let store = self.drive.chunks();
         let mut unreadable = Vec::new();
-        for id in pending_extents
-            .iter()
-            .map(|located| located.extent.id)
-            .filter(|id| !id.is_hole())
-        {
+        for located in pending_extents {
+            let id = located.extent.id;
+            if id.is_hole() {
+                continue;
+            }
             match store.get(&id) {
+                Ok(_) => {}
                 Err(error) if is_absent(error.kind()) => unreadable.push(id),
-                body => drop(body?),
+                Err(error) => return Err(error),
             }
         }
         unreadable.sort_unstable();
@@ -279,13 +300,12 @@ impl ChunkUploader {
         if unreadable.is_empty() {
             return Ok(HashSet::new());
         }
+
         store.check_index()?;
         let missing = self.origin.missing(&unreadable)?;
         let mut keep = |id: &ChunkId, body: Bytes| store.put(lease, id, &body).map(drop);
-        Ok(self
-            .fetch_from_files(files, missing, &mut keep)?
-            .into_iter()
-            .collect())
+        let lost = self.fetch_from_files(files, missing, &mut keep)?;
+        Ok(lost.into_iter().collect())
     }
 
     /// Looks for the chunks `ids` in `files` on the server. Passes each chunk that it finds to
@@ -309,10 +329,13 @@ impl ChunkUploader {
                     None => Ok(()),
                     Some(body) if ChunkId::from_body(&body) == wanted[index] => {
                         is_found[index] = true;
-                        on_chunk(&wanted[index], body).inspect_err(|_| callback_failed = true)
+                        let outcome = on_chunk(&wanted[index], body);
+                        callback_failed |= outcome.is_err();
+                        outcome
                     }
                     Some(_) => Err(Error::unavailable("the server sent a corrupt chunk")),
                 };
+
                 let response = self.origin.chunks(*file, wanted, &Cancel::new(), &mut take);
                 match response {
                     Err(error) if error.kind() == ErrorKind::NotFound && !callback_failed => {
@@ -323,11 +346,12 @@ impl ChunkUploader {
                     }
                     response => response?,
                 }
-                absent.extend(
-                    (0..wanted.len())
-                        .filter(|index| !is_found[*index])
-                        .map(|index| wanted[index]),
-                );
+
+                for (id, is_found) in wanted.iter().zip(is_found) {
+                    if !is_found {
+                        absent.push(*id);
+                    }
+                }
             }
             ids = absent;
         }

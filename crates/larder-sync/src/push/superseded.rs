@@ -39,16 +39,18 @@ impl Uploader {
         let [step] = &entry.steps[..] else {
             return Ok(false);
         };
-        let Some((id, manifest_root)) = step.subject().zip(step.manifest_root()) else {
+        let (Some(id), Some(manifest_root)) = (step.subject(), step.manifest_root()) else {
             return Ok(false);
         };
         if manifest_root.size_bytes < MIN_PROBE_BYTES {
             return Ok(false);
         }
+
         let current = existing(self.mirror.local().node(id))?.filter(|node| node.nlink > 0);
         if current.is_some_and(|node| node.manifest_root() == Some(manifest_root)) {
             return Ok(false);
         }
+
         // By now the server may have forgotten that it applied this entry. It does not create the
         // same file twice, so a change coalesced into this step would be lost.
         if let OutboxStep::Create { node, .. } = step

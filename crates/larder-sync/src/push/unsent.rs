@@ -1,7 +1,7 @@
 //! Summarizes the unsent changes for the user when a project is unmounted.
 
 use super::Pusher;
-use larder_core::{ManifestRoot, NodeId, Result};
+use larder_core::{NodeId, Result};
 use larder_device_proto::MAX_PUSH_ENTRIES;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,6 +26,7 @@ impl Pusher {
     /// remains unsent.
     pub fn finish(&self, timeout: Duration) -> Result<UnsentFiles> {
         self.flush(timeout)?;
+
         let outbox = &self.shared.mirror.store;
         let mut sizes: BTreeMap<NodeId, u64> = BTreeMap::new();
         let mut number = 0;
@@ -33,13 +34,15 @@ impl Pusher {
             let page = outbox.queued(number, MAX_PUSH_ENTRIES)?;
             let Some(last) = page.last() else { break };
             number = last.number + 1;
-            let steps = page.iter().flat_map(|entry| &entry.steps);
-            let size_of_content = |manifest_root: &ManifestRoot| manifest_root.size_bytes;
-            sizes.extend(steps.filter_map(|step| {
-                step.subject()
-                    .zip(step.manifest_root().map(size_of_content))
-            }));
+            for step in page.iter().flat_map(|entry| &entry.steps) {
+                if let Some(id) = step.subject()
+                    && let Some(manifest_root) = step.manifest_root()
+                {
+                    sizes.insert(id, manifest_root.size_bytes);
+                }
+            }
         }
+
         let changes = outbox.queue_state()?.len;
         Ok(UnsentFiles {
             changes,

@@ -163,20 +163,24 @@ impl Uploader {
             PushAction::AwaitQuiet => StepOutcome::Deferred(self.time_until_wake()),
             PushAction::BackOff => return Ok(StepOutcome::Deferred(self.time_until_wake())),
         };
-        let reconcile = || self.mirror.reconcile_some();
+
         match outcome {
-            StepOutcome::Sent => match reconcile() {
-                Ok(_) => {}
+            StepOutcome::Sent => {
                 // Pushing takes priority. Once the outbox is idle, this is retried and its error is
                 // reported.
-                Err(error) => tracing::debug!(%error, "reconciling failed; retrying later"),
-            },
-            StepOutcome::Idle | StepOutcome::Deferred(_) if !reconcile()? => {
-                return Ok(StepOutcome::Sent);
+                if let Err(error) = self.mirror.reconcile_some() {
+                    tracing::debug!(%error, "reconciling failed; retrying later");
+                }
             }
-            StepOutcome::Idle => {
-                self.rejections.clear();
-                self.report(PushEvent::Emptied);
+            StepOutcome::Idle | StepOutcome::Deferred(_) => {
+                let is_reconciled = self.mirror.reconcile_some()?;
+                if !is_reconciled {
+                    return Ok(StepOutcome::Sent);
+                }
+                if matches!(outcome, StepOutcome::Idle) {
+                    self.rejections.clear();
+                    self.report(PushEvent::Emptied);
+                }
             }
             _ => {}
         }
@@ -234,6 +238,7 @@ impl Uploader {
         if self.probe_superseded(&batch)? {
             return Ok(StepOutcome::Skipped);
         }
+
         let entry = batch.entries[0].number;
         let _span = tracing::debug_span!("push", entry, entries = batch.entries.len()).entered();
         let attempted_bytes = self.chunk_upload.attempted_bytes();
@@ -243,6 +248,7 @@ impl Uploader {
         };
         let response = self.mirror.push(&entries)?;
         tracing::debug!(accepted = response.applied, "entries sent");
+
         if batch.is_last && response.applied == entries.len() {
             self.report(PushEvent::CutFinished);
         }
@@ -253,6 +259,7 @@ impl Uploader {
         };
         self.max_batch_len = (2 * accepted).clamp(1, MAX_PUSH_ENTRIES);
         self.on_acknowledged(&entries[..response.applied]);
+
         let Some((rejection, changes)) = response.rejected else {
             return Ok(StepOutcome::Sent);
         };
@@ -335,15 +342,19 @@ impl Uploader {
             rewrites,
             ..
         } = *self.rejections_mut(entry);
-        let stage = match unresolved {
-            _ if rewrites >= max_rewrites => RetryStage::Recover,
-            MAX_UNRESOLVED_RETRIES.. => RetryStage::GiveUp,
-            _ => RetryStage::Retry,
+        let stage = if rewrites >= max_rewrites {
+            RetryStage::Recover
+        } else if unresolved >= MAX_UNRESOLVED_RETRIES {
+            RetryStage::GiveUp
+        } else {
+            RetryStage::Retry
         };
-        let mut conflict_count = 0;
-        let rewritten = match self.with_options(stage, |options| {
+
+        let resolved = self.with_options(stage, |options| {
             self.mirror.resolve(entry, error, &changes, options)
-        }) {
+        });
+        let mut conflict_count = 0;
+        let rewritten = match resolved {
             Ok(Some(rewrite)) => {
                 tracing::info!(entry = entry.number, %error, ?rewrite, "resolving a conflict");
                 conflict_count = rewrite
@@ -365,19 +376,20 @@ impl Uploader {
             }
             Err(error) => return Err(error),
         }
+
         self.rejections_mut(entry).rewrites += 1;
         let mut resolutions = self.resolutions.lock();
         resolutions.resolved += 1;
         resolutions.conflicts += conflict_count;
         drop(resolutions);
+
         // Even the recovery folder was rejected. From now on, retry the entry like any other
         // failure.
         let is_exhausted = rewrites >= max_rewrites.saturating_mul(2);
-        Ok(if is_exhausted {
-            self.defer(entry, error)
-        } else {
-            StepOutcome::Sent
-        })
+        if is_exhausted {
+            return Ok(self.defer(entry, error));
+        }
+        Ok(StepOutcome::Sent)
     }
 
     /// Calls `resolve` with the options for a conflict found at the current time.
@@ -416,12 +428,14 @@ impl Uploader {
         if !is_specific_to_entry(error.kind()) {
             return Err(error);
         }
+
         let with_content: Vec<&QueuedEntry> =
             entries.iter().filter(|entry| entry.has_content()).collect();
         if let [only_entry] = with_content[..] {
             self.defer_content(only_entry, &error, attempted_bytes)?;
             return Ok(StepOutcome::Skipped);
         }
+
         let mut found_culprit = false;
         for entry in with_content {
             if found_culprit && self.schedule.lacks_space_for(entry) {
@@ -452,23 +466,9 @@ impl Uploader {
         attempted_bytes: u64,
     ) -> Result<()> {
         if !error.kind().is_full() {
-            if error.kind() == ErrorKind::Corrupt && self.push_without_chunks(entry, Some(&[]))? {
-                return Ok(());
-            }
-            if let Some(rewrite) = self.mirror.without_server_content(entry) {
-                return self.mirror.rewrite(rewrite, Vec::new());
-            }
-            self.rejections_mut(entry).unresolved += 1;
-            let should_salvage = self
-                .rejections_mut(entry)
-                .unresolved
-                .is_multiple_of(RETRIES_BEFORE_SALVAGE);
-            if error.kind() == ErrorKind::Corrupt && should_salvage && self.salvage(entry)? {
-                return Ok(());
-            }
-            self.defer(entry, error);
-            return Ok(());
+            return self.salvage_or_defer(entry, error);
         }
+
         let wasted_bytes = self.chunk_upload.attempted_bytes() - attempted_bytes;
         if let Some(claimed) = self.mirror.claimed(entry.number)?
             && !self.mirror.is_blocked(&claimed)?
@@ -482,11 +482,35 @@ impl Uploader {
             }
             self.mirror.reopen(slice::from_ref(&claimed))?;
         }
-        self.report(PushEvent::NoSpace(
-            entry,
-            self.with_path(entry, error),
-            wasted_bytes,
-        ));
+
+        let error = self.with_path(entry, error);
+        self.report(PushEvent::NoSpace(entry, error, wasted_bytes));
+        Ok(())
+    }
+
+    /// Tries to send an entry without the chunks that cannot be uploaded, and otherwise defers it.
+    fn salvage_or_defer(&mut self, entry: &QueuedEntry, error: &Error) -> Result<()> {
+        let is_corrupt = error.kind() == ErrorKind::Corrupt;
+        if is_corrupt {
+            let is_handled = self.push_without_chunks(entry, Some(&[]))?;
+            if is_handled {
+                return Ok(());
+            }
+        }
+        if let Some(rewrite) = self.mirror.without_server_content(entry) {
+            return self.mirror.rewrite(rewrite, Vec::new());
+        }
+
+        let rejections = self.rejections_mut(entry);
+        rejections.unresolved += 1;
+        if is_corrupt && rejections.unresolved.is_multiple_of(RETRIES_BEFORE_SALVAGE) {
+            let is_handled = self.salvage(entry)?;
+            if is_handled {
+                return Ok(());
+            }
+        }
+
+        self.defer(entry, error);
         Ok(())
     }
 
