@@ -21,6 +21,7 @@ pub(crate) fn fetch_manifest(
         if wanted.is_empty() {
             return Ok(manifest);
         }
+
         let mut pages = HashMap::new();
         origin.chunks(node, &wanted, &Cancel::new(), &mut |index, body| {
             let body = body.ok_or_else(version_gone_error)?;
@@ -46,7 +47,7 @@ pub(crate) fn hash_mismatch_error() -> Error {
     Error::corrupt("the server sent a corrupt chunk")
 }
 
-/// /// Converts a local I/O error, using `description` as the message. The kind is never
+/// Converts a local I/O error, using `description` as the message. The kind is never
 /// `Unavailable`, which is reserved for server failures.
 pub(crate) fn disk_error(description: impl Into<String>, e: std::io::Error) -> Error {
     let kind = match Error::io("", e.kind().into()).kind() {

@@ -156,6 +156,7 @@ impl CrawlTask {
             }
             Ok(done) => done,
         };
+
         for folder in batch.into_iter().take(done) {
             self.state.lock().unlisted.pop_front();
             // This fetches anything that the response did not provide for the folder.
@@ -190,7 +191,9 @@ impl CrawlTask {
             if state.stopped {
                 break;
             }
-            state.folders.extend(node.is_folder().then_some(node.id));
+            if node.is_folder() {
+                state.folders.push_back(node.id);
+            }
         }
         Ok(())
     }

@@ -53,15 +53,13 @@ impl<'a> Download<'a> {
         let manifest = fetch_manifest(origin, node, root)?
             .manifest()
             .ok_or_else(invalid_manifest_error)?;
-        let missing = Mutex::default();
-        let [done_bytes, received_bytes] = [0, 0].map(AtomicU64::new);
         Ok(Self {
             origin,
             node,
             manifest,
-            missing,
-            done_bytes,
-            received_bytes,
+            missing: Mutex::default(),
+            done_bytes: AtomicU64::new(0),
+            received_bytes: AtomicU64::new(0),
         })
     }
 
@@ -95,37 +93,24 @@ impl<'a> Download<'a> {
     /// `Corrupt` if a chunk is too long, or any local I/O error.
     pub(crate) fn find_missing(&self, file: &File) -> Result<()> {
         let existing_bytes = file.metadata().map_err(local_file_error)?.len();
-        for located in self
-            .manifest
-            .locate(0)
-            .filter(|located| is_zeros(&located.extent))
-        {
-            let range = located.start..existing_bytes.min(located.start + located.extent.len_bytes);
-            let modes = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
-            // Old data in this range must be zeroed, even on file systems that do not support
-            // holes.
-            if !range.is_empty()
-                && fallocate(file, modes, range.start, range.end - range.start).is_err()
-            {
-                write_zeros(file, range).map_err(local_file_error)?;
-            }
-        }
+        self.clear_holes(file, existing_bytes)?;
         file.set_len(self.size_bytes()).map_err(local_file_error)?;
+
         let mut missing: Vec<MissingChunk> = Vec::new();
         let mut index_by_id: HashMap<ChunkId, usize> = HashMap::new();
         let mut missing_bytes = 0;
         // Allocated lazily, so that an empty file needs no buffer.
         let mut body = Vec::new();
-        for located in self
-            .manifest
-            .locate(0)
-            .filter(|located| !is_zeros(&located.extent))
-        {
+        for located in self.manifest.locate(0) {
+            if is_zeros(&located.extent) {
+                continue;
+            }
+            if located.extent.len_bytes > MAX_CHUNK_BYTES as u64 {
+                return Err(Error::corrupt("the file has a chunk that is too long"));
+            }
+
             let id = located.extent.id;
-            let length = usize::try_from(located.extent.len_bytes).ok();
-            let length = length.filter(|length| *length <= MAX_CHUNK_BYTES);
-            let length =
-                length.ok_or_else(|| Error::corrupt("the file has a chunk that is too long"))?;
+            let length = located.extent.len_bytes as usize;
             if located.start < existing_bytes {
                 body.resize(length, 0);
                 file.read_exact_at(&mut body, located.start)
@@ -134,6 +119,7 @@ impl<'a> Download<'a> {
                     continue;
                 }
             }
+
             missing_bytes += located.extent.len_bytes;
             let index = *index_by_id.entry(id).or_insert(missing.len());
             if index == missing.len() {
@@ -145,9 +131,27 @@ impl<'a> Download<'a> {
             }
             missing[index].offsets.push(located.start);
         }
+
         self.done_bytes
             .store(self.size_bytes() - missing_bytes, Ordering::Relaxed);
         *self.missing.lock() = missing.into();
+        Ok(())
+    }
+
+    /// Zeroes the old data of `file` wherever the content has holes or long runs of zeros.
+    fn clear_holes(&self, file: &File, existing_bytes: u64) -> Result<()> {
+        for located in self.manifest.locate(0) {
+            let range = located.start..existing_bytes.min(located.start + located.extent.len_bytes);
+            if !is_zeros(&located.extent) || range.is_empty() {
+                continue;
+            }
+
+            let modes = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
+            if fallocate(file, modes, range.start, range.end - range.start).is_err() {
+                // Not all file systems support holes.
+                write_zeros(file, range).map_err(local_file_error)?;
+            }
+        }
         Ok(())
     }
 
@@ -163,6 +167,7 @@ impl<'a> Download<'a> {
             .enumerate()
             .map(|(index, wanted)| (wanted.id, index))
             .collect();
+
         let known_chunks = KnownChunks::new(self.manifest.clone().into());
         let outcome = known_chunks.chunk_file(old, old_bytes, local_file_error, |id, body| {
             let Some(index) = index_by_id.get(&id) else {
@@ -174,6 +179,7 @@ impl<'a> Download<'a> {
             }
             Ok(())
         });
+
         // Do this even after an error, since the remaining chunks can still be downloaded.
         *self.missing.lock() = missing.into_iter().flatten().collect();
         outcome
@@ -181,17 +187,14 @@ impl<'a> Download<'a> {
 
     /// Writes the missing chunks that are among `bodies`, which the caller has verified.
     pub(crate) fn write_chunks(&self, bodies: &HashMap<ChunkId, Bytes>, file: &File) -> Result<()> {
-        let mut outcome = Ok(());
-        self.missing
-            .lock()
-            .retain(|wanted| match bodies.get(&wanted.id) {
-                Some(body) if outcome.is_ok() => {
-                    outcome = self.write(wanted, body, file);
-                    outcome.is_err()
-                }
-                _ => true,
-            });
-        outcome
+        let mut missing = self.missing.lock();
+        for wanted in missing.iter() {
+            if let Some(body) = bodies.get(&wanted.id) {
+                self.write(wanted, body, file)?;
+            }
+        }
+        missing.retain(|wanted| !bodies.contains_key(&wanted.id));
+        Ok(())
     }
 
     /// Checks that all chunks were written. This is sufficient verification if no other process can
@@ -224,24 +227,26 @@ impl<'a> Download<'a> {
         connections: usize,
         admit: &(dyn Fn() -> Result<Cancel> + Sync),
     ) -> Result<()> {
-        parallel_for_each(
-            "larder-download",
-            connections,
-            std::iter::from_fn(|| self.next_batch()),
-            |batch| {
-                let (remaining, outcome, is_cancelled) = match admit() {
-                    Ok(cancel) => {
-                        let (remaining, outcome) = self.fetch_batch(batch, file, &cancel);
-                        (remaining, outcome, cancel.is_cancelled())
-                    }
-                    Err(error) => (batch, Err(error), false),
-                };
-                if outcome.is_err() {
-                    self.missing.lock().extend(remaining);
+        let batches = std::iter::from_fn(|| self.next_batch());
+        parallel_for_each("larder-download", connections, batches, |batch| {
+            let cancel = match admit() {
+                Ok(cancel) => cancel,
+                Err(error) => {
+                    self.missing.lock().extend(batch);
+                    return Err(error);
                 }
-                if is_cancelled { Ok(()) } else { outcome }
-            },
-        )
+            };
+
+            let (remaining, outcome) = self.fetch_batch(batch, file, &cancel);
+            if outcome.is_err() {
+                self.missing.lock().extend(remaining);
+            }
+            if cancel.is_cancelled() {
+                Ok(())
+            } else {
+                outcome
+            }
+        })
     }
 
     /// Returns the file and, after a request has failed, a request's worth of missing chunks. They
@@ -270,6 +275,7 @@ impl<'a> Download<'a> {
     ) -> (Vec<MissingChunk>, Result<()>) {
         let ids: Vec<ChunkId> = batch.iter().map(|wanted| wanted.id).collect();
         let mut remaining: Vec<Option<MissingChunk>> = batch.into_iter().map(Some).collect();
+
         let outcome = self
             .origin
             .chunks(self.node, &ids, cancel, &mut |index, body| {

@@ -161,30 +161,33 @@ impl Evictor {
         let (Some(placements), Some(fetcher)) = (drive.placements(), drive.fetcher()) else {
             return Ok(FreeReport::default());
         };
+
         let root = drive.resolve(path)?;
         let device_rules = placements.current();
         let decision = device_rules.decide(path, root.kind);
         if decision.placement == Placement::Pinned {
             return Err(pinned_error(&device_rules, path, decision));
         }
+
         // The server may have been restored from an older backup, which would make this the only
         // copy.
         if let Some(outbox) = drive.catalog().outbox() {
             outbox.verify_acknowledged().map_err(unconfirmed_error)?;
         }
+
         let mut chunks = HashMap::new();
         let mut freed = FreeReport::default();
-        let [open, fetching]: [HashSet<NodeId>; 2] =
-            [drive.files_in_use().writers(), fetcher.unfinished()]
-                .map(|files| files.into_iter().collect());
+        let open: HashSet<NodeId> = drive.files_in_use().writers().into_iter().collect();
+        let fetching: HashSet<NodeId> = fetcher.unfinished().into_iter().collect();
+
         // Walking the server's state is sufficient, because a file that the server has not reported
         // has no fetched chunks.
-        Subtree {
+        let subtree = Subtree {
             catalog: local_catalog,
             root,
             path: path.clone(),
-        }
-        .for_each_file(
+        };
+        subtree.for_each_file(
             |_| true,
             |file_path, node| {
                 if !node.is_file() {
@@ -204,6 +207,7 @@ impl Evictor {
                 Ok(())
             },
         )?;
+
         self.release(&chunks.keys().copied().collect::<HashSet<ChunkId>>())?;
         let ids: Vec<ChunkId> = chunks.keys().copied().collect();
         let dropped = drive.chunks().missing(&ids)?;
@@ -288,6 +292,7 @@ impl EvictionTask {
             .map(|fetch| fetch.unfinished())
             .unwrap_or_default();
         let outbox_len = self.outbox.queue_state()?.len;
+
         let mut in_use = HashSet::from_iter(self.drive.files_in_use().writers());
         in_use.extend(fetching.iter().copied());
         if let Some(placements) = self.drive.placements() {
@@ -310,6 +315,7 @@ impl EvictionTask {
             self.capacity.finish_eviction(None);
             return Ok(false);
         }
+
         let mut guard = self.lock.acquire_timeout(Duration::ZERO);
         let mut waits = if is_full { MAX_LOCK_WAITS } else { 0 };
         while guard.is_none() && waits > 0 && !self.capacity.is_shut_down() {
@@ -320,20 +326,21 @@ impl EvictionTask {
             self.capacity.finish_eviction(None);
             return Ok(false);
         };
+
         let before = self.store.log_bytes()?;
         let target = self.capacity.target(reason, before);
         let mut evicted = self.evict(reason, target, protected_set)?;
+
         let goal_bytes = if is_full {
             target.log_bytes
         } else {
             self.capacity.limit_bytes()
         };
-        let needs_more_space = || {
+        let needs_more_space = || -> Result<bool> {
             let available_bytes = self.store.available_bytes()?.unwrap_or(u64::MAX);
-            Ok::<bool, Error>(
-                self.store.log_bytes()? > goal_bytes || available_bytes < target.available_bytes,
-            )
+            Ok(self.store.log_bytes()? > goal_bytes || available_bytes < target.available_bytes)
         };
+
         let mut age_ns = self.history_ns;
         // Local history is expendable, because the server has its own, and a purge keeps unsent
         // changes. A file that is being fetched is allowed to push the cache over its limit, so
@@ -345,26 +352,23 @@ impl EvictionTask {
             } else {
                 0
             };
-            if self
-                .drive
-                .retention()
-                .purge_history_older_than(age_ns)?
-                .count
-                > 0
-            {
+            let purged = self.drive.retention().purge_history_older_than(age_ns)?;
+            if purged.count > 0 {
                 evicted = self.evict(reason, target, protected_set)?;
             }
         }
+
         let log_bytes = self.store.log_bytes()?;
         tracing::debug!(?evicted, before, log_bytes, "evicted");
         // If nothing could be evicted, all remaining chunks have to stay, regardless of the
         // estimate.
         let is_stuck = evicted.gc.chunks == 0 && evicted.gc.segments == 0;
-        self.capacity.finish_eviction(Some(if is_stuck {
+        let remaining_bytes = if is_stuck {
             log_bytes
         } else {
             evicted.remaining_bytes
-        }));
+        };
+        self.capacity.finish_eviction(Some(remaining_bytes));
         Ok(self.may_evict(reason))
     }
 
@@ -411,14 +415,14 @@ impl EvictionTask {
             self.drive.subscribers().notify_records();
             return Ok(());
         };
+
         for id in placements.pinned(&*self.catalog)? {
             let was_protected = protected_set.in_use.contains(&id) && !changed.contains(&id);
-            if !was_protected
-                && !matches!(
-                    fetcher.pin(id),
-                    Ok(PinOutcome::Local | PinOutcome::Fetching)
-                )
-            {
+            if was_protected {
+                continue;
+            }
+            let outcome = fetcher.pin(id);
+            if !matches!(outcome, Ok(PinOutcome::Local | PinOutcome::Fetching)) {
                 // This notification wakes the pinner, which checks all pinned files and fetches
                 // their missing chunks.
                 self.drive.subscribers().notify_records();

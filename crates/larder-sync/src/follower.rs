@@ -244,6 +244,7 @@ pub fn catch_up(deps: &SyncDeps) -> Result<()> {
                     mirror.is_recovering.store(false, Ordering::Relaxed);
                     mirror.discard_reconcile_progress()?;
                 }
+
                 let mut unlinked = HashSet::new();
                 let outcome = mirror.reconcile(|changes| track_unlinked(&mut unlinked, changes));
                 report_removed(mirror, &unlinked);
@@ -279,7 +280,8 @@ fn report_removed(mirror: &Mirror, unlinked: &HashSet<NodeId>) {
     if removed > 0 {
         tracing::warn!(
             removed,
-            "removed files or folders that the server no longer has; `larder deleted --local` lists them"
+            "removed files or folders that the server no longer has; `larder deleted --local` \
+             lists them"
         );
     }
 }

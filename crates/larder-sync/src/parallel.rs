@@ -25,7 +25,9 @@ pub(crate) fn parallel_map<I: Send, O: Send>(
     let threads = items.len().min(MAX_THREADS);
     let results = Mutex::new(Vec::new());
     parallel_for_each("larder-files", threads, items.into_iter(), |item| {
-        work(item).map(|result| results.lock().push(result))
+        let result = work(item)?;
+        results.lock().push(result);
+        Ok(())
     })?;
     Ok(results.into_inner())
 }
@@ -52,6 +54,7 @@ pub fn parallel_for_each<I>(
             }
         }
     };
+
     let span = Span::current();
     std::thread::scope(|scope| {
         for _ in 1..threads {

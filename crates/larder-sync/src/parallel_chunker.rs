@@ -79,6 +79,7 @@ impl KnownChunks {
                 .map_err(&map_error)
         };
         let before = size_and_mtime()?;
+
         let mut parallel_chunker = ParallelChunker::new(self, size_bytes, *THREADS_PER_FILE);
         while parallel_chunker.read(file).map_err(&map_error)? {
             parallel_chunker.cut(&mut keep)?;
@@ -210,8 +211,10 @@ impl<'a> ParallelChunker<'a> {
         let ranges: Vec<Range<usize>> = (0..parts)
             .map(|part| start(part)..start(part + 1))
             .collect();
+
         let mut found = parallel_map(ranges, |range| Ok(self.search(range)))?;
         found.sort_unstable_by_key(|part| part.first().map(|cut| cut.offset));
+
         let mut cuts: Vec<ChunkCut> = Vec::new();
         for part in found {
             let end = part.last().map_or(0, ChunkCut::end);
@@ -220,8 +223,10 @@ impl<'a> ParallelChunker<'a> {
                 match part.binary_search_by_key(&offset, |cut| cut.offset) {
                     Ok(index) => cuts.extend(&part[index..]),
                     // The part began within a chunk, so its first boundaries are wrong.
-                    Err(_) => cuts
-                        .push(self.cut_at(offset, cuts.last().map_or(self.shift, |cut| cut.shift))),
+                    Err(_) => {
+                        let shift = cuts.last().map_or(self.shift, |cut| cut.shift);
+                        cuts.push(self.cut_at(offset, shift));
+                    }
                 }
                 offset = cuts.last().map_or(end, ChunkCut::end);
             }
@@ -249,12 +254,20 @@ impl<'a> ParallelChunker<'a> {
         let mut offset = range.start;
         while unconfirmed.map_or(offset, |cut| cut.offset) < range.end {
             if let Some(next) = self.known_at(offset, shift) {
-                cuts.extend(unconfirmed.replace(next));
+                if let Some(confirmed) = unconfirmed {
+                    cuts.push(confirmed);
+                }
+                unconfirmed = Some(next);
                 offset = next.end();
             } else if self.at_eof && offset == self.bytes.len() {
-                cuts.extend(unconfirmed.take());
+                if let Some(last) = unconfirmed.take() {
+                    cuts.push(last);
+                }
             } else {
-                let cut = self.cut_at(unconfirmed.take().map_or(offset, |cut| cut.offset), shift);
+                if let Some(refuted) = unconfirmed.take() {
+                    offset = refuted.offset;
+                }
+                let cut = self.cut_at(offset, shift);
                 shift = cut.shift;
                 offset = cut.end();
                 cuts.push(cut);
@@ -271,6 +284,7 @@ impl<'a> ParallelChunker<'a> {
             .extent_at(known_offset)
             .filter(|known| known.start == known_offset)?
             .extent;
+
         let len = len_bytes as usize;
         let body = self.bytes.get(offset..offset + len)?;
         let is_same = if id.is_hole() {
@@ -295,6 +309,7 @@ impl<'a> ParallelChunker<'a> {
             .known
             .extent_at(known_offset)
             .is_some_and(|known| known.start == known_offset && known.extent.id == id);
+
         // If the chunk is known at another offset, bytes were inserted or removed before it, and
         // everything after it has shifted too.
         let known_start = if is_at_expected_offset {

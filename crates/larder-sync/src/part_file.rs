@@ -78,6 +78,7 @@ impl PartFile {
             Mode::empty(),
         )
         .map_err(|e| Error::io(target.display().to_string(), e.into()))?;
+
         Self::open_at(parent, path.file_name().unwrap_or_default(), kind).map_err(|errno| {
             match errno {
                 Errno::WOULDBLOCK => {
@@ -114,6 +115,7 @@ impl PartFile {
         } else {
             OFlags::RDWR
         };
+
         let created = if is_folder {
             fs::mkdirat(&parent, name, Mode::RWXU).map(|()| None)
         } else {
@@ -130,6 +132,7 @@ impl PartFile {
             Ok(None) | Err(Errno::EXIST) => open_existing(&parent, name, flags, kind)?,
             Err(errno) => return Err(errno),
         };
+
         match fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             // Some file systems have no locks, and NFS has none for folders. Continue without the
             // lock, because callers verify the content anyway.
@@ -137,6 +140,7 @@ impl PartFile {
             | Err(Errno::NOLCK | Errno::NOTSUP | Errno::NOSYS | Errno::BADF | Errno::ISDIR) => {}
             Err(errno) => return Err(errno),
         }
+
         let part = Self {
             parent,
             name: name.to_owned(),
@@ -246,6 +250,7 @@ fn open_existing(
         Err(Errno::LOOP | Errno::NOTDIR | Errno::ISDIR) => return Err(Errno::EXIST),
         opened => opened?,
     };
+
     let stat = fs::fstat(&file)?;
     // Also accept the owner of the parent folder, because some file systems, such as FAT, give all
     // files the same owner.

@@ -105,17 +105,17 @@ impl ScanQueue {
             .rules
             .may_pin_below(&DrivePath::default())
         {
-            state
-                .nodes
-                .extend(event.changes.iter().filter_map(|change| match change {
+            for change in event.changes {
+                match change {
                     CatalogChange::Linked { node, .. } | CatalogChange::Content(node) => {
-                        Some(*node)
+                        state.nodes.push_back(*node);
                     }
                     CatalogChange::Unlinked { .. }
                     | CatalogChange::Attrs(_)
                     | CatalogChange::Record { .. }
-                    | CatalogChange::Lock(_) => None,
-                }));
+                    | CatalogChange::Lock(_) => {}
+                }
+            }
             if state.nodes.len() > MAX_QUEUED_NODES {
                 state.nodes.clear();
                 state.needs_full_scan = true;
@@ -331,6 +331,7 @@ impl PinTask {
             folder: cursor.folder,
             after: Some(last.name.clone()),
         });
+
         for (entry, is_pinned) in listed {
             let id = entry.node.id;
             if entry.node.is_folder() {
@@ -373,12 +374,13 @@ impl PinTask {
             }
             listed => listed?,
         };
-        let pinned = |entry: DirEntry| {
+
+        let with_pins = listed.into_iter().map(|entry| {
             let decision = device_rules.decide(&path.join(entry.name.clone()), entry.node.kind);
             let is_pinned = entry.node.is_file() && decision.placement == Placement::Pinned;
             (entry, is_pinned)
-        };
-        Ok(listed.into_iter().map(pinned).collect())
+        });
+        Ok(with_pins.collect())
     }
 
     /// Queues the missing chunks of a file for fetching. Waits while too many files are queued.

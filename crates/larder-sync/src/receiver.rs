@@ -16,7 +16,8 @@ use std::os::unix::fs::FileExt;
 /// The decisions that [`Receiver::receive`] leaves to its caller. An error from any method aborts
 /// the download.
 pub trait ReceiveControl: Sync {
-    /// Called once before the first request. Returns an old version of the file to take chunks from.
+    /// Called once before the first request. Returns an old version of the file to take chunks
+    /// from.
     fn prepare(&self) -> Result<Option<File>>;
 
     /// Called before each request, and may block. If the returned handle cancels the request, its
@@ -128,8 +129,8 @@ impl<'a> Receiver<'a> {
         self.fetched.values().sum()
     }
 
-    /// Returns the number of bytes that were fetched into the batch for a file. A chunk that several
-    /// files share counts only for the first.
+    /// Returns the number of bytes that were fetched into the batch for a file. A chunk that
+    /// several files share counts only for the first.
     pub fn claim_fetched_bytes(&mut self, root: &ManifestRoot) -> u64 {
         let mut bytes = 0;
         for extent in &root.extents {

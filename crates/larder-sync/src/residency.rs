@@ -31,7 +31,10 @@ impl PathResidency {
         device_rules: &DeviceRules,
         path: &DrivePath,
     ) -> Result<Self> {
-        let node = existing(drive.resolve(path))?.map_or_else(|| find_hidden(catalog, path), Ok)?;
+        let node = match existing(drive.resolve(path))? {
+            Some(node) => node,
+            None => find_hidden(catalog, path)?,
+        };
         let decision = device_rules.decide(path, node.kind);
         let mut residency = Self {
             decision,
@@ -39,12 +42,13 @@ impl PathResidency {
             total_bytes: 0,
             local_bytes: 0,
         };
-        Subtree {
+
+        let subtree = Subtree {
             catalog,
             root: node,
             path: path.clone(),
-        }
-        .for_each_file(
+        };
+        subtree.for_each_file(
             |_| true,
             |_, node| {
                 if node.is_file() {

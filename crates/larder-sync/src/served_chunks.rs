@@ -116,10 +116,10 @@ impl ServedChunks {
             .binary_search(&id.prefix())
             .is_ok();
         // The chunk may have been evicted or be corrupt. The peer then tries another source.
-        match (is_listed.then(|| self.store.get(id)), &self.find_published) {
-            (Some(Ok(body)), _) => buffer.extend_from_slice(&body),
-            (_, Some(find)) => find(file, id, buffer),
-            (_, None) => {}
+        if is_listed && let Ok(body) = self.store.get(id) {
+            buffer.extend_from_slice(&body);
+        } else if let Some(find) = &self.find_published {
+            find(file, id, buffer);
         }
     }
 

@@ -38,11 +38,13 @@ impl SharedIds {
             Err(e) if e.kind() == ErrorKind::NotFound => Vec::new(),
             read => read.map_err(|e| self.io_error(e))?,
         };
+
         let mut used = UsedBlocks::decode(&saved);
         let mut ids = used.as_mut().and_then(|used| used.reserve(random));
         if ids.is_none() {
             ids = used.insert(UsedBlocks::new(new_range()?)).reserve(random);
         }
+
         self.disk().replace(
             RANGE_FILE,
             &used.map_or_else(Vec::new, |used| used.encode()),

@@ -104,25 +104,26 @@ impl FolderWatcher {
     /// Starts watching `folder`, but not its subfolders. Returns true if a new watch was added, in
     /// which case earlier changes in and below the folder may have been missed.
     pub(crate) fn watch(&self, folder: &Path) -> bool {
-        if !self
+        let is_new = self
             .changes
             .state
             .lock()
             .watched
-            .insert(folder.to_path_buf())
-        {
+            .insert(folder.to_path_buf());
+        if !is_new {
             return false;
         }
+
         let mut watcher = self.watcher.lock();
-        let watched = watcher
-            .as_mut()
-            .map(|watcher| watcher.watch(folder, RecursiveMode::NonRecursive));
-        drop(watcher);
-        let error = match watched {
-            Some(Ok(())) => return true,
-            None => return false,
-            Some(Err(error)) => error,
+        let Some(backend) = watcher.as_mut() else {
+            return false;
         };
+        let watched = backend.watch(folder, RecursiveMode::NonRecursive);
+        drop(watcher);
+        let Err(error) = watched else {
+            return true;
+        };
+
         self.changes.state.lock().watched.remove(folder);
         // A folder that was deleted or replaced by a file shows up as a change to its parent, and
         // so does a folder that becomes readable.
@@ -136,8 +137,11 @@ impl FolderWatcher {
             }
             _ => false,
         };
-        if !is_gone && !std::mem::replace(&mut *self.is_limited.lock(), true) {
-            tracing::warn!(%error, "folders cannot be watched");
+        if !is_gone {
+            let was_limited = std::mem::replace(&mut *self.is_limited.lock(), true);
+            if !was_limited {
+                tracing::warn!(%error, "folders cannot be watched");
+            }
         }
         false
     }
@@ -176,11 +180,14 @@ impl FolderChanges {
                         | EventKind::Access(_)
                 );
                 if !keeps_names {
-                    event.paths.iter().for_each(|path| state.forget(path));
+                    for path in &event.paths {
+                        state.forget(path);
+                    }
                 }
             }
             Err(_) => state.all_changed = true,
         }
+
         state.all_changed |= state.folders.len() > MAX_FOLDERS;
         let now = Instant::now();
         state.times = Some((state.times.map_or(now, |(first, _)| first), now));
@@ -255,7 +262,9 @@ impl WatchState {
             .take_while(|path| path.starts_with(folder))
             .cloned()
             .collect();
-        gone.iter().for_each(|path| _ = self.watched.remove(path));
+        for path in &gone {
+            self.watched.remove(path);
+        }
     }
 }
 
