@@ -69,6 +69,7 @@ impl CopyArgs {
         if self.unfinished.is_requested() {
             return self.unfinished.run(context, &self.server.find(context)?);
         }
+
         let current_dir = ".".to_owned();
         let (to, from) = match &self.paths[..] {
             [only] => (&current_dir, std::slice::from_ref(only)),
@@ -81,6 +82,7 @@ impl CopyArgs {
                 ),
             );
         }
+
         let output = Output {
             context,
             bar: Bar::default(),
@@ -91,15 +93,18 @@ impl CopyArgs {
             tick,
             jitter,
         };
-        let outcome = match direction(from, to, &|path| path.symlink_metadata().is_ok()) {
-            Direction::Download if !self.is_move => from
-                .iter()
-                .try_for_each(|from| self.download(from, to, &output, deps)),
-            // When a move is resumed, some of its sources no longer exist.
-            Direction::Upload | Direction::Download => self.upload(from, to, &output, deps),
+
+        // A move is always an upload, although some sources no longer exist when it is resumed.
+        let direction = direction(from, to, &|path| path.symlink_metadata().is_ok());
+        let outcome = if self.is_move || direction == Direction::Upload {
+            self.upload(from, to, &output, deps)
+        } else {
+            from.iter()
+                .try_for_each(|from| self.download(from, to, &output, deps))
         };
         output.bar.clear();
         outcome?;
+
         Ok(if output.has_skipped.into_inner() {
             ExitCode::FAILURE
         } else {
@@ -126,6 +131,7 @@ impl CopyArgs {
             origin.project_id()?
         };
         let ids = &shared_ids(output.context, access.url(), &id)?;
+
         let on_event = &|event: UploadEvent<'_>| match event {
             UploadEvent::Uploaded {
                 file,
@@ -147,6 +153,7 @@ impl CopyArgs {
                 output.skipped(&file.display().to_string(), &error)
             }
         };
+
         let sources: Vec<PathBuf> = from.iter().map(PathBuf::from).collect();
         let upload_deps = UploadDeps {
             origin,
@@ -157,12 +164,10 @@ impl CopyArgs {
         };
         let folder = DrivePath::from_text(&to.path)?;
         if !self.is_move {
-            return upload(
-                &Upload::new(upload_deps, &sources, &folder)?,
-                self.wait,
-                deps,
-            );
+            let files = Upload::new(upload_deps, &sources, &folder)?;
+            return upload(&files, self.wait, deps);
         }
+
         let guard = MoveGuard::new(output.context)?;
         let files = Upload::new_move(upload_deps, &sources, &folder, &|path| guard.check(path))?;
         upload(&files, self.wait, deps).map_err(|error| match error.kind() {
@@ -190,6 +195,7 @@ impl CopyArgs {
             ErrorKind::NotFound => explain_bad_source(error, source, to),
             _ => error,
         })?;
+
         let options = DownloadOptions {
             destination: Path::new(to),
             connections: connection_count(self.priority),
@@ -214,16 +220,12 @@ impl CopyArgs {
             }
             Err(error) => output.skipped(path, &error),
         };
-        download(
-            &|| access.connection(),
-            &RemoteFile {
-                project,
-                path: &from.path,
-            },
-            options,
-            deps,
-            &on_done,
-        )
+
+        let source = RemoteFile {
+            project,
+            path: &from.path,
+        };
+        download(&|| access.connection(), &source, options, deps, &on_done)
     }
 }
 
@@ -246,7 +248,8 @@ fn explain_bad_source(error: Error, file: &str, to: &str) -> Error {
     let exists = Path::new(file).symlink_metadata().is_ok();
     if exists && is_local_path(to) {
         return Error::invalid(format!("both {file} and {to} are local paths")).with_hint(format!(
-            "to upload the file, name a project: `larder copy {file} home`; to copy it into a mount, use `cp`"
+            "to upload the file, name a project: `larder copy {file} home`; to copy it into a \
+             mount, use `cp`"
         ));
     }
     if !exists && error.kind() == ErrorKind::NotFound {

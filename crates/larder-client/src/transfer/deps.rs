@@ -54,10 +54,15 @@ impl TransferDeps<'_> {
         let now = (self.tick)();
         // If the content's host device is paused, ignore the retry delay that it requests, because
         // its user may resume it sooner.
-        let retry_after = error.retry_after().filter(|_| !error.is_hosted_elsewhere());
+        let retry_after = if error.is_hosted_elsewhere() {
+            None
+        } else {
+            error.retry_after()
+        };
         let Some(retry_at) = deadline.record_failure(now, retry_after, (self.jitter)()) else {
             return Err(error);
         };
+
         show(format!("Waiting: {error}"));
         pause(retry_at.since(now));
         Ok(())

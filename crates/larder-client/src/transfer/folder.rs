@@ -64,50 +64,53 @@ pub fn download(
         options,
         deps,
     };
-    let start_peers = |size_bytes: u64| {
-        let use_peers = options.use_peers && size_bytes >= LARGE_FILE_BYTES;
-        use_peers
-            .then(|| PeerSocket::start(origin, None, deps.jitter))
-            .transpose()
-    };
+
     let node = downloader.retry(RetryDeadline::new(options.wait_forever), || {
         find(&**origin, &path)
     })?;
-    let name = path
-        .names()
-        .last()
-        .map_or(from.project.as_bytes(), |name| name.as_bytes());
-    let to = options.destination;
-    let to = if to.is_dir() {
-        to.join(OsStr::from_bytes(name))
-    } else {
-        to.to_owned()
-    };
+    let mut to = options.destination.to_owned();
+    if to.is_dir() {
+        match path.names().last() {
+            Some(name) => to.push(OsStr::from_bytes(name.as_bytes())),
+            None => to.push(from.project),
+        }
+    }
+
     if !node.is_folder() {
-        let _peers = start_peers(node.size_bytes())?;
+        let _peers = start_peers(origin, &downloader, node.size_bytes())?;
         match downloader.download(&node, from.path, Target::open(&to)?) {
             Err(error) if error.kind() != ErrorKind::Corrupt => return Err(error),
             outcome => on_done(from.path, outcome),
         }
         return Ok(());
     }
+
     let folder = FolderDownload {
         downloader,
         on_done,
     };
     let files = folder.make_folders(&node, &path, &to)?;
     let mut large = folder.download_small(files)?;
+
     large.sort_by(|a, b| a.path.cmp(&b.path));
-    let _peers = start_peers(
-        large
-            .iter()
-            .map(|file| file.node.size_bytes())
-            .max()
-            .unwrap_or(0),
-    )?;
-    large
-        .iter()
-        .try_for_each(|file| folder.download_tracked(file))
+    let largest_bytes = large.iter().map(|file| file.node.size_bytes()).max();
+    let _peers = start_peers(origin, &downloader, largest_bytes.unwrap_or(0))?;
+    for file in &large {
+        folder.download_tracked(file)?;
+    }
+    Ok(())
+}
+
+/// Starts looking for peers, if that is allowed and worthwhile for a file of this size.
+fn start_peers(
+    origin: &Arc<HttpOrigin>,
+    downloader: &Downloader<'_>,
+    size_bytes: u64,
+) -> Result<Option<PeerSocket>> {
+    if !downloader.options.use_peers || size_bytes < LARGE_FILE_BYTES {
+        return Ok(None);
+    }
+    PeerSocket::start(origin, None, downloader.deps.jitter).map(Some)
 }
 
 /// Returns the node at `path`.
@@ -141,18 +144,15 @@ impl FolderDownload<'_> {
         let make = |path: &Path| {
             std::fs::create_dir_all(path).map_err(|e| Error::io(path.display().to_string(), e))
         };
-        let origin = self.downloader.origin;
-        self.downloader.deps.show("Listing".to_owned());
-        let list = || {
-            list_tree(
-                origin,
-                folder.id,
-                vec![(TreePath::new(), folder.id)],
-                &|_, _| false,
-            )
-        };
-        let mut entries = self.downloader.retry(self.downloader.deadline(), list)?;
+
+        let downloader = &self.downloader;
+        downloader.deps.show("Listing".to_owned());
+        let mut entries = downloader.retry(downloader.deadline(), || {
+            let start = vec![(TreePath::new(), folder.id)];
+            list_tree(downloader.origin, folder.id, start, &|_, _| false)
+        })?;
         entries.sort_by(|a, b| a.0.cmp(&b.0));
+
         make(to)?;
         let mut folders = HashSet::from([TreePath::new()]);
         let mut files = Vec::new();
@@ -160,6 +160,7 @@ impl FolderDownload<'_> {
             if !folders.contains(parent(&relative)) {
                 continue;
             }
+
             // The path consists of validated names, so it cannot lead out of `to`.
             let local = to.join(OsStr::from_bytes(&relative));
             let below = DrivePath::parse(&relative)?;
@@ -170,6 +171,7 @@ impl FolderDownload<'_> {
                 .map(|name| name.to_text())
                 .collect();
             let path = names.join("/");
+
             if let Some(root) = found.node.manifest_root().cloned() {
                 files.push(WantedFile {
                     node: found.node,
@@ -178,10 +180,8 @@ impl FolderDownload<'_> {
                     local,
                 });
             } else if !found.node.is_folder() {
-                self.report(
-                    &path,
-                    Err(Error::unsupported("not a regular file or folder")),
-                )?;
+                let error = Error::unsupported("not a regular file or folder");
+                self.report(&path, Err(error))?;
             } else if let Err(error) = make(&local) {
                 self.report(&path, Err(error))?;
             } else {
@@ -198,6 +198,7 @@ impl FolderDownload<'_> {
             |file: &WantedFile| file.root.depth == 0 && file.root.size_bytes < LARGE_FILE_BYTES;
         let (small, large): (Vec<_>, Vec<_>) = files.into_iter().partition(is_small);
         let remaining = Mutex::new(large);
+
         let size = |file: &WantedFile| file.root.size_bytes;
         let total = small.iter().map(size).sum();
         let done_bytes = AtomicU64::new(0);
@@ -211,6 +212,7 @@ impl FolderDownload<'_> {
             });
         };
         advance(0);
+
         // Twice as many threads keep the connections busy, because a thread spends part of its time
         // writing.
         let threads = 2 * self.downloader.options.connections;

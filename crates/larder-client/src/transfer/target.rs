@@ -37,6 +37,7 @@ impl Target {
                 path.display()
             )));
         }
+
         let part = PartFile::open(path)?;
         let existed = path.symlink_metadata().is_ok();
         Ok(Self {
@@ -72,6 +73,7 @@ impl Target {
             // Some file systems, such as FAT, do not support permissions.
             let _ = file.set_permissions(Permissions::from_mode(mode));
         }
+
         if let Ok(ns) = u64::try_from(mtime.0) {
             file.set_modified(UNIX_EPOCH + Duration::from_nanos(ns))
                 .map_err(io_error)?;
@@ -114,14 +116,14 @@ impl TargetBatch {
         } = target;
         let io_error = |e| Error::io(path.display().to_string(), e);
         let is_flushed_by_batch = self.is_large && supports_syncfs(part.file());
-        if is_flushed_by_batch
-            && let Entry::Vacant(slot) = self
-                .file_systems
-                .entry(part.file().metadata().map_err(io_error)?.dev())
-        {
-            // A duplicate of the descriptor would keep the partial file locked.
-            slot.insert(File::open(PartFile::path_for(&path)).map_err(io_error)?);
+        if is_flushed_by_batch {
+            let device = part.file().metadata().map_err(io_error)?.dev();
+            if let Entry::Vacant(slot) = self.file_systems.entry(device) {
+                // A duplicate of the descriptor would keep the partial file locked.
+                slot.insert(File::open(PartFile::path_for(&path)).map_err(io_error)?);
+            }
         }
+
         part.keep();
         Ok(StagedTarget {
             path,
@@ -154,6 +156,7 @@ impl StagedTarget {
         if !is_complete(target.part.file())? {
             return Err(Error::conflict("another download has the same destination"));
         }
+
         if !self.is_flushed_by_batch {
             return target.publish(mtime, mode);
         }

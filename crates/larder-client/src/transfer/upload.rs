@@ -26,6 +26,7 @@ pub fn upload(upload: &Upload<'_>, wait_forever: bool, deps: TransferDeps<'_>) -
             bytes: true,
         });
     };
+
     let mut deadline = RetryDeadline::new(wait_forever);
     deadline.record_progress();
     loop {
@@ -36,6 +37,7 @@ pub fn upload(upload: &Upload<'_>, wait_forever: bool, deps: TransferDeps<'_>) -
         if !error.is_transient() {
             return Err(error);
         }
+
         if upload.sent_bytes() > before {
             deadline.record_progress();
         }
