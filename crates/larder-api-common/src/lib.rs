@@ -44,6 +44,8 @@
 mod credentials;
 mod epochs;
 mod failure;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 pub mod notifications;
 mod projects;
 mod query;

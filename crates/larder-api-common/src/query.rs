@@ -207,10 +207,29 @@ fn name(field: &str, text: &str) -> Result<Name, Failure> {
     Name::new(bytes).map_err(|error| Failure::invalid(field, error))
 }
 
+/// Checks that parsing a query never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let query = &*String::from_utf8_lossy(input);
+    let Ok(uri) = format!("/x?{query}").parse::<Uri>() else {
+        return;
+    };
+    let Ok(query) = Query::from_uri(&uri) else {
+        return;
+    };
+    drop((
+        query.after_name(),
+        query.after_cursor(),
+        query.path(),
+        query.limit(5, 10),
+        query.rules(),
+    ));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     fn uri(query: &str) -> Uri {
         format!("/x?{query}").parse().expect("the URL is valid")
@@ -317,26 +336,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        fuzz_text(
-            &[
-                "after=50%2525%25FF+%C3%A4&limit=5&path=a/b&rules=7",
-                "after=AAEC&path=",
-            ],
-            |query| {
-                let Ok(uri) = format!("/x?{query}").parse::<Uri>() else {
-                    return;
-                };
-                let Ok(query) = Query::from_uri(&uri) else {
-                    return;
-                };
-                drop((
-                    query.after_name(),
-                    query.after_cursor(),
-                    query.path(),
-                    query.limit(5, 10),
-                    query.rules(),
-                ));
-            },
-        );
+        fuzz(&seeds("http_headers/query"), fuzz_check);
     }
 }

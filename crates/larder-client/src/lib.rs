@@ -38,6 +38,8 @@ mod call_metrics;
 mod chunk_connection;
 mod connection;
 mod frames;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod host;
 mod job;
 mod known_hosts;

@@ -208,10 +208,21 @@ impl EventParser {
     }
 }
 
+/// Checks that the result does not depend on packet boundaries.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(stream: &[u8]) {
+    let [mut whole, mut bytewise] = [(); 2].map(|()| EventParser::default());
+    whole.feed(stream);
+    for byte in stream {
+        bytewise.feed(&[*byte]);
+    }
+    assert_eq!(whole.parsed, bytewise.parsed);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn report_request_is_not_a_change() {
@@ -228,17 +239,6 @@ mod tests {
 
     #[test]
     fn parser_never_panics_or_depends_on_packet_boundaries() {
-        let streams = [
-            ": ping\n\nevent: news\ndata: AAAA\n\n",
-            "event:rules\r\ndata: 7\r\n\r\ndata: x\n\n",
-        ];
-        fuzz(&streams, |stream| {
-            let [mut whole, mut bytewise] = [(); 2].map(|()| EventParser::default());
-            whole.feed(stream);
-            for byte in stream {
-                bytewise.feed(&[*byte]);
-            }
-            assert_eq!(whole.parsed, bytewise.parsed);
-        });
+        fuzz(&seeds("http_framing/events"), fuzz_check);
     }
 }

@@ -177,28 +177,37 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
     }
 }
 
+/// Checks that the result does not depend on packet boundaries.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(response: &[u8]) {
+    assert_eq!(
+        read_in_steps(response, 1).ok(),
+        read_in_steps(response, 8192).ok()
+    )
+}
+
+/// Reads a response from a socket that delivers `step` bytes at a time. Returns its status and
+/// its body, and whether another response may follow.
+#[cfg(any(test, fuzzing))]
+fn read_in_steps(response: impl AsRef<[u8]>, step: usize) -> io::Result<(u16, Vec<u8>, bool)> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .expect("the runtime starts");
+    runtime.block_on(async {
+        let mut socket = tokio::io::BufReader::with_capacity(step, response.as_ref());
+        let head = read_head(&mut socket).await?;
+        let mut body = Body::new(&head, &mut socket)?;
+        let mut bytes = Vec::new();
+        while body.read(&mut bytes, 5).await? > 0 {}
+        let is_over = body.framing != Framing::UntilClose && body.is_finished().await?;
+        Ok((head.status.as_u16(), bytes, is_over))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
-    use tokio::io::BufReader;
-
-    /// Reads a response from a socket that delivers `step` bytes at a time. Returns its status and
-    /// its body, and whether another response may follow.
-    fn read(response: impl AsRef<[u8]>, step: usize) -> io::Result<(u16, Vec<u8>, bool)> {
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .build()
-            .expect("the runtime starts");
-        runtime.block_on(async {
-            let mut socket = BufReader::with_capacity(step, response.as_ref());
-            let head = read_head(&mut socket).await?;
-            let mut body = Body::new(&head, &mut socket)?;
-            let mut bytes = Vec::new();
-            while body.read(&mut bytes, 5).await? > 0 {}
-            let is_over = body.framing != Framing::UntilClose && body.is_finished().await?;
-            Ok((head.status.as_u16(), bytes, is_over))
-        })
-    }
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn reads_bodies_with_any_framing() {
@@ -207,18 +216,18 @@ mod tests {
             let response =
                 format!("HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n\r\n{chunked}");
             assert_eq!(
-                read(&response, step).expect("the response is valid"),
+                read_in_steps(&response, step).expect("the response is valid"),
                 (200, "hello, world".into(), true)
             );
             let response =
                 "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 404 Gone\r\ncontent-length:  3\r\n\r\nabcd";
             assert_eq!(
-                read(response, step).expect("the response is valid"),
+                read_in_steps(response, step).expect("the response is valid"),
                 (404, "abc".into(), true)
             );
             let response = "HTTP/1.0 200\r\nServer: a: b\r\n\r\nto the end";
             assert_eq!(
-                read(response, step).expect("the response is valid"),
+                read_in_steps(response, step).expect("the response is valid"),
                 (200, "to the end".into(), false)
             );
         }
@@ -259,19 +268,16 @@ mod tests {
             (chunked("5\r\nabc"), ErrorKind::UnexpectedEof),
             (chunked("3\r\nabc\r\n"), ErrorKind::UnexpectedEof),
         ] {
-            assert_eq!(read(&text, 8192).expect_err(&text).kind(), kind, "{text:?}");
+            assert_eq!(
+                read_in_steps(&text, 8192).expect_err(&text).kind(),
+                kind,
+                "{text:?}"
+            );
         }
     }
 
     #[test]
     fn parser_never_panics_or_depends_on_packet_boundaries() {
-        let responses = [
-            "HTTP/1.1 200\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n02;x=y\r\nde\r\n0\r\nT:\r\n\r\n",
-            "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 404 Gone\r\ncontent-length: 3\r\n\r\nabcd",
-            "HTTP/1.0 200\r\nServer: a: b\r\n\r\nto the end",
-        ];
-        fuzz(&responses, |response| {
-            assert_eq!(read(response, 1).ok(), read(response, 8192).ok())
-        });
+        fuzz(&seeds("http_framing/response"), fuzz_check);
     }
 }

@@ -51,6 +51,8 @@ mod encoding;
 pub mod entry;
 pub mod error;
 mod error_code;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 pub mod histogram;
 pub mod id;
 pub mod keep_hosted;

@@ -126,12 +126,55 @@ impl ManifestCursor {
     }
 }
 
+/// Checks that an accepted page round-trips, and that both manifest readers agree on it.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(page: &[u8]) {
+    use crate::{Extent, LazyManifest};
+
+    let mut extents = Vec::new();
+    if manifest::decode(page, &mut extents).is_err() {
+        return;
+    }
+    assert_eq!(manifest::encode(&extents), page);
+    // The root declares the page's actual length, so only the page itself can be
+    // invalid.
+    let size_bytes = extents
+        .iter()
+        .fold(0, |sum: u64, extent| sum.wrapping_add(extent.len_bytes));
+    let page_extent = Extent {
+        id: ChunkId::from_body(page),
+        len_bytes: size_bytes,
+    };
+    let read = |_: &ChunkId| Ok(Some(Bytes::copy_from_slice(page)));
+    // At depth 2, the page's extents are read as pages, which all have the same
+    // content.
+    for depth in [1, 2] {
+        let root = ManifestRoot {
+            size_bytes,
+            allocated_bytes: size_bytes,
+            depth,
+            extents: vec![page_extent],
+        };
+        let Ok(mut lazy) = LazyManifest::new(&root) else {
+            return;
+        };
+        if (0..depth).any(|_| lazy.expand_pages(&(0..u64::MAX), read).is_err()) {
+            return;
+        }
+        let mut cursor = ManifestCursor::new(&root).expect("the other reader accepts it");
+        for entry in lazy.locate(0) {
+            let found = cursor.locate(entry.located().start, read);
+            assert_eq!(found.expect("the other reader accepts it"), Some(entry));
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ErrorKind;
     use crate::manifest::tests::file;
-    use crate::{ErrorKind, Extent, LazyManifest};
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn a_sequential_walk_reads_each_page_once() {
@@ -199,57 +242,6 @@ mod tests {
 
     #[test]
     fn cursor_and_lazy_manifest_agree_on_fuzzed_pages() {
-        let extents = [
-            (ChunkId([7; 32]), 1),
-            (ChunkId::HOLE, 1 << 40),
-            (ChunkId::UNWRITTEN, 5),
-        ]
-        .map(|(id, len_bytes)| Extent { id, len_bytes });
-        let huge = Extent {
-            id: ChunkId([7; 32]),
-            len_bytes: u64::MAX,
-        };
-        fuzz(
-            &[manifest::encode(&extents), manifest::encode(&[huge])],
-            |page| {
-                let mut extents = Vec::new();
-                if manifest::decode(page, &mut extents).is_err() {
-                    return;
-                }
-                assert_eq!(manifest::encode(&extents), page);
-                // The root declares the page's actual length, so only the page itself can be
-                // invalid.
-                let size_bytes = extents
-                    .iter()
-                    .fold(0, |sum: u64, extent| sum.wrapping_add(extent.len_bytes));
-                let page_extent = Extent {
-                    id: ChunkId::from_body(page),
-                    len_bytes: size_bytes,
-                };
-                let read = |_: &ChunkId| Ok(Some(Bytes::copy_from_slice(page)));
-                // At depth 2, the page's extents are read as pages, which all have the same
-                // content.
-                for depth in [1, 2] {
-                    let root = ManifestRoot {
-                        size_bytes,
-                        allocated_bytes: size_bytes,
-                        depth,
-                        extents: vec![page_extent],
-                    };
-                    let Ok(mut lazy) = LazyManifest::new(&root) else {
-                        return;
-                    };
-                    if (0..depth).any(|_| lazy.expand_pages(&(0..u64::MAX), read).is_err()) {
-                        return;
-                    }
-                    let mut cursor =
-                        ManifestCursor::new(&root).expect("the other reader accepts it");
-                    for entry in lazy.locate(0) {
-                        let found = cursor.locate(entry.located().start, read);
-                        assert_eq!(found.expect("the other reader accepts it"), Some(entry));
-                    }
-                }
-            },
-        );
+        fuzz(&seeds("device_protocol/page"), fuzz_check);
     }
 }

@@ -188,35 +188,32 @@ pub(crate) fn if_range_matches(
     }
 }
 
+/// Checks that parsing a conditional header never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(value: &[u8]) {
+    let names = [
+        IF,
+        header::IF_MATCH,
+        header::IF_NONE_MATCH,
+        header::IF_MODIFIED_SINCE,
+        header::IF_UNMODIFIED_SINCE,
+    ];
+    let Ok(value) = http::HeaderValue::from_bytes(value) else {
+        return;
+    };
+    for name in &names {
+        let headers = HeaderMap::from_iter([(name.clone(), value.clone())]);
+        drop(Conditions::parse(&Method::PUT, &headers));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http::HeaderValue;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn parsing_never_panics() {
-        let names = [
-            IF,
-            header::IF_MATCH,
-            header::IF_NONE_MATCH,
-            header::IF_MODIFIED_SINCE,
-            header::IF_UNMODIFIED_SINCE,
-        ];
-        let values = [
-            "\"a\", W/\"b\" ,c",
-            "*",
-            "(<urn:a> [\"b\"])",
-            "Sun, 06 Nov 1994 08:49:37 GMT",
-        ];
-        fuzz(&values, |value| {
-            let Ok(value) = HeaderValue::from_bytes(value) else {
-                return;
-            };
-            for name in &names {
-                let headers = HeaderMap::from_iter([(name.clone(), value.clone())]);
-                drop(Conditions::parse(&Method::PUT, &headers));
-            }
-        });
+        fuzz(&seeds("webdav/condition"), fuzz_check);
     }
 }

@@ -120,10 +120,25 @@ fn parse_number(text: &str) -> Option<i64> {
     if is_number { text.parse().ok() } else { None }
 }
 
+/// Checks that an accepted date round-trips.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let Some(time) = parse_http(&String::from_utf8_lossy(input)) else {
+        return;
+    };
+
+    let mut written = Vec::new();
+    write_http(&mut written, time);
+    assert_eq!(
+        parse_secs(&String::from_utf8_lossy(&written)),
+        Some(time.secs())
+    );
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     fn text(write: fn(&mut Vec<u8>, Timestamp), secs: i64) -> String {
         let mut out = Vec::new();
@@ -201,11 +216,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        let forms = [
-            "Sun, 06 Nov 1994 08:49:37 GMT",
-            "Sunday, 06-Nov-94 08:49:37 GMT",
-            "Sun Nov  6 08:49:37 1994",
-        ];
-        fuzz_text(&forms, parse_http);
+        fuzz(&seeds("webdav/date"), fuzz_check);
     }
 }

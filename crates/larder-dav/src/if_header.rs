@@ -157,10 +157,23 @@ fn invalid() -> Failure {
     Failure::bad_request("invalid If header: expected the syntax of RFC 4918 § 10.4")
 }
 
+/// Checks that the number of conditions is limited.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(value: &[u8]) {
+    let lists = parse(value).unwrap_or_default();
+    assert!(
+        lists
+            .iter()
+            .map(|list| list.conditions.len())
+            .sum::<usize>()
+            <= MAX_CONDITIONS
+    );
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn garbage_is_rejected() {
@@ -224,16 +237,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_or_exceeds_the_limit() {
-        let value = "</r1> (<urn:uuid:1> [W/\"a\"]) (Not [\"b\"])\t<http://h/r2> ([\"c\"])";
-        fuzz(&[value, "(Not <urn:uuid:1> <urn:uuid:2>)"], |value| {
-            let lists = parse(value).unwrap_or_default();
-            assert!(
-                lists
-                    .iter()
-                    .map(|list| list.conditions.len())
-                    .sum::<usize>()
-                    <= MAX_CONDITIONS
-            );
-        });
+        fuzz(&seeds("webdav/if"), fuzz_check);
     }
 }

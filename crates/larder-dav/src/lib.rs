@@ -57,6 +57,8 @@ mod encoding;
 mod error_details;
 mod evaluate;
 mod failure;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod history;
 mod if_header;
 mod lookup_budget;

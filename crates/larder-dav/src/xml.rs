@@ -155,11 +155,21 @@ fn new_scope(node: Node<'_, '_>) -> Option<Arc<[Attribute]>> {
     )
 }
 
+/// Checks that the canonical form of an accepted document round-trips.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let source = &*String::from_utf8_lossy(input);
+    let Ok(root) = parse(source) else { return };
+    let canonical = root.standalone();
+    let again = parse(canonical.as_str()).expect("its own output is valid");
+    assert_eq!(again.standalone(), canonical);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::xml_limits::{MAX_ATTRIBUTES, MAX_BINDINGS, MAX_SCOPE_BYTES};
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     /// Documents that the parser must reject.
     const ILL_FORMED: &[&str] = &[
@@ -341,13 +351,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_and_round_trips() {
-        let source = "<?xml version='1.0'?>\n<p:a xmlns:p='urn:x' b='&lt;' p:b=\"\">1 &amp; \
-                      <b xmlns='DAV:' xml:lang='de'/><![CDATA[<2>]]>&#x41;<!-- c --><?pi d?></p:a>\n";
-        fuzz_text(&[source], |source| {
-            let Ok(root) = parse(source) else { return };
-            let canonical = root.standalone();
-            let again = parse(canonical.as_str()).expect("its own output is valid");
-            assert_eq!(again.standalone(), canonical);
-        });
+        fuzz(&seeds("webdav/xml"), fuzz_check);
     }
 }

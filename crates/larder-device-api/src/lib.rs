@@ -38,6 +38,8 @@ mod commits;
 mod content_check;
 mod describe;
 mod frames;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod hosts;
 mod notifications;
 mod ranges;

@@ -222,10 +222,16 @@ fn parse_chunk_id(text: &str) -> Result<ChunkId, Failure> {
     Ok(ChunkId(id))
 }
 
+/// Checks that parsing a path never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    drop(Route::parse(&String::from_utf8_lossy(input)));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
     use std::collections::BTreeSet;
 
     const PROTOCOL: &str = include_str!("../../larder-device-proto/PROTOCOL.md");
@@ -341,13 +347,6 @@ mod tests {
 
     #[test]
     fn fuzzed_paths_never_panic() {
-        let chunk_path = format!(
-            "/api/v1/projects/%C3%BCber%20uns/nodes/7/chunks/{}",
-            "0f".repeat(32)
-        );
-        fuzz_text(
-            &[&chunk_path, "/api/v1/projects/home/devices/x/rules"],
-            |path| drop(Route::parse(path)),
-        );
+        fuzz(&seeds("http_headers/route"), fuzz_check);
     }
 }

@@ -286,3 +286,32 @@ impl Frame {
         }))
     }
 }
+
+/// Checks that chunks are limited in size, and do not depend on packet boundaries.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    fn read(body: &[u8], packet_bytes: usize) -> Option<Vec<Vec<u8>>> {
+        let mut frame = Frame::default();
+        let mut payloads = Vec::new();
+        for mut packet in body.chunks(packet_bytes).map(Bytes::copy_from_slice) {
+            while let Some(chunk) = frame.feed(&mut packet).ok()? {
+                assert!((chunk.payload.len()..=MAX_CHUNK_BYTES).contains(&chunk.len));
+                payloads.push(chunk.payload);
+            }
+        }
+        Some(payloads)
+    }
+
+    assert_eq!(read(input, 3), read(input, input.len().max(1)));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_testkit::{fuzz, seeds};
+
+    #[test]
+    fn frames_never_panic_or_depend_on_packet_boundaries() {
+        fuzz(&seeds("device_protocol/upload"), fuzz_check);
+    }
+}

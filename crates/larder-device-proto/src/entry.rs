@@ -107,6 +107,24 @@ impl WireTimes {
     }
 }
 
+/// Checks that an accepted entry round-trips.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(json: &[u8]) {
+    let Ok(wire) = serde_json::from_slice::<WireOutboxEntry>(json) else {
+        return;
+    };
+    let Ok(mut entry) = wire.decode() else { return };
+    for step in &mut entry.steps {
+        if let larder_core::OutboxStep::Create { node, .. } = step {
+            // An encoded step never lists damaged attributes.
+            node.damaged.clear();
+        }
+    }
+
+    let again = WireOutboxEntry::new(&entry).decode();
+    assert_eq!(again.expect("its own output is valid"), entry);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

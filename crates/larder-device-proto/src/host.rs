@@ -242,10 +242,21 @@ impl ChunkReply {
     }
 }
 
+/// Checks that accepted calls and replies round-trip.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(bytes: &[u8]) {
+    if let Ok(call) = ChunkCall::decode(bytes) {
+        assert_eq!(call.encode(), bytes);
+    }
+    if let Ok(reply) = ChunkReply::decode(Bytes::copy_from_slice(bytes)) {
+        assert_eq!(reply.encode(), bytes);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn calls_and_replies_have_fixed_layouts() {
@@ -296,24 +307,6 @@ mod tests {
 
     #[test]
     fn fuzzed_host_messages_never_panic_and_round_trip() {
-        let call = ChunkCall {
-            number: 1,
-            node: NodeId(2),
-            ids: vec![ChunkId([7; 32]); 2],
-        };
-        let reply = ChunkReply {
-            number: 1,
-            index: 2,
-            is_compressed: false,
-            body: Bytes::from_static(b"abc"),
-        };
-        fuzz(&[call.encode(), reply.encode()], |bytes| {
-            if let Ok(call) = ChunkCall::decode(bytes) {
-                assert_eq!(call.encode(), bytes);
-            }
-            if let Ok(reply) = ChunkReply::decode(Bytes::copy_from_slice(bytes)) {
-                assert_eq!(reply.encode(), bytes);
-            }
-        });
+        fuzz(&seeds("device_protocol/host"), fuzz_check);
     }
 }

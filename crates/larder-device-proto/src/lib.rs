@@ -32,6 +32,8 @@ mod cancel;
 mod entry;
 mod file_chunk;
 mod frame;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod host;
 mod limits;
 mod messages;

@@ -270,11 +270,25 @@ fn parse_kind(text: &str) -> Result<NodeKind> {
         .ok_or_else(|| invalid_input("an unknown node kind"))
 }
 
+/// Checks that an accepted node round-trips.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(json: &[u8]) {
+    let Ok(wire) = serde_json::from_slice::<WireNode>(json) else {
+        return;
+    };
+    let Ok(decoded) = wire.decode() else { return };
+
+    let again = WireNode::new(&decoded.node, &decoded.xattrs)
+        .decode()
+        .expect("its own output is valid");
+    assert_eq!((again.node, again.xattrs), (decoded.node, decoded.xattrs));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use larder_core::{ChunkId, Name};
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     fn node() -> Node {
         let extents = vec![Extent {
@@ -399,10 +413,6 @@ mod tests {
 
     #[test]
     fn fuzzed_nodes_never_panic() {
-        let wire = WireNode::new(&node(), &[(b"user.a".to_vec(), vec![0, 255])]);
-        let json = serde_json::to_string(&wire).expect("plain values always serialize");
-        fuzz(&[json], |json| {
-            serde_json::from_slice::<WireNode>(json).map(|wire| wire.decode())
-        });
+        fuzz(&seeds("device_protocol/node"), fuzz_check);
     }
 }

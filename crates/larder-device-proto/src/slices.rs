@@ -198,11 +198,20 @@ fn wrong_file_error() -> Error {
     Error::corrupt("the device sent data that does not belong to this file")
 }
 
+/// Checks that an accepted request is within the limit, and round-trips.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(body: &[u8]) {
+    let Some(read) = SliceRequest::decode(body) else {
+        return;
+    };
+    assert!(read.count <= MAX_FETCH_CHUNKS && read.encode() == body);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use larder_core::Extent;
-    use larder_testkit::{Random, fuzz};
+    use larder_testkit::{Random, fuzz, seeds};
 
     fn file(body: &[u8]) -> SliceCipher {
         let len_bytes = body.len() as u64;
@@ -321,11 +330,6 @@ mod tests {
             filters: &[2; 80],
         };
         assert_eq!(request.encode().len(), SliceRequest::HEADER_BYTES + 80);
-        fuzz(&[request.encode()], |body| {
-            let Some(read) = SliceRequest::decode(body) else {
-                return;
-            };
-            assert!(read.count <= MAX_FETCH_CHUNKS && read.encode() == body);
-        });
+        fuzz(&seeds("device_protocol/slices"), fuzz_check);
     }
 }

@@ -328,7 +328,7 @@ mod tests {
     use larder_core::{
         MAX_STEPS, Name, Node, NodeContent, NodeKind, NodeTimes, NodeWithXattrs, OpId, OutboxEntry,
     };
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     fn location(name: &str) -> Location {
         (NodeId(7), Name::new(name).expect("the name is valid"))
@@ -499,14 +499,10 @@ mod tests {
 
     #[test]
     fn fuzzed_entries_never_panic_and_valid_ones_stay_valid() {
-        let json = serde_json::to_string(&WireOutboxEntry::new(&entry()))
-            .expect("plain values always serialize");
-        fuzz(&[json], |json| {
-            let Ok(wire) = serde_json::from_slice::<WireOutboxEntry>(json) else {
-                return;
-            };
-            let Ok(entry) = wire.decode() else { return };
-            assert!(WireOutboxEntry::new(&entry).decode().is_ok());
-        });
+        for json in seeds("device_protocol/entry") {
+            let wire: WireOutboxEntry = serde_json::from_slice(&json).expect("the seed is JSON");
+            wire.decode().expect("the seed is valid");
+        }
+        fuzz(&seeds("device_protocol/entry"), crate::entry::fuzz_check);
     }
 }

@@ -103,10 +103,19 @@ pub(super) fn invalid_input(description: &str) -> Error {
     Error::corrupt(format!("the other side sent {description}"))
 }
 
+/// Checks that any bytes survive escaping, and that parsing a name never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let unescaped = unescape_bytes(&escape_bytes(input));
+    assert_eq!(unescaped.expect("its own output is valid"), input);
+
+    drop(parse_name(&String::from_utf8_lossy(input)));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::{fuzz, fuzz_text};
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn arbitrary_bytes_round_trip() {
@@ -127,13 +136,6 @@ mod tests {
 
     #[test]
     fn fuzzed_names_never_panic_and_bytes_round_trip() {
-        let texts = ["50%25 %C3%A4%FF", "\u{e4}/%2F"];
-        fuzz(&texts, |bytes| {
-            assert_eq!(
-                unescape_bytes(&escape_bytes(bytes)).expect("the text is valid"),
-                bytes
-            )
-        });
-        fuzz_text(&texts, parse_name);
+        fuzz(&seeds("device_protocol/name"), fuzz_check);
     }
 }

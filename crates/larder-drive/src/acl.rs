@@ -269,10 +269,17 @@ fn inherit(
     Ok(acls)
 }
 
+/// Checks that an accepted ACL round-trips.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(value: &[u8]) {
+    let Ok(acl) = Acl::decode(value) else { return };
+    assert_eq!(acl.encode(), value);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     const NO_ID: u32 = u32::MAX;
 
@@ -370,9 +377,6 @@ mod tests {
 
     #[test]
     fn decoding_never_panics_and_valid_acls_round_trip() {
-        fuzz(&[sample_acl()], |value| {
-            let Ok(acl) = Acl::decode(value) else { return };
-            assert_eq!(acl.encode(), value);
-        });
+        fuzz(&seeds("device_protocol/acl"), fuzz_check);
     }
 }

@@ -50,6 +50,8 @@ mod events;
 pub mod fetch;
 mod files_in_use;
 mod fragment;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod history;
 mod horizon;
 mod indexing;

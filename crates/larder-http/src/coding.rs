@@ -149,10 +149,23 @@ fn compression_error(error: std::io::Error) -> Error {
     Error::io("compressing a response", error)
 }
 
+/// Checks that only a coding that the client listed is chosen.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(value: &[u8]) {
+    let Some(coding) = Coding::negotiate([value].into_iter()) else {
+        return;
+    };
+    let list = value.to_ascii_lowercase();
+    assert!(
+        list.windows(4).any(|name| name == coding.name().as_bytes()),
+        "{coding:?}"
+    );
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
     use std::io::Read;
 
     fn accepted(value: &str) -> Option<Coding> {
@@ -193,22 +206,7 @@ mod tests {
 
     #[test]
     fn negotiation_never_panics_or_picks_an_unlisted_coding() {
-        fuzz(
-            &[
-                "gzip;q=0.5, identity;q=0.1",
-                "deflate, ZSTD ; Q = 1.0, *;q=0",
-            ],
-            |value| {
-                let Some(coding) = Coding::negotiate([value].into_iter()) else {
-                    return;
-                };
-                let list = value.to_ascii_lowercase();
-                assert!(
-                    list.windows(4).any(|name| name == coding.name().as_bytes()),
-                    "{coding:?}"
-                );
-            },
-        );
+        fuzz(&seeds("http_headers/coding"), fuzz_check);
     }
 
     #[test]

@@ -50,6 +50,8 @@ mod budget;
 pub mod client;
 mod coding;
 mod detached;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod job;
 pub mod pages;
 mod queue;

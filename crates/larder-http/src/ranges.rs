@@ -106,10 +106,25 @@ fn parse_number(digits: &str) -> Option<u64> {
     Some(digits.parse().unwrap_or(u64::MAX))
 }
 
+/// Checks that the accepted ranges are limited in number, and lie within the file.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let header = &*String::from_utf8_lossy(input);
+    let RequestedRange::Parts(parts) = parse(header, 1000, 8) else {
+        return;
+    };
+    assert!(
+        parts.len() <= 8
+            && parts
+                .iter()
+                .all(|part| part.start < part.end && part.end <= 1000)
+    );
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn single_ranges_follow_the_rfc() {
@@ -167,16 +182,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_and_ranges_stay_in_bounds() {
-        fuzz_text(&["bytes=0-499, 500-,-5", "Bytes = 0-0,-1"], |header| {
-            let RequestedRange::Parts(parts) = parse(header, 1000, 8) else {
-                return;
-            };
-            assert!(
-                parts.len() <= 8
-                    && parts
-                        .iter()
-                        .all(|part| part.start < part.end && part.end <= 1000)
-            );
-        });
+        fuzz(&seeds("http_headers/range"), fuzz_check);
     }
 }

@@ -34,6 +34,8 @@ pub mod conflict;
 pub mod debounce;
 pub mod duration;
 pub mod folder_sync;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod invalid_input;
 pub mod known_time;
 pub mod network_mode;

@@ -364,9 +364,24 @@ fn parse_rclone_rate(text: &str) -> Option<Option<Rate>> {
     Rate::parse_limit(&format!("{bytes}B/s")).ok()
 }
 
+/// Checks that an accepted timetable round-trips.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let text = &*String::from_utf8_lossy(input);
+
+    let Ok(timetable) = Timetable::parse(text, Direction::Up) else {
+        return;
+    };
+    let again = Timetable::parse(&timetable.to_string(), Direction::Up);
+    assert_eq!(again.expect("its own output is valid"), timetable);
+    let left = timetable.pause_minutes_left(WeekMinute::new(0, 12, 0));
+    assert!(left.is_none_or(|minutes| minutes > 0));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use larder_testkit::{fuzz, seeds};
 
     const MON: u8 = 0;
     const FRI: u8 = 4;
@@ -552,5 +567,10 @@ mod tests {
                 .to_string();
             assert!(error.contains(expected), "{window}: {error}");
         }
+    }
+
+    #[test]
+    fn timetables_never_panic_and_round_trip() {
+        fuzz(&seeds("rules/timetable"), fuzz_check);
     }
 }

@@ -272,10 +272,17 @@ fn idempotency_key(headers: &HeaderMap) -> Result<Option<&str>, Failure> {
     }
 }
 
+/// Checks that valid JSON stays valid without its zero fractions.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(body: &[u8]) {
+    let is_valid = |body: &[u8]| serde_json::from_slice::<serde_json::Value>(body).is_ok();
+    assert!(!is_valid(body) || is_valid(&strip_zero_fractions(body)));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn strips_zero_fractions() {
@@ -301,13 +308,6 @@ mod tests {
 
     #[test]
     fn fuzzed_bodies_never_panic_or_become_invalid() {
-        fuzz(
-            &[r#"{"a":1048576.0,"b\"":["5.0",-1.00,0.5,1.0e3]}"#],
-            |body| {
-                let is_valid =
-                    |body: &[u8]| serde_json::from_slice::<serde_json::Value>(body).is_ok();
-                assert!(!is_valid(body) || is_valid(&strip_zero_fractions(body)));
-            },
-        );
+        fuzz(&seeds("uploads/json"), fuzz_check);
     }
 }

@@ -56,6 +56,8 @@ mod docs_page;
 mod endpoint;
 mod events;
 mod files;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod guests;
 mod jobs;
 mod known_query;

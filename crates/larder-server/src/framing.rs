@@ -204,10 +204,30 @@ fn state_after_head(head: &[u8]) -> Option<MessagePart> {
     }
 }
 
+/// Checks that the result does not depend on packet boundaries.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(bytes: &[u8]) {
+    let mut split = Framing::default();
+    let mut rejected_at = None;
+    for (index, packet) in bytes.chunks(3).enumerate() {
+        if let Err(at) = split.feed(packet) {
+            rejected_at = Some(3 * index + at);
+            break;
+        }
+    }
+
+    let mut unsplit = Framing::default();
+    assert_eq!(unsplit.feed(bytes).err(), rejected_at);
+    match rejected_at {
+        Some(at) => assert!(at < bytes.len()),
+        None => assert_eq!((unsplit.state, unsplit.head), (split.state, split.head)),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     fn feed_all(text: &str) -> Result<bool, usize> {
         let mut framing = Framing::default();
@@ -312,17 +332,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_or_depends_on_packet_boundaries() {
-        let requests = "PUT /a HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\n\r\nhello\
-                        PUT /b HTTP/1.1\r\nHost: h\r\ntransfer-encoding: Chunked\r\n\r\n\
-                        5;x=\"y\"\r\nhello\r\n0\r\nETag: \"1\"\r\n\r\n";
-        fuzz(&[requests], |bytes| {
-            let mut unsplit = Framing::default();
-            let mut split = Framing::default();
-            let mut slices = bytes.chunks(3).enumerate();
-            let rejected_at =
-                slices.find_map(|(index, slice)| Some(3 * index + split.feed(slice).err()?));
-            assert_eq!(unsplit.feed(bytes).err(), rejected_at);
-            assert!(rejected_at.is_some() || unsplit.state == split.state);
-        });
+        fuzz(&seeds("http_framing/request"), fuzz_check);
     }
 }

@@ -47,10 +47,17 @@ pub(crate) fn field(form: &str, name: &str) -> Option<String> {
     String::from_utf8(unescape_bytes(&value.replace('+', " ")).ok()?).ok()
 }
 
+/// Checks that decoding never expands a field.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let form = &*String::from_utf8_lossy(input);
+    assert!(field(form, "name").is_none_or(|value| value.len() < form.len()));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn form_fields_are_decoded() {
@@ -63,11 +70,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_or_expands_a_field() {
-        fuzz_text(
-            &["names=x&name=J%C3%B6rg+B&password=a%26b%3Dc%2B"],
-            |form| {
-                assert!(field(form, "name").is_none_or(|value| value.len() < form.len()));
-            },
-        );
+        fuzz(&seeds("http_headers/form"), fuzz_check);
     }
 }

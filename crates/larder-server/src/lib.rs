@@ -63,6 +63,8 @@ pub mod counters;
 pub mod dav_projects;
 mod file_content;
 mod framing;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod guest_page;
 mod html;
 pub mod invite_page;

@@ -42,6 +42,8 @@ mod cache;
 mod callers;
 mod drives;
 mod format;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod hosts;
 mod idempotency;
 mod invites;

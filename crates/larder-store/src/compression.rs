@@ -111,10 +111,23 @@ fn release<T>(pool: &Mutex<Vec<T>>, context: T) {
     }
 }
 
+/// Checks that decompression yields the declared length within the limit, and undoes compression.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    if let Ok(body) = decompress(input, 2000) {
+        assert!(body.len() <= 2000 && declared_len(input) == Some(body.len()));
+    }
+
+    if let Some(compressed) = compress(input) {
+        let body = decompress(&compressed, input.len());
+        assert_eq!(body.expect("its own output is valid"), input);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::{Random, fuzz};
+    use larder_testkit::{Random, fuzz, seeds};
 
     #[test]
     fn text_is_compressed_and_noise_is_not() {
@@ -150,10 +163,6 @@ mod tests {
             .expect("the size is optional");
         let undeclared = compressor.compress(&[0; 1000]).expect("zeros shrink");
         assert!(decompress(&undeclared, 1000).is_err());
-        fuzz(&[compressed], |bytes| {
-            if let Ok(body) = decompress(bytes, 2000) {
-                assert!(body.len() <= 2000 && declared_len(bytes) == Some(body.len()));
-            }
-        });
+        fuzz(&seeds("device_protocol/compressed"), fuzz_check);
     }
 }

@@ -44,6 +44,8 @@ pub mod capacity;
 pub mod catalog;
 pub mod chunks;
 pub mod compression;
+#[cfg(fuzzing)]
+pub mod fuzzing;
 mod hosted_cache;
 pub mod kv;
 pub mod kv_catalog;

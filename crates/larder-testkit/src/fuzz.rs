@@ -4,9 +4,13 @@
 //! Its interface uses only bytes and text, so it works in the unit tests of any crate, including
 //! the crates that this one depends on. The generated inputs are determined entirely by
 //! `LARDER_TEST_SEED`.
+//!
+//! The coverage-guided targets in `fuzz/` search much deeper, with the same checks and [`seeds`].
 
 use crate::{Random, scaled};
+use std::fs;
 use std::ops::Range;
+use std::path::Path;
 
 /// The number of mutated inputs per parser at scale 1.
 const RUNS: u64 = 2000;
@@ -56,6 +60,33 @@ pub fn fuzz<I: AsRef<[u8]>, T>(inputs: &[I], mut parse: impl FnMut(&[u8]) -> T) 
         let other = random.choose(inputs).as_ref();
         check(&mutate(&mut random, input, other));
     }
+}
+
+/// Returns the seed inputs of a parser, ordered by file name. For `webdav/xml`, these are the files
+/// `fuzz/seeds/webdav/xml-*`.
+///
+/// # Panics
+/// If there are none.
+pub fn seeds(name: &str) -> Vec<Vec<u8>> {
+    let (target, parser) = name.split_once('/').expect("the name starts with a target");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../fuzz/seeds")
+        .join(target);
+    let prefix = format!("{parser}-");
+
+    let mut paths: Vec<_> = fs::read_dir(folder)
+        .expect("the target has seeds")
+        .map(|entry| entry.expect("the folder is readable"))
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
+        .map(|entry| entry.path())
+        .collect();
+    assert!(!paths.is_empty(), "{name} has no seeds");
+    paths.sort();
+
+    paths
+        .iter()
+        .map(|path| fs::read(path).expect("the seed is readable"))
+        .collect()
 }
 
 /// Like [`fuzz`], but for a parser that takes text. Invalid UTF-8 is replaced with U+FFFD.

@@ -44,7 +44,7 @@ mod server;
 mod settings;
 pub mod tree_model;
 
-pub use fuzz::{fuzz, fuzz_text, mutate};
+pub use fuzz::{fuzz, fuzz_text, mutate, seeds};
 pub use ports::free_port;
 pub use random::Random;
 pub use served_chunks::{ChunkFault, ServedChunks};

@@ -167,10 +167,17 @@ pub(crate) fn stored(drive: &Drive, node: &Node) -> Option<String> {
     (etag(node)? == tag).then(|| checksum.to_owned())
 }
 
+/// Checks that parsing a checksum header never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let header = &*String::from_utf8_lossy(input);
+    drop(ChecksumVerifier::parse(header).map(ChecksumVerifier::verify));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     fn verifies(header: &str) -> bool {
         let mut sum = ChecksumVerifier::parse(header).expect("the kind is known");
@@ -193,8 +200,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        fuzz_text(&["SHA1:00ff MD5:00", "CRC7:1 ADLER32:11E60398"], |header| {
-            ChecksumVerifier::parse(header).map(ChecksumVerifier::verify)
-        });
+        fuzz(&seeds("webdav/checksum"), fuzz_check);
     }
 }

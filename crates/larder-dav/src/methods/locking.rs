@@ -328,16 +328,19 @@ fn undo_creation(call: &DavCall, found: &FoundNode) {
     }
 }
 
+/// Checks that parsing a LOCK body never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    drop(LockInfo::parse(None, input));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn parsing_never_panics() {
-        let body = "<?xml version='1.0'?><D:lockinfo xmlns:D='DAV:'><D:lockscope><D:exclusive/>\
-                    </D:lockscope><D:locktype><D:write/></D:locktype><D:owner>\
-                    <D:href>mailto:ann</D:href></D:owner></D:lockinfo>";
-        fuzz(&[body], |body| LockInfo::parse(None, body));
+        fuzz(&seeds("webdav/lock"), fuzz_check);
     }
 }

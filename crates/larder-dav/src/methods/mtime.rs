@@ -61,21 +61,26 @@ fn unix_time(text: &str) -> Option<i64> {
     Some(secs.saturating_sub(has_negative_fraction.into()))
 }
 
+/// Checks that an accepted time round-trips.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let text = &*String::from_utf8_lossy(input);
+    let Some(secs) = unix_time(text) else { return };
+    let stored = RequestedTime(secs).to_timestamp().secs();
+    assert_eq!(unix_time(&stored.to_string()), Some(stored));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn parsing_never_panics_and_round_trips() {
-        fuzz_text(&["1766275200", "-1.5", "1766275200.999"], |text| {
-            let Some(secs) = unix_time(text) else { return };
-            let stored = RequestedTime(secs).to_timestamp().secs();
-            assert_eq!(unix_time(&stored.to_string()), Some(stored));
-        });
         assert_eq!(
             ["-1.5", "-1.0", "1.5", "1e3", ""].map(unix_time),
             [Some(-2), Some(-1), Some(1), None, None]
         );
+        fuzz(&seeds("webdav/mtime"), fuzz_check);
     }
 }

@@ -359,18 +359,19 @@ impl<E: Entries> BatchSource for MultistatusBody<E> {
     }
 }
 
+/// Checks that parsing a PROPFIND body never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    drop(parse(input, true));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn parsing_never_panics() {
-        let bodies = [
-            "<D:propfind xmlns:D='DAV:'><D:prop><D:getetag/><x xmlns='urn:x'/><y/></D:prop></D:propfind>",
-            "<propfind xmlns='DAV:'><allprop/><include><supportedlock/></include></propfind>",
-            "<propfind xmlns='DAV:'><propname/></propfind>",
-        ];
-        fuzz(&bodies, |body| parse(body, true));
+        fuzz(&seeds("webdav/propfind"), fuzz_check);
     }
 }

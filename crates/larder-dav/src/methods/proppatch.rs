@@ -373,22 +373,21 @@ fn multistatus_body<'a>(
     out.finish()
 }
 
+/// Checks that parsing a PROPPATCH body never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let body = &*String::from_utf8_lossy(input);
+    let Ok(root) = xml::parse(body) else { return };
+    drop(changes(&root, &mut PropNames::default(), None));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn parsing_never_panics() {
-        let body = "<D:propertyupdate xmlns:D='DAV:' xmlns:M='urn:schemas-microsoft-com:'>\
-                    <D:set><D:prop>\
-                    <M:Win32LastModifiedTime>Sun, 06 Nov 1994 08:49:37 GMT\
-                    </M:Win32LastModifiedTime><D:lastmodified>1700000000</D:lastmodified>\
-                    <x xmlns='urn:x'>a<b/></x></D:prop></D:set>\
-                    <D:remove><D:prop><D:displayname/></D:prop></D:remove></D:propertyupdate>";
-        fuzz_text(&[body], |body| {
-            let Ok(root) = xml::parse(body) else { return };
-            drop(changes(&root, &mut PropNames::default(), None));
-        });
+        fuzz(&seeds("webdav/proppatch"), fuzz_check);
     }
 }

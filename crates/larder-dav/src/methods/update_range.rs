@@ -109,10 +109,29 @@ fn parse_number(digits: &str) -> Option<u64> {
     }
 }
 
+/// Checks that an accepted range is not empty and does not overflow.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let header = &*String::from_utf8_lossy(input);
+    let ranges = [
+        UpdateRange::from_content_range(header),
+        UpdateRange::from_update_range(header),
+    ];
+    for range in ranges.into_iter().flatten() {
+        if let UpdateRange::From {
+            start,
+            len: Some(len),
+        } = range
+        {
+            assert!(len > 0 && start.checked_add(len).is_some());
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn ranges_are_parsed_strictly() {
@@ -182,32 +201,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_or_overflows() {
-        fuzz_text(
-            &[
-                "bytes 0-99/1000",
-                "bytes 7-7/*",
-                "bytes=4-7",
-                "bytes=-4",
-                "append",
-            ],
-            |header| {
-                for part in [
-                    UpdateRange::from_content_range(header),
-                    UpdateRange::from_update_range(header),
-                ]
-                .into_iter()
-                .flatten()
-                {
-                    let UpdateRange::From {
-                        start,
-                        len: Some(len),
-                    } = part
-                    else {
-                        continue;
-                    };
-                    assert!(len > 0 && start.checked_add(len).is_some());
-                }
-            },
-        );
+        fuzz(&seeds("webdav/range"), fuzz_check);
     }
 }

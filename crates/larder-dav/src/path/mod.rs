@@ -400,10 +400,24 @@ fn push_symlink_target(target: &[u8], pending: &mut Vec<Step>) -> Result<()> {
     Ok(())
 }
 
+/// Checks that the canonical form of an accepted URL round-trips.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(url: &[u8]) {
+    let settings = DavSettings::home(0, 0, |_| {});
+    let Ok(url) = Uri::try_from(url) else { return };
+    let Ok(parsed) = parse(&url, "/dav", &settings.projects) else {
+        return;
+    };
+    let canonical = parsed.href(&settings, true);
+    let url = Uri::try_from(&canonical[..]).expect("the URL is valid");
+    let again = parse(&url, "/dav", &settings.projects).expect("its own output is valid");
+    assert_eq!(again.href(&settings, true), canonical);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     fn projects() -> Vec<DavProject> {
         let name = Name::new("home").expect("the name is valid");
@@ -476,16 +490,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_and_round_trips() {
-        let settings = DavSettings::home(0, 0, |_| {});
-        fuzz(&["/dav/home/a%20b/%C3%A4/", "/dav//home/x?y", "/"], |url| {
-            let Ok(url) = Uri::try_from(url) else { return };
-            let Ok(parsed) = parse(&url, "/dav", &settings.projects) else {
-                return;
-            };
-            let canonical = parsed.href(&settings, true);
-            let url = Uri::try_from(&canonical[..]).expect("the URL is valid");
-            let again = parse(&url, "/dav", &settings.projects).expect("its own output is valid");
-            assert_eq!(again.href(&settings, true), canonical);
-        });
+        fuzz(&seeds("webdav/path"), fuzz_check);
     }
 }

@@ -105,3 +105,26 @@ impl BloomFilter {
         std::array::from_fn(|k| (hash >> (FILTER_BITS.ilog2() as usize * k)) as usize % FILTER_BITS)
     }
 }
+
+/// Checks that an accepted filter round-trips and works.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let Some(mut filter) = BloomFilter::from_bytes(input) else {
+        return;
+    };
+    assert_eq!(filter.to_bytes(), input);
+
+    filter.insert(&ChunkId([255; 32]));
+    assert!(filter.may_contain(&ChunkId([255; 32])));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_testkit::{fuzz, seeds};
+
+    #[test]
+    fn decoding_never_panics_and_round_trips() {
+        fuzz(&seeds("device_protocol/filter"), fuzz_check);
+    }
+}

@@ -6,6 +6,9 @@ mod bloom_filter;
 mod round;
 mod sources;
 
+#[cfg(fuzzing)]
+pub(crate) use bloom_filter::fuzz_check as fuzz_filter;
+
 pub use bloom_filter::BloomFilter;
 pub use round::FocusRound;
 pub use sources::{PartOutcome, SourceId, SourcePart, Sources, WantedChunks};

@@ -383,3 +383,34 @@ impl FolderRules {
         self.rules.decision(self.inherited).placement != Placement::Excluded
     }
 }
+
+/// Checks that accepted rules can be applied, and round-trip.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let text = &*String::from_utf8_lossy(input);
+    let at = DrivePath::parse("Films/a b/\u{e4}.mkv").expect("the path is valid");
+
+    let Ok(rules) = text.parse::<Rules>() else {
+        return;
+    };
+    rules.placement(&at, NodeKind::File);
+    let printed = rules.to_string();
+    assert_eq!(
+        printed
+            .parse::<Rules>()
+            .expect("its own output is valid")
+            .to_string(),
+        printed
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_testkit::{fuzz, seeds};
+
+    #[test]
+    fn rules_never_panic_and_round_trip() {
+        fuzz(&seeds("rules/rules"), fuzz_check);
+    }
+}

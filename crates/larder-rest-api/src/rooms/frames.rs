@@ -81,19 +81,20 @@ fn sha256(bytes: &[u8]) -> String {
     hex::encode(&Sha256::digest(bytes))
 }
 
+/// Checks that parsing a frame never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(frame: &[u8]) {
+    let (object, raw) = split(frame);
+    let _ = decode(object, raw);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn damaged_frames_never_panic() {
-        let text = r#"{"transfer_id":"a","chunk_index":0,"data":"aGk=","checksum":"00"}"#;
-        larder_testkit::fuzz(
-            &[text, "{\"transfer_id\":\"a\",\"chunk_index\":7}\nhi\n"],
-            |frame| {
-                let (object, raw) = split(frame);
-                let _ = decode(object, raw);
-            },
-        );
+        fuzz(&seeds("uploads/frame"), fuzz_check);
     }
 }

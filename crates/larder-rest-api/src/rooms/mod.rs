@@ -8,6 +8,9 @@ pub(crate) mod content;
 mod frames;
 pub(crate) mod socket;
 
+#[cfg(fuzzing)]
+pub(crate) use frames::fuzz_check as fuzz_frame;
+
 use crate::Rest;
 use crate::access::participant;
 use crate::call::{self, ApiCall};

@@ -317,22 +317,24 @@ fn form_schema(_: &mut Schemas) -> Value {
     })
 }
 
+/// Checks that parsing the hash of a chunk never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(value: &[u8]) {
+    drop(parse_hash(value));
+    let Ok(value) = http::HeaderValue::from_bytes(value) else {
+        return;
+    };
+    let name = http::HeaderName::from_static(CONTENT_DIGEST);
+    drop(content_digest(&HeaderMap::from_iter([(name, value)])));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http::{HeaderName, HeaderValue};
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn fuzzed_chunk_hashes_never_panic() {
-        let digest = "sha-512=:AA==:, sha-256=:47DEQpj8HBSa+/TImW+5JCeuQeRkm5NMpJWZG3hSuFU=:";
-        fuzz(&[digest, &"0f".repeat(HASH_DIGITS / 2)], |value| {
-            drop(parse_hash(value));
-            let Ok(value) = HeaderValue::from_bytes(value) else {
-                return;
-            };
-            let name = HeaderName::from_static(CONTENT_DIGEST);
-            drop(content_digest(&HeaderMap::from_iter([(name, value)])));
-        });
+        fuzz(&seeds("uploads/digest"), fuzz_check);
     }
 }

@@ -15,6 +15,9 @@ mod numbered;
 pub(super) mod tus;
 pub(super) mod unfinished;
 
+#[cfg(fuzzing)]
+pub(crate) use multipart::fuzz_check as fuzz_multipart;
+
 pub use multipart::{FormEvent, Multipart};
 pub use numbered::{IncomingPart, receive_part};
 

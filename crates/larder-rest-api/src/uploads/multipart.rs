@@ -209,34 +209,48 @@ fn unquote(text: &str) -> Option<(String, &str)> {
     None
 }
 
+#[cfg(any(test, fuzzing))]
+const TEST_TYPE: &str = "multipart/form-data; charset=utf-8; boundary=\"a b\"";
+
+/// Checks that the parts do not depend on packet boundaries, and contain no delimiter.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    drop(Multipart::new(&String::from_utf8_lossy(input)));
+
+    let parts = read_in_packets(input, 7);
+    assert_eq!(parts, read_in_packets(input, input.len().max(1)));
+    for (_, content) in parts.unwrap_or_default() {
+        assert_eq!(memmem::find(&content, b"\r\n--a b"), None);
+    }
+}
+
+/// Reads a form that arrives in packets of `length` bytes. Returns its parts, or `None` if it
+/// is malformed.
+#[cfg(any(test, fuzzing))]
+fn read_in_packets(form: &[u8], length: usize) -> Option<Vec<(String, Vec<u8>)>> {
+    let mut reader = Multipart::new(TEST_TYPE).expect("the type has a boundary");
+    let mut parts: Vec<(String, Vec<u8>)> = Vec::new();
+    for packet in form.chunks(length) {
+        reader.feed(packet);
+        while let Some(event) = reader.next().ok()? {
+            match event {
+                FormEvent::Part(name) => parts.push((name, Vec::new())),
+                FormEvent::Bytes(bytes) => parts
+                    .last_mut()
+                    .expect("there is a part")
+                    .1
+                    .extend_from_slice(&bytes),
+            }
+        }
+        assert!(reader.buffer.len() <= MAX_HEADER_BYTES + length);
+    }
+    reader.is_complete().then_some(parts)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::{fuzz, fuzz_text};
-
-    const TYPE: &str = "multipart/form-data; charset=utf-8; boundary=\"a b\"";
-
-    /// Reads a form that arrives in packets of `length` bytes. Returns its parts, or `None` if it
-    /// is malformed.
-    fn read(form: &[u8], length: usize) -> Option<Vec<(String, Vec<u8>)>> {
-        let mut reader = Multipart::new(TYPE).expect("the type has a boundary");
-        let mut parts: Vec<(String, Vec<u8>)> = Vec::new();
-        for packet in form.chunks(length) {
-            reader.feed(packet);
-            while let Some(event) = reader.next().ok()? {
-                match event {
-                    FormEvent::Part(name) => parts.push((name, Vec::new())),
-                    FormEvent::Bytes(bytes) => parts
-                        .last_mut()
-                        .expect("there is a part")
-                        .1
-                        .extend_from_slice(&bytes),
-                }
-            }
-            assert!(reader.buffer.len() <= MAX_HEADER_BYTES + length);
-        }
-        reader.is_complete().then_some(parts)
-    }
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn parts_do_not_depend_on_packet_boundaries() {
@@ -253,12 +267,16 @@ mod tests {
             ("hash".to_owned(), Vec::new()),
         ];
         for length in (1..100).chain([form.len()]) {
-            assert_eq!(read(&form, length).as_ref(), Some(&expected), "{length}");
+            assert_eq!(
+                read_in_packets(&form, length).as_ref(),
+                Some(&expected),
+                "{length}"
+            );
         }
         let begins_at_once =
             b"--a b\r\nContent-Disposition: form-data; name=\"\"\r\n\r\nx\r\n--a b--";
         assert_eq!(
-            read(begins_at_once, 7),
+            read_in_packets(begins_at_once, 7),
             Some(vec![(String::new(), b"x".to_vec())])
         );
     }
@@ -281,10 +299,12 @@ mod tests {
             &format!("{}--a b--", part.repeat(MAX_PARTS + 1)),
         ] {
             for length in [1, 5, 100_000] {
-                assert_eq!(read(form.as_bytes(), length), None, "{form}");
+                assert_eq!(read_in_packets(form.as_bytes(), length), None, "{form}");
             }
         }
-        assert!(read(format!("{}--a b--", part.repeat(MAX_PARTS)).as_bytes(), 9).is_some());
+        assert!(
+            read_in_packets(format!("{}--a b--", part.repeat(MAX_PARTS)).as_bytes(), 9).is_some()
+        );
         let long = format!(
             "multipart/form-data; boundary={}",
             "x".repeat(MAX_BOUNDARY_BYTES + 1)
@@ -301,12 +321,6 @@ mod tests {
 
     #[test]
     fn fuzzed_forms_never_panic_or_depend_on_packet_size() {
-        let form = "ignored\r\n--a b \t\r\nContent-Disposition: form-data; filename=\"\\\"\"; name=\"f\"\
-                    \r\n\r\nx\r\n--a\r\n--a b\r\nContent-Disposition: form-data; name=hash\r\n\r\n\r\n\
-                    --a b--";
-        fuzz(&[form], |form| {
-            assert_eq!(read(form, 7), read(form, form.len().max(1)))
-        });
-        fuzz_text(&[TYPE], Multipart::new);
+        fuzz(&seeds("uploads/multipart"), fuzz_check);
     }
 }

@@ -491,5 +491,11 @@ fn too_many_attempts(wait: Duration) -> Rejection {
     Rejection::TooManyAttempts(wait.as_secs() + 1)
 }
 
+/// Checks that parsing credentials never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    drop(parse_credentials(input));
+}
+
 #[cfg(test)]
 mod tests;

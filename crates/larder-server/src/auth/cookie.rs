@@ -104,10 +104,20 @@ fn value(cookie: &str, is_secure: bool) -> HeaderValue {
     HeaderValue::try_from(text).expect("secrets contain only Base64 characters")
 }
 
+/// Checks that a value never extends into the next cookie.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(bytes: &[u8]) {
+    let Ok(value) = HeaderValue::from_bytes(bytes) else {
+        return;
+    };
+    let headers = HeaderMap::from_iter([(header::COOKIE, value)]);
+    assert!(values(&headers, PLAIN_NAME).all(|value| !value.contains(';')));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn cookie_name_depends_on_the_scheme() {
@@ -121,16 +131,7 @@ mod tests {
 
     #[test]
     fn parsing_never_panics_or_merges_cookies() {
-        fuzz(
-            &["a=b; larder=plain;__Host-larder=secure; larder=other"],
-            |bytes| {
-                let Ok(value) = HeaderValue::from_bytes(bytes) else {
-                    return;
-                };
-                let headers = HeaderMap::from_iter([(header::COOKIE, value)]);
-                assert!(values(&headers, PLAIN_NAME).all(|value| !value.contains(';')));
-            },
-        );
+        fuzz(&seeds("http_headers/cookie"), fuzz_check);
     }
 
     #[test]

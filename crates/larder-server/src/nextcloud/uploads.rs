@@ -353,10 +353,16 @@ fn write_response(out: &mut XmlWriter, href: &str, properties: impl FnOnce(&mut 
     out.end_line();
 }
 
+/// Checks that parsing the name of a part never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let _ = part_number(&String::from_utf8_lossy(input));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn parses_part_numbers_in_every_dialect() {
@@ -417,9 +423,6 @@ mod tests {
 
     #[test]
     fn parsing_part_names_never_panics() {
-        fuzz_text(
-            &["0000000000000003", "000000010485760-000000020971519"],
-            part_number,
-        );
+        fuzz(&seeds("uploads/part"), fuzz_check);
     }
 }

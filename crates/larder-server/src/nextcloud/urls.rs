@@ -160,10 +160,21 @@ fn decode(encoded: &str) -> Option<String> {
     String::from_utf8(unescape_bytes(encoded).ok()?).ok()
 }
 
+/// Checks that the prefix of a files URL is taken from the URL.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let path = &*String::from_utf8_lossy(input);
+    let Some(UrlTarget::Files(files)) = parse_target(path) else {
+        return;
+    };
+    assert!(path.starts_with(&files.prefix));
+    drop(files.names(path));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz_text;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn parses_file_history_and_upload_urls() {
@@ -283,18 +294,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        let paths = [
-            "/remote.php/dav/files/J%C3%B6rg/home/x",
-            "/remote.php/dav/uploads/anna/17/.file",
-            "/remote.php/dav/versions/anna/versions/12/-5",
-            "/remote.php/webdav/home",
-        ];
-        fuzz_text(&paths, |path| {
-            let Some(UrlTarget::Files(files)) = parse_target(path) else {
-                return;
-            };
-            assert!(path.starts_with(&files.prefix));
-            drop(files.names(path));
-        });
+        fuzz(&seeds("http_headers/url"), fuzz_check);
     }
 }

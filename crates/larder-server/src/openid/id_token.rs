@@ -118,11 +118,37 @@ fn unix_time(claim: &Value) -> Option<i64> {
     }
 }
 
+/// Signs the claims, and checks that they are accepted only if they belong to this login.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(json: &[u8]) {
+    use super::jws::test_keys::{KEYS, sign};
+
+    let validator = TokenValidator {
+        issuer: "https://id.example",
+        keys: &KEYS,
+        client_id: "larder",
+    };
+    if let Ok(person) = validator.validate_user_info(json, "7") {
+        assert_eq!(person.subject, "7");
+    }
+
+    let Ok(claims) = serde_json::from_slice(json) else {
+        return;
+    };
+    let token = sign(1, &serde_json::json!({ "alg": "EdDSA" }), &claims);
+    if let Ok(person) = validator.validate_id_token(&token, "n", 1_767_225_600) {
+        assert_eq!(claims["sub"], person.subject);
+        assert_eq!(claims["iss"], validator.issuer);
+        assert_eq!(claims["nonce"], "n");
+        assert!(claims["aud"].to_string().contains("\"larder\""));
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use super::super::jws::tests::{key_set, sign};
+    use super::super::jws::test_keys::{key_set, sign};
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
     use serde_json::json;
 
     const NOW_S: i64 = 1_767_225_600;
@@ -242,23 +268,6 @@ mod tests {
 
     #[test]
     fn parsing_claims_never_panics() {
-        let keys = key_set(1);
-        let inputs = [
-            json!({}),
-            json!({ "exp": "2026-01-01T00:00:01+01:00", "aud": ["larder"] }),
-        ];
-        fuzz(
-            &inputs.map(|changes| claims(&changes).to_string()),
-            |json| {
-                drop(validator(&keys).validate_user_info(json, "7"));
-                if let Ok(claims) = serde_json::from_slice(json) {
-                    drop(validator(&keys).validate_id_token(
-                        &sign(1, &json!({ "alg": "EdDSA" }), &claims),
-                        "n",
-                        NOW_S,
-                    ));
-                }
-            },
-        );
+        fuzz(&seeds("logins/claims"), fuzz_check);
     }
 }

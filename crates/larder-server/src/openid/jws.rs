@@ -156,26 +156,45 @@ impl Algorithm {
     }
 }
 
-#[cfg(test)]
-pub(super) mod tests {
+/// Checks that no token, header or key set makes a forged signature pass.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    use test_keys::{KEYS, base64url};
+
+    assert!(KEYS.verify(&String::from_utf8_lossy(input)).is_err());
+    assert!(
+        KEYS.verify(&format!("{}.e30.AA", base64url(input)))
+            .is_err()
+    );
+
+    let Ok(keys) = serde_json::from_slice::<KeySet>(input) else {
+        return;
+    };
+    for algorithm in ["RS256", "ES256", "EdDSA"] {
+        let header = base64url(format!(r#"{{"alg":"{algorithm}"}}"#));
+        assert!(keys.verify(&format!("{header}.e30.AA")).is_err());
+    }
+}
+
+/// Plays the provider, which publishes keys and signs tokens.
+#[cfg(any(test, fuzzing))]
+pub(super) mod test_keys {
     use super::*;
-    use larder_testkit::{fuzz, fuzz_text};
-    use ring::hmac;
     use ring::signature::{Ed25519KeyPair, KeyPair};
     use serde_json::json;
+    use std::sync::LazyLock;
 
-    /// Keys, and a token with the payload `{}` for each algorithm, generated with OpenSSL.
-    const RECORDED: &str = include_str!("recorded_tokens.json");
+    pub(in crate::openid) static KEYS: LazyLock<KeySet> = LazyLock::new(|| key_set(1));
 
-    fn base64url(bytes: impl AsRef<[u8]>) -> String {
+    pub(super) fn base64url(bytes: impl AsRef<[u8]>) -> String {
         URL_SAFE_NO_PAD.encode(bytes)
     }
 
-    fn key_pair(seed: u8) -> Ed25519KeyPair {
+    pub(super) fn key_pair(seed: u8) -> Ed25519KeyPair {
         Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).expect("any 32 bytes are a key")
     }
 
-    fn public_key(seed: u8) -> Value {
+    pub(super) fn public_key(seed: u8) -> Value {
         let x = base64url(key_pair(seed).public_key());
         json!({ "kty": "OKP", "crv": "Ed25519", "kid": seed.to_string(), "x": x })
     }
@@ -198,6 +217,19 @@ pub(super) mod tests {
             base64url(key_pair(seed).sign(signed.as_bytes()))
         )
     }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::test_keys::*;
+    use super::*;
+    use larder_testkit::{fuzz, fuzz_text, seeds};
+    use ring::hmac;
+    use ring::signature::KeyPair;
+    use serde_json::json;
+
+    /// Keys, and a token with the payload `{}` for each algorithm, generated with OpenSSL.
+    const RECORDED: &str = include_str!("recorded_tokens.json");
 
     fn recorded() -> (KeySet, Value) {
         let all: Value = serde_json::from_str(RECORDED).expect("the file is JSON");
@@ -337,28 +369,12 @@ pub(super) mod tests {
 
     #[test]
     fn malformed_tokens_and_keys_never_panic() {
-        let keys = key_set(1);
         let header = json!({ "alg": "EdDSA", "kid": "1", "typ": "JWT" });
         let right = sign(1, &header, &json!({}));
         fuzz_text(&[&right], |token| {
-            assert_eq!(keys.verify(token).is_ok(), token == right)
-        });
-        fuzz(&[header.to_string()], |json| {
-            assert!(keys.verify(&format!("{}.e30.AA", base64url(json))).is_err())
+            assert_eq!(KEYS.verify(token).is_ok(), token == right)
         });
 
-        let sets: Vec<String> = recorded()
-            .0
-            .keys
-            .iter()
-            .map(|key| json!({ "keys": [key] }).to_string())
-            .collect();
-        let tokens = ["RS256", "ES256", "EdDSA"]
-            .map(|name| base64url(json!({ "alg": name }).to_string()) + ".e30.AA");
-        fuzz(&sets, |json| {
-            if let Ok(keys) = serde_json::from_slice::<KeySet>(json) {
-                assert!(tokens.iter().all(|token| keys.verify(token).is_err()));
-            }
-        });
+        fuzz(&seeds("logins/jws"), fuzz_check);
     }
 }

@@ -67,10 +67,18 @@ fn without_trailing_slash(url: &str) -> &str {
     url.strip_suffix('/').unwrap_or(url)
 }
 
+/// Checks that parsing a provider's metadata never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    if let Ok(metadata) = Metadata::parse(input, "https://id.example/home") {
+        metadata.accepts_basic_auth();
+    }
+}
+
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
     use serde_json::{Value, json};
 
     const ISSUER: &str = "https://id.example/home";
@@ -127,12 +135,6 @@ pub(super) mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        let valid = document(
-            "token_endpoint_auth_methods_supported",
-            json!(["client_secret_post"]),
-        );
-        fuzz(&[valid], |json| {
-            Metadata::parse(json, ISSUER).is_ok_and(|metadata| metadata.accepts_basic_auth())
-        });
+        fuzz(&seeds("logins/metadata"), fuzz_check);
     }
 }

@@ -11,6 +11,12 @@ mod metadata;
 pub mod pages;
 pub mod provider;
 
+#[cfg(fuzzing)]
+pub(crate) use {
+    id_token::fuzz_check as fuzz_claims, jws::fuzz_check as fuzz_jws,
+    metadata::fuzz_check as fuzz_metadata,
+};
+
 use larder_http::pages::escape_html;
 use larder_rest_api::PROVIDER_LOGIN_PATH;
 use larder_services::Services;

@@ -110,11 +110,28 @@ fn parse_address(text: &str) -> Option<IpAddr> {
         .map(|socket| IpAddr::V4(*socket.ip()))
 }
 
+/// Checks that the length of a header bounds the number of its addresses.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(value: &[u8]) {
+    let Ok(value) = http::HeaderValue::from_bytes(value) else {
+        return;
+    };
+    for name in [
+        FORWARDED,
+        FORWARDED_FOR,
+        "x-forwarded-host",
+        "x-forwarded-proto",
+    ] {
+        let headers = HeaderMap::from_iter([(http::HeaderName::from_static(name), value.clone())]);
+        assert!(addresses(&headers).count() <= value.len() + 1);
+        drop((host(&headers, 2), is_https(&headers, 1)));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http::{HeaderName, HeaderValue};
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     fn headers(all: &[(&str, &str)]) -> HeaderMap {
         all.iter()
@@ -174,25 +191,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        let forwarded = "for=192.0.2.60;Proto=https;host=\"h:80\", For=\"[2001:db8::17]:4711\"";
-        fuzz(
-            &[forwarded, "192.0.2.60:4711, [::1], 198.51.100.7"],
-            |value| {
-                let Ok(value) = HeaderValue::from_bytes(value) else {
-                    return;
-                };
-                for name in [
-                    FORWARDED,
-                    FORWARDED_FOR,
-                    "x-forwarded-host",
-                    "x-forwarded-proto",
-                ] {
-                    let headers =
-                        HeaderMap::from_iter([(HeaderName::from_static(name), value.clone())]);
-                    assert!(addresses(&headers).count() <= value.len() + 1);
-                    drop((host(&headers, 2), is_https(&headers, 1)));
-                }
-            },
-        );
+        fuzz(&seeds("http_headers/forwarded"), fuzz_check);
     }
 }

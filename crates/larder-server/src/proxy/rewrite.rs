@@ -95,10 +95,30 @@ pub(crate) fn split_origin(url: &str) -> (&str, &str) {
     url.split_at(path_start.unwrap_or_default())
 }
 
+/// Checks that rewriting headers never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(value: &[u8]) {
+    let public_url: PublicUrl = "https://drive.example/drive"
+        .parse()
+        .expect("the URL is valid");
+    let request = Request::builder()
+        .uri("/drive/dav/")
+        .header("If", value)
+        .header("Destination", value);
+    let Ok(mut request) = request.body(()) else {
+        return;
+    };
+    strip_base_path(
+        &mut request,
+        public_url.base_path().clone(),
+        Some(&public_url),
+    );
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     /// Returns the URL and the Destination header of a request to `url` after the base path has
     /// been stripped.
@@ -218,27 +238,6 @@ mod tests {
 
     #[test]
     fn rewriting_headers_never_panics() {
-        let public_url: PublicUrl = "https://drive.example/drive"
-            .parse()
-            .expect("the URL is valid");
-        let condition =
-            "<https://drive.example/drive/dav/a> (<urn:uuid:1> [\"x\"]) </drive> (Not <urn:x>)";
-        fuzz(
-            &["https://drive.example/drive/dav/home/c", condition],
-            |value| {
-                let request = Request::builder()
-                    .uri("/drive/dav/")
-                    .header("If", value)
-                    .header("Destination", value);
-                let Ok(mut request) = request.body(()) else {
-                    return;
-                };
-                strip_base_path(
-                    &mut request,
-                    public_url.base_path().clone(),
-                    Some(&public_url),
-                );
-            },
-        );
+        fuzz(&seeds("http_headers/rewrite"), fuzz_check);
     }
 }

@@ -104,10 +104,18 @@ impl<'a> DerValues<'a> {
     }
 }
 
+/// Checks that parsing a certificate never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    if let Some(validity) = Validity::parse(input) {
+        validity.time_until_due(validity.start);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
     use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
     #[test]
@@ -152,17 +160,7 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        let valid = b"\x30\x34\x30\x30\xa0\x03\x02\x01\x02\x02\x01\x07\x30\x00\x30\x00\
-            \x30\x20\x17\x0d261220000000Z\x18\x0f20600101000000Z\x30\x00\x30\x00";
-        assert!(Validity::parse(valid).is_some());
-        // Adding this length to its offset overflows.
-        let overflowing_length = b"\x30\x0c\x30\x0a\x02\x88\xff\xff\xff\xff\xff\xff\xff\xf4";
-        // The time parser panics on this time, which is past the year 9999 in UTC.
-        let out_of_range_time = b"\x30\x22\x30\x20\x02\x01\x07\x30\x00\x30\x00\
-            \x30\x17\x18\x1399991231235959-0100\x18\x00";
-        let inputs: [&[u8]; 3] = [valid, overflowing_length, out_of_range_time];
-        fuzz(&inputs, |der| {
-            Validity::parse(der).map(|validity| validity.time_until_due(validity.start))
-        });
+        assert!(Validity::parse(&seeds("logins/certificate")[0]).is_some());
+        fuzz(&seeds("logins/certificate"), fuzz_check);
     }
 }

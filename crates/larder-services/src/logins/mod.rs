@@ -29,6 +29,9 @@ mod sessions;
 mod signatures;
 mod webauthn;
 
+#[cfg(fuzzing)]
+pub(crate) use webauthn::fuzz_check as fuzz_passkey;
+
 pub use identities::VerifiedIdentity;
 pub use links::LoginLink;
 pub use preferences::MAX_PREFERENCES_BYTES;

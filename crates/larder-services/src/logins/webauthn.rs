@@ -210,5 +210,42 @@ fn decode(text: &str) -> Result<Vec<u8>, Rejection> {
     URL_SAFE_NO_PAD.decode(text).map_err(|_| MALFORMED)
 }
 
+/// Checks that only a key that can be used later is registered, and that no key accepts a forged
+/// signature.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    drop(ClientData::parse(&URL_SAFE_NO_PAD.encode(input)));
+    if let Some((key, _)) = CoseKey::decode_prefix(input) {
+        assert!(!key.verify(b"message", b"signature"));
+    }
+
+    let client = ClientData {
+        ceremony: "webauthn.create".to_owned(),
+        challenge: String::new(),
+        origin: "https://drive.example".to_owned(),
+        cross_origin: None,
+        top_origin: None,
+        hash: [0; 32],
+    };
+    let credential = URL_SAFE_NO_PAD.encode([1; 16]);
+
+    // The input also serves as the authenticator data that follows the hash of the domain.
+    let data = [&Sha256::digest("drive.example")[..], input].concat();
+    let length = (data.len() as u32).to_be_bytes();
+    let wrapped = [&b"\xa1\x68authData\x5a"[..], &length, &data].concat();
+
+    for attestation in [input, &wrapped] {
+        let attestation = URL_SAFE_NO_PAD.encode(attestation);
+        let Ok(registration) = client.verify_registration(&credential, &attestation) else {
+            continue;
+        };
+
+        let stored = decode(&registration.public_key).expect("the key is in base64");
+        let (key, rest) = CoseKey::decode_prefix(&stored).expect("the key was accepted");
+        assert!(rest.is_empty() && stored.len() <= MAX_KEY_BYTES);
+        assert_eq!(key.algorithm, registration.algorithm);
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -173,10 +173,20 @@ fn verify(id: &ChunkId, body: &[u8]) -> Result<()> {
     }
 }
 
+/// Checks that a compressed record decodes to the chunk that was asked for, or not at all.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(stored: &[u8]) {
+    let body = b"a line of text, and another one\n".repeat(30);
+    let id = ChunkId::from_body(&body);
+    if let Ok(read) = Codec::new(None).decode_chunk(&id, ZSTD, body.len() as u32, stored.to_vec()) {
+        assert!(read == body);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn only_bodies_longer_than_a_block_are_compressed() {
@@ -258,20 +268,6 @@ mod tests {
 
     #[test]
     fn fuzzed_chunks_never_panic_or_decode_wrongly() {
-        let codec = Codec::new(None);
-        let body = b"a line of text, and another one\n".repeat(200);
-        let Payload {
-            flags,
-            raw_len,
-            bytes,
-            ..
-        } = codec.encode_chunk(&body).expect("text shrinks");
-        let id = ChunkId::from_body(&body);
-        fuzz(&[bytes], |stored| {
-            let Ok(read) = codec.decode_chunk(&id, flags, raw_len, stored.to_vec()) else {
-                return;
-            };
-            assert!(read == body);
-        });
+        fuzz(&seeds("store/chunk"), fuzz_check);
     }
 }

@@ -43,6 +43,13 @@ mod slot_cache;
 mod stats;
 mod verified_records;
 
+#[cfg(fuzzing)]
+pub(crate) use {
+    backup_format::manifest::fuzz_check as fuzz_manifest, codec::fuzz_check as fuzz_chunk,
+    format::edits::fuzz_check as fuzz_edits, format::record::fuzz_check as fuzz_record,
+    format::superblock::fuzz_check as fuzz_superblock, segments::fuzz_segment_list,
+};
+
 pub use appender::SyncStats;
 pub use backup_format::fetch_cost_bytes;
 pub use disk::Disk;

@@ -8,6 +8,9 @@
 mod condition;
 mod search;
 
+#[cfg(fuzzing)]
+pub(crate) use search::fuzz_check as fuzz_search;
+
 pub(crate) use search::search;
 
 use crate::body::Body;
@@ -192,17 +195,20 @@ impl Entries for Favorites {
     }
 }
 
+/// Checks that parsing a REPORT body never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    drop(parse(input));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn parsing_never_panics() {
-        let body = "<o:filter-files xmlns:d='DAV:' xmlns:o='http://owncloud.org/ns'><d:prop>\
-                    <d:getetag/><o:favorite/></d:prop><o:filter-rules><o:favorite>1</o:favorite>\
-                    </o:filter-rules></o:filter-files>";
-        assert!(parse(body.as_bytes()).is_ok());
-        fuzz(&[body], parse);
+        assert!(parse(&seeds("webdav/report")[0]).is_ok());
+        fuzz(&seeds("webdav/report"), fuzz_check);
     }
 }

@@ -272,19 +272,20 @@ impl Entries for Matches {
     }
 }
 
+/// Checks that parsing a SEARCH body never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    drop(parse(input));
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     #[test]
     fn parsing_never_panics() {
-        let body = "<searchrequest xmlns='DAV:'><basicsearch><select><prop><getetag/></prop>\
-                    </select><from><scope><href>/files/a%20b/c</href></scope></from><where><and>\
-                    <not><is-collection/></not><gt><prop><getlastmodified/></prop>\
-                    <literal>2026-01-02T03:04:05+01:00</literal></gt></and></where><limit>\
-                    <nresults>7</nresults></limit></basicsearch></searchrequest>";
-        assert!(parse(body.as_bytes()).is_ok_and(|(_, search)| search.limit == 7));
-        fuzz(&[body], parse);
+        assert!(parse(&seeds("webdav/search")[0]).is_ok_and(|(_, search)| search.limit == 7));
+        fuzz(&seeds("webdav/search"), fuzz_check);
     }
 }

@@ -324,11 +324,32 @@ fn skip(range: &Range<u64>, bytes: u64) -> Range<u64> {
     range.start + bytes..range.end
 }
 
+/// Checks that reads are limited in number and stay within the file, and that the result is fit
+/// for display.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let file = Bytes::copy_from_slice(input);
+    let mut reads = 0;
+    let info = parse(file.len() as u64, &mut |offset| {
+        assert!(offset < file.len() as u64);
+        reads += 1;
+        Some(file.slice(offset as usize..))
+    });
+
+    assert!(reads <= MAX_READS);
+    if let Some((width, height)) = info.dimensions {
+        assert!(width > 0 && height > 0);
+    }
+    if let Some(camera) = info.camera {
+        assert!(!camera.is_empty() && !camera.contains(char::is_control));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
     use larder_testkit::photos::{exif, jpeg};
+    use larder_testkit::{fuzz, seeds};
 
     fn info(file: &[u8]) -> MediaInfo {
         let file = Bytes::copy_from_slice(file);
@@ -480,13 +501,6 @@ mod tests {
 
     #[test]
     fn parsing_never_panics() {
-        fuzz(
-            &[
-                jpeg("2019:07:11 12:00:00", "+02:00"),
-                heic(),
-                exported_video(),
-            ],
-            info,
-        );
+        fuzz(&seeds("media/media"), fuzz_check);
     }
 }

@@ -14,6 +14,9 @@ mod exif;
 mod headers;
 pub(crate) mod timeline;
 
+#[cfg(fuzzing)]
+pub(crate) use headers::fuzz_check as fuzz_media;
+
 use super::content::read_next_block;
 use crate::indexing::INDEXING_TIMEOUT;
 use crate::{Clock, HostedContents};

@@ -3,7 +3,7 @@
 
 use larder_core::ChunkId;
 use larder_policy::peers::{BloomFilter, FocusRound};
-use larder_testkit::{Random, fuzz};
+use larder_testkit::Random;
 
 fn ids(random: &mut Random, count: usize) -> Vec<ChunkId> {
     (0..count)
@@ -144,19 +144,7 @@ fn two_rounds_reveal_the_last_percent_of_a_gibibyte() {
 }
 
 #[test]
-fn decoding_never_panics_and_rejects_bad_lengths() {
-    let inserted = ids(&mut Random::new(1), 150);
-    fuzz(
-        &[&BloomFilter::from_ids(&inserted, [1; 16]).to_bytes()],
-        |bytes| {
-            let Some(mut filter) = BloomFilter::from_bytes(bytes) else {
-                return;
-            };
-            assert_eq!(filter.to_bytes(), bytes);
-            filter.insert(&ChunkId([255; 32]));
-            assert!(filter.may_contain(&ChunkId([255; 32])));
-        },
-    );
+fn decoding_rejects_bad_lengths() {
     for length in [0, 16, 16 + 63, 16 + 3 * 64, 16 + 8192 * 64] {
         assert!(
             BloomFilter::from_bytes(&vec![0; length]).is_none(),

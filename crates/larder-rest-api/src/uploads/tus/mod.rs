@@ -6,6 +6,9 @@
 
 mod request;
 
+#[cfg(fuzzing)]
+pub(crate) use request::fuzz_check as fuzz_tus;
+
 use super::hashing::HashedPart;
 use super::{bytes_schema, run_blocking, to_usize};
 use crate::append_locks::{AppendLock, AppendLocks};

@@ -229,11 +229,39 @@ fn parse_mtime(text: &str) -> Result<Timestamp, Failure> {
     }
 }
 
+/// Checks that parsing a tus header never panics.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(value: &[u8]) {
+    let uri = http::Uri::from_static("/api/tus?path=a%20b");
+    let Ok(value) = http::HeaderValue::from_bytes(value) else {
+        return;
+    };
+    for name in [
+        UPLOAD_METADATA,
+        UPLOAD_CONCAT,
+        UPLOAD_LENGTH,
+        UPLOAD_CHECKSUM,
+    ] {
+        let mut headers = HeaderMap::new();
+        headers.insert(
+            UPLOAD_METADATA,
+            http::HeaderValue::from_static("filename YQ=="),
+        );
+        headers.insert(UPLOAD_LENGTH, http::HeaderValue::from_static("5"));
+        headers.insert(name, value.clone());
+        drop(CreationRequest::from_request(
+            &headers,
+            &Query::from_uri(&uri).expect("the query is short"),
+        ));
+        drop(Checksum::from_headers(&headers));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use http::HeaderValue;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     fn creation(
         header_pairs: &[(&'static str, &'static str)],
@@ -342,37 +370,6 @@ mod tests {
 
     #[test]
     fn fuzzed_headers_never_panic() {
-        let uri = http::Uri::from_static("/api/tus?path=a%20b");
-        let metadata = "filename w6QudHh0,project cGhvdG9z, mtime MTcwMDAwMDAwMC41,x";
-        fuzz(
-            &[
-                metadata,
-                "final;/api/tus/aa https://h/bb",
-                "partial",
-                "sha1 AA==",
-                "5",
-            ],
-            |value| {
-                let Ok(value) = HeaderValue::from_bytes(value) else {
-                    return;
-                };
-                for name in [
-                    UPLOAD_METADATA,
-                    UPLOAD_CONCAT,
-                    UPLOAD_LENGTH,
-                    UPLOAD_CHECKSUM,
-                ] {
-                    let mut headers = HeaderMap::new();
-                    headers.insert(UPLOAD_METADATA, HeaderValue::from_static("filename YQ=="));
-                    headers.insert(UPLOAD_LENGTH, HeaderValue::from_static("5"));
-                    headers.insert(name, value.clone());
-                    drop(CreationRequest::from_request(
-                        &headers,
-                        &Query::from_uri(&uri).expect("the query is short"),
-                    ));
-                    drop(Checksum::from_headers(&headers));
-                }
-            },
-        );
+        fuzz(&seeds("uploads/tus"), fuzz_check);
     }
 }

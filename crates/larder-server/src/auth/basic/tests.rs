@@ -9,7 +9,7 @@ use larder_services::{NewUser, ServerRole, ServicesDeps, ServicesSettings, UserC
 use larder_store::KvCatalog;
 use larder_store::memory::{MemoryChunks, MemoryKv, MemoryProjects};
 use larder_testkit::faulty::{Faults, Faulty, StoreCall};
-use larder_testkit::fuzz;
+use larder_testkit::{fuzz, seeds};
 use totp_rs::{Builder, Secret};
 
 /// The address of the client.
@@ -154,7 +154,7 @@ fn password_may_contain_colons() {
 
 #[test]
 fn parsing_credentials_never_panics() {
-    fuzz(&["Basic bWU6YTpi", "bAsIc OmE="], parse_credentials);
+    fuzz(&seeds("http_headers/basic"), fuzz_check);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 //! check.
 
 use super::*;
-use larder_testkit::fuzz;
+use larder_testkit::{fuzz, seeds};
 use ring::signature::{Ed25519KeyPair, KeyPair};
 use serde_json::json;
 
@@ -298,23 +298,5 @@ fn counter_must_increase_unless_unused() {
 
 #[test]
 fn fuzzed_input_never_panics() {
-    let response = Response::new(CREATE, |_| {});
-    fuzz(&[response.client.to_string()], |json| {
-        ClientData::parse(&base64url(json)).is_ok()
-    });
-    let client = response.client_data();
-    let deeply_nested = [&[0xa1, 0][..], &[0x81; 2000]].concat();
-    fuzz(&[response.attestation(), deeply_nested], |cbor| {
-        client.verify_registration("AA", &base64url(cbor)).is_ok()
-    });
-    fuzz(&[response.header()], |data| {
-        client.check_authenticator_data(data).is_ok()
-    });
-    let keys: Vec<_> = fixtures()
-        .iter()
-        .map(|fixture| decode(&fixture.record.public_key).expect("it is valid"))
-        .collect();
-    fuzz(&keys, |cbor| {
-        assert!(!CoseKey::decode_prefix(cbor).is_some_and(|(key, _)| key.verify(b"a", b"b")))
-    });
+    fuzz(&seeds("logins/passkey"), fuzz_check);
 }

@@ -343,3 +343,42 @@ pub(crate) fn decompress(name: &str, bytes: &[u8]) -> Result<Vec<u8>> {
         )),
     }
 }
+
+/// Checks that an accepted entry round-trips. The input is the entry after decryption and
+/// decompression.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(plain: &[u8]) {
+    let Ok(entry) = postcard::from_bytes::<BackupEntry>(plain) else {
+        return;
+    };
+    let stored = encode(&entry);
+    let again: BackupEntry = decode("entry", &stored).expect("its own output is valid");
+    assert_eq!(postcard::to_stdvec(&again), postcard::to_stdvec(&entry));
+
+    if let BackupEntry::Manifest(manifest) = entry {
+        // The parts cover each segment without gaps.
+        for (number, segment) in &manifest.segments {
+            let mut end = 0;
+            for (_, range) in segment.named_parts(*number) {
+                assert_eq!(range.start, end);
+                end = range.end;
+            }
+            assert_eq!(end, segment.len());
+        }
+        assert!(manifest.objects().count() <= plain.len());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use larder_testkit::{fuzz, seeds};
+
+    #[test]
+    fn fuzzed_entries_never_panic_and_round_trip() {
+        for plain in seeds("store/manifest") {
+            assert!(decode::<BackupEntry>("seed", &compress(&plain)).is_ok());
+        }
+        fuzz(&seeds("store/manifest"), fuzz_check);
+    }
+}

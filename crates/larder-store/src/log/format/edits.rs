@@ -206,11 +206,38 @@ fn take<'a, const N: usize>(rest: &mut &'a [u8]) -> Option<&'a [u8; N]> {
     Some(head)
 }
 
+/// Checks that the edits and feed entries of an accepted payload round-trip.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(payload: &[u8]) {
+    let Ok(decoded) = decode(payload) else { return };
+    let project = decoded.project;
+    let Ok(changes) = decoded.changes_for(project) else {
+        return;
+    };
+    let edits = decoded
+        .edits
+        .iter()
+        .map(|(key, value)| (key.to_vec(), value.map(<[u8]>::to_vec)))
+        .collect();
+    let batch = WriteBatch { edits, changes };
+    let parts = encode(project, &batch).expect("the keys are short enough");
+
+    let mut edits = Vec::new();
+    let mut changes = Vec::new();
+    for part in &parts {
+        let part = decode(&part.bytes).expect("its own output is valid");
+        changes.extend(part.changes_for(project).expect("its own output is valid"));
+        edits.extend(part.edits);
+    }
+    assert_eq!(edits, decoded.edits);
+    assert_eq!(changes, batch.changes);
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use larder_core::{ErrorKind, NodeId};
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     const HOME: ProjectNumber = ProjectNumber::HOME;
 
@@ -350,27 +377,6 @@ mod tests {
 
     #[test]
     fn fuzzed_payloads_never_panic() {
-        let edits = vec![
-            (b"ab".to_vec(), Some(b"xyz".to_vec())),
-            (b"c".to_vec(), None),
-        ];
-        let batch = WriteBatch {
-            edits,
-            changes: vec![
-                CatalogChange::Content(NodeId(5)),
-                CatalogChange::Content(NodeId(6)),
-            ],
-        };
-        let other = ProjectNumber(0x0102);
-        let payloads = [HOME, other].map(|project| {
-            encode(project, &batch)
-                .expect("the keys are short")
-                .remove(0)
-                .bytes
-        });
-        fuzz(&payloads, |payload| {
-            let Ok(decoded) = decode(payload) else { return };
-            drop([HOME, other].map(|project| decoded.changes_for(project)));
-        });
+        fuzz(&seeds("store/edits"), fuzz_check);
     }
 }

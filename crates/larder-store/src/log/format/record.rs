@@ -179,9 +179,31 @@ fn read_u32(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("the range has 4 bytes"))
 }
 
+/// Gives a header the right checksum and position, and checks that it round-trips if accepted.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let Some(mut bytes) = input.first_chunk().copied() else {
+        return;
+    };
+    let format = Format { store_id: [7; 16] };
+    let crc = format.header_crc(&bytes);
+    bytes[CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
+    let position = LogPosition::new(read_u32(&bytes, 20), read_u32(&bytes, 16));
+
+    let Some(header) = format.decode(&bytes, position) else {
+        return;
+    };
+    assert!(header.stored_len <= MAX_PAYLOAD_BYTES);
+    assert_eq!(
+        format.decode(&format.encode(&header), position),
+        Some(header)
+    );
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use larder_testkit::{fuzz, seeds};
 
     const FORMAT: Format = Format { store_id: [9; 16] };
 
@@ -264,5 +286,10 @@ mod tests {
         );
         assert_eq!(Format::decode_segment(&bytes, 3), Some((FORMAT, 0x0506)));
         assert_eq!(Format::decode_segment(&bytes, 4), None);
+    }
+
+    #[test]
+    fn fuzzed_headers_with_valid_checksums_round_trip() {
+        fuzz(&seeds("store/record"), fuzz_check);
     }
 }

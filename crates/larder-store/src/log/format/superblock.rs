@@ -142,10 +142,26 @@ fn chunker_bytes() -> [u8; 12] {
     bytes
 }
 
+/// Gives a superblock the right checksum, and checks that it round-trips if accepted.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(bytes: &[u8]) {
+    let mut bytes = bytes.to_vec();
+    bytes.resize(SUPERBLOCK_BYTES, 0);
+    let crc = crc32c::crc32c(&bytes[..124]);
+    bytes[124..].copy_from_slice(&crc.to_le_bytes());
+    let DecodedSuperblock::Valid(block) = Superblock::decode(&bytes) else {
+        return;
+    };
+    assert_eq!(
+        Superblock::decode(&block.encode()),
+        DecodedSuperblock::Valid(block)
+    );
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     fn block() -> Superblock {
         Superblock {
@@ -207,18 +223,6 @@ mod tests {
 
     #[test]
     fn fuzzed_superblocks_with_valid_checksums_never_panic() {
-        fuzz(&[block().encode()], |bytes| {
-            let mut bytes = bytes.to_vec();
-            bytes.resize(SUPERBLOCK_BYTES, 0);
-            let crc = crc32c::crc32c(&bytes[..124]);
-            bytes[124..].copy_from_slice(&crc.to_le_bytes());
-            let DecodedSuperblock::Valid(block) = Superblock::decode(&bytes) else {
-                return;
-            };
-            assert_eq!(
-                Superblock::decode(&block.encode()),
-                DecodedSuperblock::Valid(block)
-            );
-        });
+        fuzz(&seeds("store/superblock"), fuzz_check);
     }
 }

@@ -121,11 +121,21 @@ fn decode(bytes: &[u8], format: Format) -> Option<BTreeSet<u32>> {
     })
 }
 
+/// Appends the right checksum to a list, and checks that it round-trips if accepted.
+#[cfg(any(test, fuzzing))]
+pub(crate) fn fuzz_check(input: &[u8]) {
+    let format = Format { store_id: [7; 16] };
+    let bytes = [input, &crc32c::crc32c(input).to_le_bytes()].concat();
+    if let Some(numbers) = decode(&bytes, format) {
+        assert_eq!(decode(&encode(&numbers, format), format), Some(numbers));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::log::io_trace::{IoOperation, IoTrace};
-    use larder_testkit::fuzz;
+    use larder_testkit::{fuzz, seeds};
 
     const FORMAT: Format = Format { store_id: [7; 16] };
 
@@ -154,11 +164,7 @@ mod tests {
 
     #[test]
     fn fuzzed_lists_with_valid_checksums_never_panic() {
-        fuzz(&[encode(&BTreeSet::from([1, 2, 70]), FORMAT)], |bytes| {
-            let content = &bytes[..bytes.len().saturating_sub(4)];
-            let crc = crc32c::crc32c(content);
-            decode(&[content, &crc.to_le_bytes()].concat(), FORMAT)
-        });
+        fuzz(&seeds("store/segment_list"), fuzz_check);
     }
 
     #[test]

@@ -2,6 +2,9 @@
 
 mod list;
 
+#[cfg(fuzzing)]
+pub(crate) use list::fuzz_check as fuzz_segment_list;
+
 use super::backup_format::RemoteLog;
 use super::disk::{Disk, DiskFile};
 use super::format::position::LogPosition;
