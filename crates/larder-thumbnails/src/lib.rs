@@ -247,6 +247,7 @@ impl Thumbnails {
         if self.undecodable.lock().contains(&key) {
             return Ok(None);
         }
+
         let first_bytes = content.read(0)?;
         let is_image =
             render::is_supported(&first_bytes) && content.size_bytes() <= MAX_IMAGE_BYTES;
@@ -254,16 +255,11 @@ impl Thumbnails {
         if !is_image && tools.is_empty() {
             return Ok(None);
         }
+
         let thumbnail = {
             let _permit = self.cpus.acquire(user)?;
             if is_image {
-                let generate =
-                    |option| process::generate(size, option, |input| process::send(content, input));
-                match generate(None)? {
-                    // This takes a second process, because running out of memory aborts the first.
-                    None if render::is_jpeg(&first_bytes) => generate(Some(process::EMBEDDED))?,
-                    thumbnail => thumbnail,
-                }
+                generate_from_image(content, &first_bytes, size)?
             } else if let Some(image) = tool::extract_image(&tools, content)? {
                 // Tools rotate the pixels, but heif-thumbnailer also copies the Exif orientation.
                 process::generate(size, Some(process::UPRIGHT), |input| {
@@ -273,6 +269,7 @@ impl Thumbnails {
                 None
             }
         };
+
         if let Some(thumbnail) = &thumbnail {
             self.cache
                 .write(&name, &self.cipher.encrypt(&name, thumbnail)?);
@@ -285,4 +282,22 @@ impl Thumbnails {
         }
         Ok(thumbnail)
     }
+}
+
+/// Generates the thumbnail of an image. A JPEG that cannot be decoded falls back to the thumbnail
+/// that is embedded in it.
+fn generate_from_image(
+    content: &dyn ThumbnailSource,
+    first_bytes: &[u8],
+    size: ThumbnailSize,
+) -> Result<Option<Vec<u8>>> {
+    let thumbnail = process::generate(size, None, |input| process::send(content, input))?;
+    if thumbnail.is_some() || !render::is_jpeg(first_bytes) {
+        return Ok(thumbnail);
+    }
+
+    // This takes a second process, because running out of memory aborts the first.
+    process::generate(size, Some(process::EMBEDDED), |input| {
+        process::send(content, input)
+    })
 }

@@ -143,7 +143,9 @@ fn wait(child: &mut Child, time_limit: Duration) -> io::Result<(Vec<u8>, ExitSta
     let pid = Pid::from_child(child);
     let stdout = child.stdout.take().expect("stdout is piped");
     let mut bytes = Vec::new();
+
     std::thread::scope(|scope| {
+        // Dropping `_running` stops the timer.
         let (_running, finished) = mpsc::channel::<()>();
         std::thread::Builder::new()
             .name("larder-decoder".to_owned())
@@ -152,8 +154,10 @@ fn wait(child: &mut Child, time_limit: Duration) -> io::Result<(Vec<u8>, ExitSta
                     let _ = kill_process(pid, Signal::KILL);
                 }
             })?;
+
         // If the process writes more than the limit, it fails, because the pipe is closed.
         stdout.take(MAX_OUTPUT_BYTES).read_to_end(&mut bytes)?;
+
         // Do not reap the process while the timer runs, because another process could then get its
         // ID.
         rustix::io::retry_on_intr(|| {
@@ -164,6 +168,7 @@ fn wait(child: &mut Child, time_limit: Duration) -> io::Result<(Vec<u8>, ExitSta
         })?;
         Ok::<_, io::Error>(())
     })?;
+
     Ok((bytes, child.wait()?))
 }
 

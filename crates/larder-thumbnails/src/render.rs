@@ -94,6 +94,7 @@ fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>,
         orientation,
         profile,
     } = image;
+
     let max_pixels = size.pixels();
     let mut thumbnail = if pixels.width().max(pixels.height()) > max_pixels {
         pixels.thumbnail(max_pixels, max_pixels)
@@ -101,16 +102,21 @@ fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>,
         pixels
     };
     thumbnail.apply_orientation(orientation);
+
     let mut encoded = Vec::new();
-    if thumbnail.color().has_alpha() && thumbnail.pixels().any(|(_, _, color)| color.0[3] < u8::MAX)
-    {
+    let has_transparency = thumbnail.color().has_alpha()
+        && thumbnail.pixels().any(|(_, _, color)| color.0[3] < u8::MAX);
+    if has_transparency {
         thumbnail
             .into_rgba8()
             .write_to(&mut Cursor::new(&mut encoded), ImageFormat::Png)?;
         return Ok(encoded);
     }
+
     let mut encoder = JpegEncoder::new_with_quality(&mut encoded, QUALITY);
-    if let Some(profile) = profile.filter(|profile| profile.len() <= MAX_PROFILE_BYTES) {
+    if let Some(profile) = profile
+        && profile.len() <= MAX_PROFILE_BYTES
+    {
         // Without the profile, the image merely looks paler.
         let _ = encoder.set_icc_profile(profile);
     }
@@ -124,13 +130,14 @@ fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>,
 fn decode_jpeg(content: &[u8], size: ThumbnailSize) -> Result<DecodedImage, Box<dyn Error>> {
     // Some cameras omit the marker for the end of the image.
     let mut decoder = jpeg_decoder::Decoder::new(content.chain(&b"\xff\xd9"[..]));
-    let pixels = size.pixels() as u16;
-    let (width, height): (u32, u32) = decoder
-        .scale(pixels, pixels)
-        .map(|(width, height)| (width.into(), height.into()))?;
+    let side = size.pixels() as u16;
+    let (width, height) = decoder.scale(side, side)?;
+    let width = u32::from(width);
+    let height = u32::from(height);
     let bytes = decoder.decode()?;
+
     let format = decoder.info().ok_or("no header")?.pixel_format;
-    let colors = match format {
+    let pixels = match format {
         PixelFormat::RGB24 => RgbImage::from_raw(width, height, bytes).map(DynamicImage::from),
         PixelFormat::L8 => GrayImage::from_raw(width, height, bytes).map(DynamicImage::from),
         PixelFormat::L16 => {
@@ -144,12 +151,15 @@ fn decode_jpeg(content: &[u8], size: ThumbnailSize) -> Result<DecodedImage, Box<
             RgbImage::from_raw(width, height, cmyk_to_rgb(&bytes)).map(DynamicImage::from)
         }
     };
+
+    let profile = match format {
+        PixelFormat::RGB24 => decoder.icc_profile(),
+        _ => None,
+    };
     Ok(DecodedImage {
-        pixels: colors.ok_or("too few pixels")?,
+        pixels: pixels.ok_or("too few pixels")?,
         orientation: read_orientation(decoder.exif_data(), decoder.xmp_data()),
-        profile: decoder
-            .icc_profile()
-            .filter(|_| format == PixelFormat::RGB24),
+        profile,
     })
 }
 
@@ -209,14 +219,17 @@ fn decode_other(content: &[u8]) -> Result<DecodedImage, Box<dyn Error>> {
 fn sample_png(content: &[u8], max_side: u32) -> Option<DynamicImage> {
     let mut decoder = png::Decoder::new(Cursor::new(content));
     decoder.set_transformations(png::Transformations::normalize_to_color8());
-    let mut reader = decoder
-        .read_info()
-        .ok()
-        .filter(|reader| !reader.info().interlaced)?;
+    let mut reader = decoder.read_info().ok()?;
+    if reader.info().interlaced {
+        return None;
+    }
+
     let (full_width, full_height) = reader.info().size();
     let step = full_width.max(full_height).div_ceil(max_side);
-    let (width, height) = (full_width.div_ceil(step), full_height.div_ceil(step));
+    let width = full_width.div_ceil(step);
+    let height = full_height.div_ceil(step);
     let channels = reader.output_color_type().0.samples();
+
     let mut bytes = Vec::with_capacity((width * height) as usize * channels);
     for y in 0..full_height {
         let row = reader.next_row().ok()??;
@@ -226,6 +239,7 @@ fn sample_png(content: &[u8], max_side: u32) -> Option<DynamicImage> {
             }
         }
     }
+
     match channels {
         1 => GrayImage::from_raw(width, height, bytes).map(DynamicImage::from),
         2 => GrayAlphaImage::from_raw(width, height, bytes).map(DynamicImage::from),

@@ -132,22 +132,25 @@ impl ExternalTool {
             |signatures: &[&[u8]]| signatures.iter().any(|bytes| start.starts_with(bytes));
         let brand = start.get(8..12).unwrap_or_default();
         let is_iso = start.get(4..8) == Some(b"ftyp");
+        let is_heif = is_iso && matches!(brand, b"heic" | b"heix" | b"mif1" | b"msf1");
+        let is_audio = brand == b"M4A " || starts_with(&[b"ID3", b"fLaC", b"OggS"]);
         let is_avi = start.starts_with(b"RIFF") && brand == b"AVI ";
         let is_matroska_or_wmv = starts_with(&[b"\x1a\x45\xdf\xa3", b"\x30\x26\xb2\x75"]);
+
         // Each packet of an MPEG transport stream starts with 0x47. Camcorders add a 4-byte prefix.
         let has_packets_at =
             |offsets: [usize; 3]| offsets.iter().all(|at| start.get(*at) == Some(&0x47));
         let is_transport_stream = has_packets_at([0, 188, 376]) || has_packets_at([4, 196, 388]);
+
         // A tool would not get the middle of a larger image.
         let is_tiff_or_bmp =
             starts_with(&[b"II*\0", b"MM\0*", b"BM"]) && size_bytes <= 2 * END_BYTES;
-        let tools: &'static [Self] = if is_iso
-            && [&b"heic"[..], b"heix", b"mif1", b"msf1"].contains(&brand)
-        {
+
+        let tools: &'static [Self] = if is_heif {
             &[HEIF]
         } else if is_iso && brand == b"avif" {
             &[HEIF, FIRST_FRAME]
-        } else if is_tiff_or_bmp || brand == b"M4A " || starts_with(&[b"ID3", b"fLaC", b"OggS"]) {
+        } else if is_tiff_or_bmp || is_audio {
             &[FIRST_FRAME]
         } else if start.starts_with(b"%PDF-") {
             &[POPPLER]
@@ -156,6 +159,7 @@ impl ExternalTool {
         } else {
             &[]
         };
+
         tools
             .iter()
             .filter(|tool| tool.is_installed() && sandbox::supports_tools())
