@@ -121,8 +121,9 @@ impl SendProgress {
     /// delaying them. The argument holds the byte count of the previous call, and is updated.
     pub(crate) fn is_progressing(&self, last_sent_bytes: &mut u64) -> bool {
         let sent_bytes = self.sent_bytes.load(Ordering::Relaxed);
-        std::mem::replace(last_sent_bytes, sent_bytes) != sent_bytes
-            || self.is_throttled.load(Ordering::Relaxed)
+        let has_sent_more = sent_bytes != *last_sent_bytes;
+        *last_sent_bytes = sent_bytes;
+        has_sent_more || self.is_throttled.load(Ordering::Relaxed)
     }
 }
 
@@ -141,15 +142,13 @@ impl PacedBody {
         limiter: Box<dyn StreamLimiter>,
     ) -> (Self, Arc<SendProgress>) {
         let progress = Arc::new(SendProgress::default());
-        (
-            Self {
-                remaining: Bytes::from(body),
-                is_urgent,
-                limiter,
-                progress: progress.clone(),
-            },
-            progress,
-        )
+        let body = Self {
+            remaining: Bytes::from(body),
+            is_urgent,
+            limiter,
+            progress: progress.clone(),
+        };
+        (body, progress)
     }
 }
 
@@ -165,10 +164,12 @@ impl Body for PacedBody {
         if this.remaining.is_empty() {
             return Poll::Ready(None);
         }
+
         this.progress.is_throttled.store(true, Ordering::Relaxed);
         let wanted = this.remaining.len().min(MAX_FRAME_BYTES);
         let allowed = ready!(this.limiter.poll_allowed(context, this.is_urgent, wanted));
         this.progress.is_throttled.store(false, Ordering::Relaxed);
+
         let data = this.remaining.split_to(allowed.clamp(1, wanted));
         this.limiter.record_transferred(data.len());
         this.progress

@@ -142,7 +142,9 @@ impl Throttle {
             return;
         };
         let queued: Vec<Ticket> = node.queues.iter().flatten().copied().collect();
-        queued.into_iter().for_each(|ticket| self.cancel(ticket));
+        for ticket in queued {
+            self.cancel(ticket);
+        }
         self.levels.remove(&level);
     }
 
@@ -177,9 +179,11 @@ impl Throttle {
         let ticket = Ticket(self.next_ticket);
         self.next_ticket += 1;
         self.requests.insert(ticket, (level, bytes.max(1)));
+
         let mut at = Some(level);
         while let Some(node) = at.and_then(|at| self.levels.get_mut(&at)) {
-            if let (0, Some((rate, bucket))) = (node.waiting_requests, &node.limit)
+            if node.waiting_requests == 0
+                && let Some((rate, bucket)) = &node.limit
                 && now.since(node.last_grant_at) >= bucket.fill_time(*rate)
             {
                 bucket.limit_burst(now);
@@ -187,6 +191,7 @@ impl Throttle {
             node.waiting_requests += 1;
             at = node.parent;
         }
+
         if let Some(node) = self.levels.get_mut(&level) {
             if node.queues.iter().all(VecDeque::is_empty) {
                 self.busy_levels.push(level);
@@ -202,14 +207,16 @@ impl Throttle {
         let Some((level, _)) = self.requests.remove(&ticket) else {
             return;
         };
+
         if let Some(node) = self.levels.get_mut(&level) {
-            node.queues
-                .iter_mut()
-                .for_each(|queue| queue.retain(|queued| *queued != ticket));
+            for queue in &mut node.queues {
+                queue.retain(|queued| *queued != ticket);
+            }
             if node.queues.iter().all(VecDeque::is_empty) {
                 self.busy_levels.retain(|other| *other != level);
             }
         }
+
         let mut at = Some(level);
         while let Some(node) = at.and_then(|at| self.levels.get_mut(&at)) {
             node.waiting_requests -= 1;
@@ -222,34 +229,39 @@ impl Throttle {
         if self.requests.is_empty() {
             return ThrottleStep::Idle;
         }
-        let is_bulk_turn = self.consecutive_urgent >= MAX_CONSECUTIVE_URGENT;
-        let classes = [StreamClass::Reader, StreamClass::Bulk];
+
+        let classes = if self.consecutive_urgent >= MAX_CONSECUTIVE_URGENT {
+            [StreamClass::Bulk, StreamClass::Reader]
+        } else {
+            [StreamClass::Reader, StreamClass::Bulk]
+        };
+
         // Levels with too few tokens for an earlier request. Later, smaller requests must not
         // overtake it.
         let mut exhausted: Vec<LimitLevel> = Vec::new();
         let mut earliest: Option<Tick> = None;
-        for class in if is_bulk_turn {
-            [classes[1], classes[0]]
-        } else {
-            classes
-        } {
-            let has_requests =
-                |level: &&LimitLevel| !self.levels[*level].queues[class as usize].is_empty();
+        for class in classes {
             let mut levels: Vec<LimitLevel> = self
                 .busy_levels
                 .iter()
-                .filter(has_requests)
                 .copied()
+                .filter(|level| !self.levels[level].queues[class as usize].is_empty())
                 .collect();
             levels.sort_by_key(|level| self.levels[level].served_bytes);
+
             for level in levels {
                 match self.reserve(level, class, &mut exhausted, now) {
                     Ok(grant_bytes) => return self.grant(level, class, grant_bytes, now),
-                    Err(at) => earliest = earliest.into_iter().chain(at).min(),
+                    Err(Some(at)) => earliest = Some(earliest.unwrap_or(at).min(at)),
+                    Err(None) => {}
                 }
             }
         }
-        earliest.map_or(ThrottleStep::Idle, ThrottleStep::Wait)
+
+        match earliest {
+            Some(at) => ThrottleStep::Wait(at),
+            None => ThrottleStep::Idle,
+        }
     }
 
     /// Reserves the next grant for `level` in its own bucket and its ancestors' buckets. On
@@ -262,12 +274,16 @@ impl Throttle {
         exhausted: &mut Vec<LimitLevel>,
         now: Tick,
     ) -> Result<u64, Option<Tick>> {
-        let (_, wanted_bytes) = self.requests[&self.levels[&level].queues[class as usize][0]];
+        let ticket = self.levels[&level].queues[class as usize][0];
+        let (_, wanted_bytes) = self.requests[&ticket];
+
         let mut grant_bytes = wanted_bytes.min(UNLIMITED_GRANT_BYTES);
         let mut limited_levels = Vec::with_capacity(4);
         let mut at = Some(level);
-        while let Some(node) = at.and_then(|at| self.levels.get(&at)) {
-            if let (Some((_, bucket)), Some(level)) = (&node.limit, at) {
+        while let Some(level) = at
+            && let Some(node) = self.levels.get(&level)
+        {
+            if let Some((_, bucket)) = &node.limit {
                 grant_bytes = grant_bytes.min(bucket.grant_bytes());
                 limited_levels.push(level);
             }
@@ -276,12 +292,16 @@ impl Throttle {
         if limited_levels.iter().any(|level| exhausted.contains(level)) {
             return Err(None);
         }
+
         for level in limited_levels {
-            let limit = self
-                .levels
-                .get_mut(&level)
-                .and_then(|node| node.limit.as_mut());
-            if let Some(at) = limit.and_then(|(_, bucket)| bucket.reserve(grant_bytes, now).err()) {
+            let Some(Node {
+                limit: Some((_, bucket)),
+                ..
+            }) = self.levels.get_mut(&level)
+            else {
+                continue;
+            };
+            if let Err(at) = bucket.reserve(grant_bytes, now) {
                 exhausted.push(level);
                 return Err(Some(at));
             }
@@ -304,6 +324,7 @@ impl Throttle {
             node.last_grant_at = now;
             at = node.parent;
         }
+
         let ticket = self.levels[&level].queues[class as usize][0];
         // The stream makes a new request for its next grant.
         self.cancel(ticket);
@@ -312,6 +333,7 @@ impl Throttle {
         } else {
             0
         };
+
         if let Some(node) = self.levels.get_mut(&level) {
             // Start no earlier than the current virtual time, so that a level that was idle, or
             // blocked by another limit, cannot claim the share that it missed.

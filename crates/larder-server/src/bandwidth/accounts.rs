@@ -94,9 +94,9 @@ impl AccountTree {
                 .filter_map(|(account, limits)| Some((account.clone(), limits.upgrade()?)))
                 .collect()
         };
-        active
-            .iter()
-            .for_each(|(account, limits)| self.refresh_rate(account, limits));
+        for (account, limits) in &active {
+            self.refresh_rate(account, limits);
+        }
     }
 
     fn refresh_rate(&self, account: &LimitTarget, limits: &LimitPair) {
@@ -127,6 +127,7 @@ impl AccountTree {
         let limits = Arc::new(parent.child());
         active.insert(account.clone(), Arc::downgrade(&limits));
         drop(active);
+
         // Register the account before looking up its rates, so that a concurrent `refresh_rates`
         // cannot miss it.
         self.refresh_rate(&account, &limits);

@@ -65,25 +65,19 @@ impl RateLimits {
         if window.is_some() && down.is_none() && up.is_none() && total.is_none() {
             return Err(Error::invalid("--window needs --down, --up or --total"));
         }
-        let parse = |text: &Option<String>, direction| {
-            let limit = |text: &String| match window {
-                Some(window) => Timetable::with_windows(text, window),
-                None => Timetable::parse(text, direction),
-            };
-            text.as_ref().map(limit).transpose()
-        };
-        let down = parse(down, Direction::Down)?;
-        let up = parse(up, Direction::Up)?;
-        let total = parse(total, Direction::Down)?;
-        if [&down, &total]
-            .into_iter()
-            .flatten()
-            .any(Timetable::has_pauses)
-        {
+
+        let window = window.as_deref();
+        let down = parse_limit(down.as_deref(), window, Direction::Down)?;
+        let up = parse_limit(up.as_deref(), window, Direction::Up)?;
+        let total = parse_limit(total.as_deref(), window, Direction::Down)?;
+
+        let pauses_downloads = down.iter().chain(&total).any(Timetable::has_pauses);
+        if pauses_downloads {
             return Err(Error::invalid(
                 "only --up can be 0: `larder pause --down` stops fetches",
             ));
         }
+
         Ok(Self {
             down,
             up,
@@ -199,6 +193,7 @@ impl LimitTable {
         let mut table = Self::default();
         let corrupt = |e: serde_json::Error| Error::corrupt("record of limits").with_source(e);
         let timetable = |text: &str, direction| Timetable::parse(text, direction).map(Some);
+
         for record in records(catalog, RawTable::Settings) {
             let (key, value) = record?;
             let key = String::from_utf8_lossy(&key);
@@ -211,18 +206,18 @@ impl LimitTable {
                     table.network_mode = serde_json::from_str(&text).map_err(corrupt)?
                 }
                 key => {
-                    let user = key
-                        .strip_prefix(settings::USER_LIMITS_PREFIX)
-                        .map(|name| LimitTarget::User(name.to_owned()));
-                    let device = key
-                        .strip_prefix(settings::DEVICE_LIMITS_PREFIX)
-                        .map(|id| LimitTarget::Device(id.to_owned()));
-                    if let Some(account) = user.or(device) {
-                        let texts = serde_json::from_str(&text).map_err(corrupt)?;
-                        table
-                            .per_account
-                            .insert(account, RateLimits::parse(&texts)?);
-                    }
+                    let account = if let Some(name) = key.strip_prefix(settings::USER_LIMITS_PREFIX)
+                    {
+                        LimitTarget::User(name.to_owned())
+                    } else if let Some(id) = key.strip_prefix(settings::DEVICE_LIMITS_PREFIX) {
+                        LimitTarget::Device(id.to_owned())
+                    } else {
+                        continue;
+                    };
+                    let texts = serde_json::from_str(&text).map_err(corrupt)?;
+                    table
+                        .per_account
+                        .insert(account, RateLimits::parse(&texts)?);
                 }
             }
         }
@@ -237,11 +232,13 @@ impl LimitTable {
     pub fn with_update(&self, change: LimitUpdate) -> Result<Self> {
         let mut table = self.clone();
         table.network_mode = change.network_mode.unwrap_or(table.network_mode);
+
         match change.account {
             None => table.global = change.limits.or(table.global),
             Some(account) => {
                 let old = table.per_account.remove(&account).unwrap_or_default();
-                if change.limits.is_self_imposed && !old.is_self_imposed && !old.is_off() {
+                let was_set_by_admin = !old.is_self_imposed && !old.is_off();
+                if change.limits.is_self_imposed && was_set_by_admin {
                     return Err(
                         Error::denied("an admin has set this limit").with_hint("ask an admin")
                     );
@@ -252,13 +249,13 @@ impl LimitTable {
                 }
             }
         }
-        if table.per_account.len() <= MAX_LIMITED_ACCOUNTS {
-            Ok(table)
-        } else {
-            Err(Error::unavailable(format!(
+
+        if table.per_account.len() > MAX_LIMITED_ACCOUNTS {
+            return Err(Error::unavailable(format!(
                 "too many limits: at most {MAX_LIMITED_ACCOUNTS} users and devices can have one"
-            )))
+            )));
         }
+        Ok(table)
     }
 
     /// Returns a copy without the limits of users and devices that no longer exist in `services`,
@@ -277,58 +274,59 @@ impl LimitTable {
     /// `audit_ops` are committed with them.
     pub fn save(&self, drive: &Drive, before: &Self, audit_ops: Vec<Op>) -> Result<()> {
         let mut ops = Vec::new();
-        let mut set_record = |key: String, value: Option<String>| {
-            let key = key.into_bytes();
-            let value = value.map(String::into_bytes);
-            ops.push(Op::SetRecord {
-                table: RawTable::Settings,
-                key,
-                value,
-            });
-        };
-        for ((_, key, limit), (.., old)) in self
-            .global
-            .entries()
-            .into_iter()
-            .zip(before.global.entries())
-        {
+        let new_and_old = std::iter::zip(self.global.entries(), before.global.entries());
+        for ((_, key, limit), (_, _, old)) in new_and_old {
             if limit != old {
-                set_record(key.to_owned(), limit.as_ref().map(ToString::to_string));
+                ops.push(set_setting(key, limit.as_ref().map(ToString::to_string)));
             }
         }
+
         if self.network_mode != before.network_mode {
-            set_record(
-                settings::NETWORK_MODE.to_owned(),
-                Some(json!(self.network_mode).to_string()),
-            );
+            let mode = json!(self.network_mode).to_string();
+            ops.push(set_setting(settings::NETWORK_MODE, Some(mode)));
         }
+
         for account in self.per_account.keys().chain(before.per_account.keys()) {
             let key = match account {
                 LimitTarget::User(name) => [settings::USER_LIMITS_PREFIX, name].concat(),
                 LimitTarget::Device(id) => [settings::DEVICE_LIMITS_PREFIX, id].concat(),
                 LimitTarget::File(_) | LimitTarget::Fetch(_) => continue,
             };
-            if self.per_account.get(account) != before.per_account.get(account) {
-                set_record(
-                    key,
-                    self.per_account
-                        .get(account)
-                        .map(|limits| json!(limits.to_texts()).to_string()),
-                );
+            let limits = self.per_account.get(account);
+            if limits != before.per_account.get(account) {
+                let value = limits.map(|limits| json!(limits.to_texts()).to_string());
+                ops.push(set_setting(&key, value));
             }
         }
+
         if ops.is_empty() {
             return Ok(());
         }
         ops.extend(audit_ops);
-        drive
-            .commit(
-                &Actor::new(Frontend::Api, 0, 0, SERVER),
-                Vec::new(),
-                ops,
-                Durability::Power,
-            )
-            .map(drop)
+        let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
+        drive.commit(&actor, Vec::new(), ops, Durability::Power)?;
+        Ok(())
+    }
+}
+
+fn parse_limit(
+    text: Option<&str>,
+    window: Option<&str>,
+    direction: Direction,
+) -> Result<Option<Timetable>> {
+    match (text, window) {
+        (None, _) => Ok(None),
+        (Some(text), Some(window)) => Timetable::with_windows(text, window).map(Some),
+        (Some(text), None) => Timetable::parse(text, direction).map(Some),
+    }
+}
+
+/// Returns the operation that stores a setting, or deletes it if `value` is `None`.
+fn set_setting(key: &str, value: Option<String>) -> Op {
+    Op::SetRecord {
+        table: RawTable::Settings,
+        key: key.into(),
+        value: value.map(String::into_bytes),
     }
 }
 

@@ -59,6 +59,7 @@ impl Limiter {
             up: total.child(),
             down: total.child(),
         });
+
         let table = Arc::new(Mutex::new(table));
         let shared_table = table.clone();
         let rates = move |account: &LimitTarget| {
@@ -71,6 +72,7 @@ impl Limiter {
             current_rates(&shared_table.lock(), account)
         };
         let accounts = AccountTree::new(root.clone(), Box::new(rates));
+
         let limiter = Self {
             shaper,
             total,

@@ -192,7 +192,8 @@ impl StreamShare {
             self.balance_bytes = 0;
             return Poll::Ready(wanted);
         }
-        let min_balance = i64::from(wanted > 0);
+
+        let min_balance = if wanted > 0 { 1 } else { 0 };
         while self.balance_bytes < min_balance {
             let shaper = &self.node.shaper;
             let mut state = shaper.state.lock();
@@ -204,26 +205,22 @@ impl StreamShare {
                         .throttle
                         .request(self.node.level, class, missing, tick());
                     state.process_due_grants();
-                    *self.pending_ticket.insert(ticket)
+                    self.pending_ticket = Some(ticket);
+                    ticket
                 }
             };
-            match state.granted.remove(&ticket) {
-                Some(bytes) => {
-                    self.balance_bytes += i64::try_from(bytes).unwrap_or(i64::MAX);
-                    self.pending_ticket = None;
+
+            let Some(bytes) = state.granted.remove(&ticket) else {
+                let previous_waker = state.waiting.insert(ticket, context.waker().clone());
+                if previous_waker.is_none() {
+                    shaper.changed.notify_one();
                 }
-                None => {
-                    if state
-                        .waiting
-                        .insert(ticket, context.waker().clone())
-                        .is_none()
-                    {
-                        shaper.changed.notify_one();
-                    }
-                    return Poll::Pending;
-                }
-            }
+                return Poll::Pending;
+            };
+            self.balance_bytes += i64::try_from(bytes).unwrap_or(i64::MAX);
+            self.pending_ticket = None;
         }
+
         Poll::Ready(wanted.min(usize::try_from(self.balance_bytes).unwrap_or(usize::MAX)))
     }
 

@@ -18,43 +18,56 @@ pub fn user_limiter(limiter: Arc<Limiter>, services: Arc<Services>) -> UserLimit
         let services = services.clone();
         move || limiter.prune_deleted(&services)
     };
-    let get_or_set = move |caller: &Caller,
-                           device: Option<&str>,
-                           new_limits: Option<UserLimits>|
-          -> Result<UserLimits> {
-        let account = match device {
-            Some(id) => LimitTarget::Device(id.to_owned()),
-            None => LimitTarget::User(caller.user.clone()),
-        };
-        if let Some(UserLimits { up, down }) = new_limits {
-            // Limits of deleted devices would otherwise count toward the maximum number of accounts
-            // that can have limits.
-            limiter.prune_deleted(&services)?;
-            // Limits that an admin sets are treated like the operator's, so users who are not
-            // admins cannot change them.
-            let limits = RateLimits {
-                up: Some(up),
-                down: Some(down),
-                total: None,
-                is_self_imposed: !caller.is_admin(),
-            };
-            let change = LimitUpdate {
-                account: Some(account.clone()),
-                limits,
-                network_mode: None,
-            };
-            limiter.change(services.home(), change, Vec::new())?;
-        }
-        let limits = limiter
-            .table()
-            .per_account
-            .remove(&account)
-            .unwrap_or_default();
-        let unlimited = || Timetable::always(None);
-        Ok(UserLimits {
-            up: limits.up.unwrap_or_else(unlimited),
-            down: limits.down.unwrap_or_else(unlimited),
-        })
+    UserLimitsHandle::new(
+        move |caller, device, new_limits| {
+            get_or_set(&limiter, &services, caller, device, new_limits)
+        },
+        prune_deleted,
+    )
+}
+
+/// Returns the limits of the caller, or of `device`, after applying any `new_limits`.
+fn get_or_set(
+    limiter: &Limiter,
+    services: &Services,
+    caller: &Caller,
+    device: Option<&str>,
+    new_limits: Option<UserLimits>,
+) -> Result<UserLimits> {
+    let account = match device {
+        Some(id) => LimitTarget::Device(id.to_owned()),
+        None => LimitTarget::User(caller.user.clone()),
     };
-    UserLimitsHandle::new(get_or_set, prune_deleted)
+
+    if let Some(UserLimits { up, down }) = new_limits {
+        // Limits of deleted devices would otherwise count toward the maximum number of accounts
+        // that can have limits.
+        limiter.prune_deleted(services)?;
+
+        // Limits that an admin sets are treated like the operator's, so users who are not
+        // admins cannot change them.
+        let limits = RateLimits {
+            up: Some(up),
+            down: Some(down),
+            total: None,
+            is_self_imposed: !caller.is_admin(),
+        };
+        let change = LimitUpdate {
+            account: Some(account.clone()),
+            limits,
+            network_mode: None,
+        };
+        limiter.change(services.home(), change, Vec::new())?;
+    }
+
+    let limits = limiter
+        .table()
+        .per_account
+        .remove(&account)
+        .unwrap_or_default();
+    let unlimited = || Timetable::always(None);
+    Ok(UserLimits {
+        up: limits.up.unwrap_or_else(unlimited),
+        down: limits.down.unwrap_or_else(unlimited),
+    })
 }
