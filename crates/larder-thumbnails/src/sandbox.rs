@@ -6,13 +6,21 @@
 //! libraries, so they may also read installed software, as enforced by Landlock. Both filters list
 //! what is allowed, so they also hold for root.
 //!
-//! Sources: seccomp(2), landlock(7), `include/uapi/linux/{seccomp,filter,audit,landlock}.h`.
+//! Sources: seccomp(2), landlock(7).
 
-use rustix::fd::AsRawFd;
-use rustix::fs::{Mode, OFlags, fchmod, open};
+use landlock::{
+    ABI, Access, AccessFs, CompatLevel, Compatible, Ruleset, RulesetAttr, RulesetCreatedAttr,
+    RulesetError, path_beneath_rules,
+};
+use rustix::fs::{Mode, fchmod};
 use rustix::process::{
     Resource, Rlimit, Signal, geteuid, set_parent_process_death_signal, setrlimit,
 };
+use seccompiler::{
+    BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
+    SeccompRule,
+};
+use std::collections::BTreeMap;
 use std::io;
 
 /// The limit on data memory, in bytes.
@@ -96,7 +104,7 @@ const TOOL_SYSCALLS: &[libc::c_long] = &[
 struct Rule {
     call: libc::c_long,
     /// The index of the argument, starting at 0.
-    argument: u32,
+    argument: u8,
     mask: i32,
     value: i32,
 }
@@ -167,27 +175,9 @@ const READABLE_DIRS: [&str; 5] = [
 ];
 /// The dynamic linker's cache, which a binary needs in order to start.
 const LINKER_CACHE: &str = "/etc/ld.so.cache";
-/// LANDLOCK_ACCESS_FS_EXECUTE, READ_FILE and READ_DIR.
-const EXECUTE: u64 = 1;
-const READ_FILE: u64 = 1 << 2;
-const READ_FOLDER: u64 = 1 << 3;
-/// All access rights in the first Landlock ABI.
-const ALL_RIGHTS: u64 = (1 << 13) - 1;
-
-/// AUDIT_ARCH_X86_64 and AUDIT_ARCH_AARCH64.
-#[cfg(target_arch = "x86_64")]
-const ARCHITECTURE: u32 = 0xc000_003e;
-#[cfg(target_arch = "aarch64")]
-const ARCHITECTURE: u32 = 0xc000_00b7;
-
-/// LANDLOCK_RULE_PATH_BENEATH.
-const PATH_BENEATH: u32 = 1;
-/// Offsets of the fields of `seccomp_data`.
-const NUMBER_OFFSET: u32 = 0;
-const ARCHITECTURE_OFFSET: u32 = 4;
-const FIRST_ARGUMENT_OFFSET: u32 = 16;
-/// LANDLOCK_CREATE_RULESET_VERSION.
-const QUERY_VERSION: u32 = 1;
+/// The first version of Landlock, from Linux 5.13. The seccomp filter covers what later versions
+/// add, such as truncation, `ioctl` and sockets.
+const LANDLOCK_ABI: ABI = ABI::V1;
 
 /// Sandboxes all threads of this process for the rest of its life.
 ///
@@ -195,7 +185,7 @@ const QUERY_VERSION: u32 = 1;
 /// Errors from the kernel. The process must not continue in that case.
 pub(crate) fn enter_for_decoder() -> io::Result<()> {
     set_limits()?;
-    install_filter(&filter(DECODER_SYSCALLS, DECODER_RULES))
+    restrict_syscalls(DECODER_SYSCALLS, DECODER_RULES).map_err(io::Error::other)
 }
 
 /// Like [`enter_for_decoder`], but the process can still read and execute installed software.
@@ -204,189 +194,126 @@ pub(crate) fn enter_for_decoder() -> io::Result<()> {
 /// Same as [`enter_for_decoder`].
 pub(crate) fn enter_for_tool() -> io::Result<()> {
     set_limits()?;
-    restrict_files()?;
-    install_filter(&filter(
-        &[DECODER_SYSCALLS, TOOL_SYSCALLS].concat(),
-        &[DECODER_RULES, TOOL_RULES].concat(),
-    ))
+    restrict_files().map_err(io::Error::other)?;
+
+    let calls = [DECODER_SYSCALLS, TOOL_SYSCALLS].concat();
+    let rules = [DECODER_RULES, TOOL_RULES].concat();
+    restrict_syscalls(&calls, &rules).map_err(io::Error::other)
 }
 
-/// Returns false if the kernel lacks Landlock, so that [`enter_for_tool`] can never succeed.
+/// Returns false if Landlock is unavailable, so that [`enter_for_tool`] can never succeed.
 pub(crate) fn supports_tools() -> bool {
-    // SAFETY: the call takes only integer arguments.
-    let version = check_syscall(unsafe {
-        libc::syscall(libc::SYS_landlock_create_ruleset, 0, 0, QUERY_VERSION)
-    });
-    !version
-        .is_err_and(|error| matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EOPNOTSUPP)))
+    deny_all_files().is_ok()
 }
 
-/// Gives up root, limits memory and CPU time, and prevents an executed binary from gaining
-/// privileges.
+/// Gives up root, and limits memory and CPU time.
 fn set_limits() -> io::Result<()> {
     if geteuid().is_root() {
         // This is only a second line of defense. It fails in a container that has a single user.
         let _ = become_nobody();
     }
+
     // The parent enforces the wall clock limit. This must come after the change of user, which
     // resets it.
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    let limit = |resource, soft, hard| {
-        setrlimit(
-            resource,
-            Rlimit {
-                current: Some(soft),
-                maximum: Some(hard),
-            },
-        )
-    };
+
     limit(Resource::Data, MAX_MEMORY_BYTES, MAX_MEMORY_BYTES)?;
     // The soft limit sends SIGXCPU, which the parent can tell from the SIGKILL of a machine without
     // memory.
     limit(Resource::Cpu, MAX_CPU_TIME_S, MAX_CPU_TIME_S + 1)?;
     limit(Resource::Core, 0, 0)?;
     // A tool's input is a file in memory, which must not grow.
-    limit(Resource::Fsize, 0, 0)?;
-    // SAFETY: the call takes only integer arguments.
-    check_syscall(unsafe { libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) }.into()).map(drop)
+    limit(Resource::Fsize, 0, 0)
+}
+
+fn limit(resource: Resource, soft: u64, hard: u64) -> io::Result<()> {
+    let limit = Rlimit {
+        current: Some(soft),
+        maximum: Some(hard),
+    };
+    Ok(setrlimit(resource, limit)?)
 }
 
 fn become_nobody() -> io::Result<()> {
     // A tool may reopen its output pipe by path, which needs write permission.
     fchmod(io::stdout(), Mode::from_raw_mode(0o622))?;
+
+    // The safe wrappers in rustix would change only the calling thread.
     // SAFETY: the calls take only integers and an empty list.
     unsafe {
-        check_syscall(libc::setgroups(0, std::ptr::null()).into())?;
-        check_syscall(libc::setgid(NOBODY).into())?;
-        check_syscall(libc::setuid(NOBODY).into()).map(drop)
+        check_status(libc::setgroups(0, std::ptr::null()))?;
+        check_status(libc::setgid(NOBODY))?;
+        check_status(libc::setuid(NOBODY))
     }
 }
 
-fn check_syscall(outcome: libc::c_long) -> io::Result<i32> {
-    if outcome < 0 {
+fn check_status(status: libc::c_int) -> io::Result<()> {
+    if status < 0 {
         Err(io::Error::last_os_error())
     } else {
-        Ok(outcome as i32)
+        Ok(())
     }
 }
 
-/// Installs `filter` as the seccomp filter for all threads.
-fn install_filter(filter: &[libc::sock_filter]) -> io::Result<()> {
-    let program = libc::sock_fprog {
-        len: filter.len() as u16,
-        filter: filter.as_ptr().cast_mut(),
-    };
-    // SAFETY: the call reads `program` and the filter, which live until it returns.
-    let outcome = unsafe {
-        libc::syscall(
-            libc::SYS_seccomp,
-            libc::SECCOMP_SET_MODE_FILTER,
-            libc::SECCOMP_FILTER_FLAG_TSYNC,
-            &raw const program,
-        )
-    };
-    check_syscall(outcome).map(drop)
-}
-
-/// Builds a BPF program that allows `calls` and whatever matches one of `rules`. All other system
-/// calls fail with EPERM.
-fn filter(calls: &[libc::c_long], rules: &[Rule]) -> Vec<libc::sock_filter> {
-    let instruction = |code: u32, k, jt, jf| libc::sock_filter {
-        code: code as u16,
-        jt,
-        jf,
-        k,
-    };
-    let load = |at| instruction(libc::BPF_LD | libc::BPF_W | libc::BPF_ABS, at, 0, 0);
-    let and = |mask| instruction(libc::BPF_ALU | libc::BPF_AND | libc::BPF_K, mask, 0, 0);
-    let skip_unless =
-        |value, count| instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, value, 0, count);
-    let ret = |value| instruction(libc::BPF_RET | libc::BPF_K, value, 0, 0);
-    let allow = ret(libc::SECCOMP_RET_ALLOW);
+/// Allows `calls` and whatever matches one of `rules`. All other system calls fail with EPERM,
+/// including those of the x32 ABI, whose numbers have an extra bit set. A system call of another
+/// architecture, such as i386, kills the process.
+fn restrict_syscalls(calls: &[libc::c_long], rules: &[Rule]) -> seccompiler::Result<()> {
     // The arguments of `clone3` cannot be inspected. Reporting it as missing makes libraries fall
-    // back to `clone`.
-    let not_implemented = ret(libc::SECCOMP_RET_ERRNO | libc::ENOSYS as u32);
-    let mut checks = vec![
-        load(NUMBER_OFFSET),
-        skip_unless(libc::SYS_clone3 as u32, 1),
-        not_implemented,
-    ];
-    for call in calls {
-        checks.extend([skip_unless(*call as u32, 1), allow]);
+    // back to `clone`. This takes a separate filter, because a filter has only two actions.
+    let clone3 = BTreeMap::from([(libc::SYS_clone3, Vec::new())]);
+    let not_implemented = SeccompAction::Errno(libc::ENOSYS as u32);
+    install_filter(clone3.clone(), not_implemented, SeccompAction::Allow)?;
+
+    // The kernel applies the strictest action of all filters, so `clone3` still fails. If the
+    // second filter rejected it too, EPERM would replace ENOSYS.
+    let mut allowed = clone3;
+    allowed.extend(calls.iter().map(|call| (*call, Vec::new())));
+    for rule in rules {
+        let condition = SeccompCondition::new(
+            rule.argument,
+            SeccompCmpArgLen::Dword,
+            SeccompCmpOp::MaskedEq(rule.mask.cast_unsigned().into()),
+            rule.value.cast_unsigned().into(),
+        )?;
+        let alternatives = allowed.entry(rule.call).or_default();
+        alternatives.push(SeccompRule::new(vec![condition])?);
     }
-    for Rule {
-        call,
-        argument,
-        mask,
-        value,
-    } in rules
-    {
-        checks.extend([load(NUMBER_OFFSET), skip_unless(*call as u32, 4)]);
-        checks.extend([
-            load(FIRST_ARGUMENT_OFFSET + 8 * argument),
-            and(*mask as u32),
-        ]);
-        checks.extend([skip_unless(*value as u32, 1), allow]);
-    }
-    // System call numbers mean different things on other architectures.
-    let length = u8::try_from(checks.len()).expect("a jump can skip all checks");
-    let mut filter = vec![load(ARCHITECTURE_OFFSET), skip_unless(ARCHITECTURE, length)];
-    filter.extend(checks);
-    filter.push(ret(libc::SECCOMP_RET_ERRNO | libc::EPERM as u32));
-    filter
+
+    let not_permitted = SeccompAction::Errno(libc::EPERM as u32);
+    install_filter(allowed, SeccompAction::Allow, not_permitted)
 }
 
-/// `landlock_ruleset_attr`.
-#[repr(C)]
-struct Ruleset {
-    handled: u64,
-}
-
-/// `landlock_path_beneath_attr`.
-#[repr(C, packed)]
-struct PathBeneath {
-    allowed: u64,
-    parent: i32,
+/// Installs a seccomp filter for all threads, and prevents an executed binary from gaining
+/// privileges. A system call in `calls` matches if it has no rules, or if one of them applies.
+fn install_filter(
+    calls: BTreeMap<libc::c_long, Vec<SeccompRule>>,
+    on_match: SeccompAction,
+    otherwise: SeccompAction,
+) -> seccompiler::Result<()> {
+    let architecture = std::env::consts::ARCH.try_into()?;
+    let filter = SeccompFilter::new(calls, otherwise, on_match, architecture)?;
+    seccompiler::apply_filter_all_threads(&BpfProgram::try_from(filter)?)
 }
 
 /// Restricts file access to reading and executing installed software. Descriptors that are already
-/// open are unaffected.
-fn restrict_files() -> io::Result<()> {
-    let ruleset = Ruleset {
-        handled: ALL_RIGHTS,
-    };
-    // SAFETY: the call reads `ruleset`.
-    let rules = check_syscall(unsafe {
-        libc::syscall(
-            libc::SYS_landlock_create_ruleset,
-            &raw const ruleset,
-            size_of::<Ruleset>(),
-            0,
-        )
-    })?;
-    let folders = READABLE_DIRS.map(|folder| (folder, EXECUTE | READ_FILE | READ_FOLDER));
-    for (path, allowed) in folders.into_iter().chain([(LINKER_CACHE, READ_FILE)]) {
-        // Not every system has all of these paths.
-        let Ok(parent) = open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty()) else {
-            continue;
-        };
-        let rule = PathBeneath {
-            allowed,
-            parent: parent.as_raw_fd(),
-        };
-        // SAFETY: the call reads `rule`, whose descriptor is open.
-        check_syscall(unsafe {
-            libc::syscall(
-                libc::SYS_landlock_add_rule,
-                rules,
-                PATH_BENEATH,
-                &raw const rule,
-                0,
-            )
-        })?;
-    }
-    // SAFETY: the call takes only integer arguments.
-    check_syscall(unsafe { libc::syscall(libc::SYS_landlock_restrict_self, rules, 0) }).map(drop)
+/// open are unaffected, and paths that this system lacks are skipped.
+fn restrict_files() -> Result<(), RulesetError> {
+    let read_and_execute = AccessFs::ReadFile | AccessFs::ReadDir | AccessFs::Execute;
+    deny_all_files()?
+        .create()?
+        .add_rules(path_beneath_rules(READABLE_DIRS, read_and_execute))?
+        .add_rules(path_beneath_rules([LINKER_CACHE], AccessFs::ReadFile))?
+        .restrict_self()?;
+    Ok(())
+}
+
+/// Returns a ruleset that grants no access to files. Fails if Landlock is unavailable, where the
+/// library's default would silently leave the process unrestricted.
+fn deny_all_files() -> Result<Ruleset, RulesetError> {
+    Ruleset::default()
+        .set_compatibility(CompatLevel::HardRequirement)
+        .handle_access(AccessFs::from_all(LANDLOCK_ABI))
 }
 
 #[cfg(test)]
@@ -398,6 +325,7 @@ mod tests {
 
     /// The environment variable that marks the sandboxed child process.
     const CHILD: &str = "LARDER_CONFINED";
+    const X32_SYSCALL_BIT: libc::c_long = 0x4000_0000;
 
     #[expect(
         clippy::disallowed_methods,
@@ -491,6 +419,8 @@ mod tests {
                 ),
                 is_rejected(libc::SYS_fcntl, [1, libc::F_SETOWN as usize, 0, 0]),
                 !is_rejected(libc::SYS_fcntl, [1, libc::F_GETFL as usize, 0, 0]),
+                is_rejected(X32_SYSCALL_BIT | libc::SYS_getpid, [0; 4]),
+                is_rejected(X32_SYSCALL_BIT | libc::SYS_clone3, [0; 4]),
             ];
             exit(
                 attempts
@@ -503,6 +433,22 @@ mod tests {
             run_as_child("a_confined_tool_can_only_read_installed_software"),
             Some(0)
         );
+    }
+
+    #[test]
+    fn tools_do_not_run_without_landlock() {
+        if is_child() {
+            let landlock = BTreeMap::from([(libc::SYS_landlock_create_ruleset, Vec::new())]);
+            let not_implemented = SeccompAction::Errno(libc::ENOSYS as u32);
+            install_filter(landlock, not_implemented, SeccompAction::Allow)
+                .expect("the kernel has seccomp");
+
+            assert!(!supports_tools());
+            assert!(enter_for_tool().is_err());
+            enter_for_decoder().expect("the built-in decoders need only seccomp");
+            exit(first_failed_check());
+        }
+        assert_eq!(run_as_child("tools_do_not_run_without_landlock"), Some(0));
     }
 
     /// Runs a test of this module in another process, and returns its exit code.
