@@ -1,19 +1,12 @@
-//! A byte-based token bucket built on `governor`, which calls its tokens cells.
+//! Measures out bytes with a [`TokenBucket`], whose tokens are called cells here.
 //!
 //! Using one cell per byte does not work: `governor` stores whole nanoseconds per cell, so a 500
 //! MiB/s limit ran 76% too fast. Instead, a cell is the number of bytes allowed in 1/10,000 s, and
 //! any fraction of a cell is carried over to the next charge. A *grant* is the largest number of
 //! bytes that a single charge can take. [`crate::rate_limit`] builds on this module.
 
+use crate::token_bucket::{Allowance, TokenBucket};
 use crate::{Rate, Tick};
-use governor::clock::Clock;
-use governor::middleware::NoOpMiddleware;
-use governor::nanos::Nanos;
-use governor::state::{InMemoryState, NotKeyed};
-use governor::{Quota, RateLimiter};
-use std::num::NonZeroU32;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 /// Cells per second. Low enough that a cell's duration in nanoseconds is accurate to 0.1%, and high
@@ -26,14 +19,13 @@ const SLACK: Duration = Duration::from_millis(100);
 /// A token bucket that fills at a fixed rate. A single charge takes at most one grant of
 /// `grant_bytes`.
 pub struct Bucket {
-    limiter: RateLimiter<NotKeyed, InMemoryState, ManualClock, NoOpMiddleware<Nanos>>,
-    clock: ManualClock,
+    cells: TokenBucket,
     cell_bytes: u64,
     grant_bytes: u64,
     burst_cells: u32,
     /// Bytes that have been charged, but do not add up to a whole cell yet.
     carry_bytes: u64,
-    /// Bytes taken from the limiter and not spent yet.
+    /// Bytes taken from the bucket and not spent yet.
     reserved_bytes: u64,
 }
 
@@ -41,28 +33,26 @@ impl Bucket {
     /// Creates an empty bucket that starts to fill at `now`.
     pub fn new(rate: Rate, now: Tick) -> Self {
         let cell_bytes = (rate.bytes_per_s() / CELLS_PER_S).max(1);
-        let piece_bytes = grant_bytes(rate);
+        let grant_bytes = grant_bytes(rate);
         let slack_bytes = (u128::from(rate.bytes_per_s()) * SLACK.as_millis() / 1000) as u64;
         let burst_cells =
-            u32::try_from((2 * piece_bytes + slack_bytes) / cell_bytes + 2).unwrap_or(u32::MAX);
+            u32::try_from((2 * grant_bytes + slack_bytes) / cell_bytes + 2).unwrap_or(u32::MAX);
         let period = Duration::from_nanos(
             (u128::from(cell_bytes) * 1_000_000_000 / u128::from(rate.bytes_per_s())) as u64,
         );
-        let burst = NonZeroU32::new(burst_cells).unwrap_or(NonZeroU32::MIN);
-        let quota = Quota::with_period(period)
-            .expect("a cell takes at least a nanosecond")
-            .allow_burst(burst);
-        let clock = ManualClock::at(now);
-        let bucket = Self {
-            limiter: RateLimiter::direct_with_clock(quota, clock.clone()),
-            clock,
+
+        let mut bucket = Self {
+            cells: TokenBucket::full(Allowance {
+                burst: burst_cells,
+                period,
+            }),
             cell_bytes,
-            grant_bytes: piece_bytes,
+            grant_bytes,
             burst_cells,
             carry_bytes: 0,
             reserved_bytes: 0,
         };
-        bucket.drain(burst_cells);
+        bucket.drain(burst_cells, now);
         bucket
     }
 
@@ -84,23 +74,16 @@ impl Bucket {
     /// # Errors
     /// Returns the tick at which to retry if the bucket has too few tokens.
     pub fn reserve(&mut self, bytes: u64, now: Tick) -> Result<(), Tick> {
-        self.clock.set(now);
         let bytes = bytes.min(self.grant_bytes);
-        let Some(missing) = bytes
-            .checked_sub(self.reserved_bytes)
-            .filter(|missing| *missing > 0)
-        else {
+        if bytes <= self.reserved_bytes {
             return Ok(());
-        };
-        let owed_bytes = self.carry_bytes + missing;
-        let cells = u32::try_from(owed_bytes / self.cell_bytes).unwrap_or(u32::MAX);
-        if let Some(cells) = NonZeroU32::new(cells) {
-            match self.limiter.check_n(cells) {
-                Ok(Ok(())) => {}
-                Ok(Err(until)) => return Err(Tick(until.earliest_possible().as_u64())),
-                Err(_) => unreachable!("one grant plus the carry fits in a burst of two grants"),
-            }
         }
+
+        // One grant plus the carry always fits in a burst, which has room for two grants.
+        let owed_bytes = self.carry_bytes + bytes - self.reserved_bytes;
+        let cells = u32::try_from(owed_bytes / self.cell_bytes).unwrap_or(u32::MAX);
+        self.cells.take(cells, now)?;
+
         self.carry_bytes = owed_bytes % self.cell_bytes;
         self.reserved_bytes = bytes;
         Ok(())
@@ -112,17 +95,14 @@ impl Bucket {
     }
 
     /// Drains the bucket down to one grant. Called after a pause to prevent a burst.
-    pub fn limit_burst(&self, now: Tick) {
-        self.clock.set(now);
+    pub fn limit_burst(&mut self, now: Tick) {
         let grant_cells = u32::try_from(self.grant_bytes / self.cell_bytes + 1).unwrap_or(u32::MAX);
-        self.drain(self.burst_cells.saturating_sub(grant_cells));
+        self.drain(self.burst_cells.saturating_sub(grant_cells), now);
     }
 
-    fn drain(&self, cells: u32) {
-        if let Some(cells) = NonZeroU32::new(cells) {
-            // An error means that the bucket holds fewer cells; then there is nothing to drain.
-            let _ = self.limiter.check_n(cells);
-        }
+    fn drain(&mut self, cells: u32, now: Tick) {
+        // An error means that the bucket holds fewer cells; then there is nothing to drain.
+        let _ = self.cells.take(cells, now);
     }
 }
 
@@ -133,27 +113,5 @@ fn grant_bytes(rate: Rate) -> u64 {
         0..0x4_0000 => 4 << 10,
         0x4_0000..0x10_0000 => 16 << 10,
         _ => 64 << 10,
-    }
-}
-
-/// The clock that `governor` reads. It reports the tick passed to the most recent call.
-#[derive(Clone, Debug)]
-struct ManualClock(Arc<AtomicU64>);
-
-impl ManualClock {
-    fn at(now: Tick) -> Self {
-        ManualClock(Arc::new(AtomicU64::new(now.0)))
-    }
-
-    fn set(&self, now: Tick) {
-        self.0.store(now.0, Ordering::Relaxed);
-    }
-}
-
-impl Clock for ManualClock {
-    type Instant = Nanos;
-
-    fn now(&self) -> Nanos {
-        self.0.load(Ordering::Relaxed).into()
     }
 }

@@ -53,6 +53,7 @@ pub mod server_outage;
 mod speed;
 pub mod tick;
 pub mod timetable;
+pub mod token_bucket;
 pub mod transfer;
 pub mod tree_prefetch;
 mod weekly_window;

@@ -183,7 +183,7 @@ impl Throttle {
         let mut at = Some(level);
         while let Some(node) = at.and_then(|at| self.levels.get_mut(&at)) {
             if node.waiting_requests == 0
-                && let Some((rate, bucket)) = &node.limit
+                && let Some((rate, bucket)) = &mut node.limit
                 && now.since(node.last_grant_at) >= bucket.fill_time(*rate)
             {
                 bucket.limit_burst(now);

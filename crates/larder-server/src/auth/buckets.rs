@@ -3,6 +3,7 @@
 //! This module does no I/O, and takes the time as an argument.
 
 use larder_policy::Tick;
+use larder_policy::token_bucket::{Allowance, TokenBucket};
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
@@ -11,36 +12,13 @@ use std::time::Duration;
 /// information.
 const MAX_BUCKETS: usize = 20_000;
 
-/// The size of a bucket, and how fast it fills.
-#[derive(Clone, Copy)]
-pub(crate) struct Allowance {
-    /// Tokens in a full bucket.
-    pub burst: f64,
-    /// The refill rate, in tokens per second.
-    pub per_s: f64,
-}
-
 pub(crate) trait BucketKey: Clone + Eq + Hash {
     /// Returns the size and refill rate of this key's bucket.
     fn allowance(&self) -> Allowance;
 }
 
-struct Bucket {
-    tokens: f64,
-    updated_at: Tick,
-}
-
-impl Bucket {
-    /// Returns the number of tokens in the bucket at `now`, including those refilled since the last
-    /// update.
-    fn tokens_at(&self, now: Tick, allowance: Allowance) -> f64 {
-        let Allowance { burst, per_s } = allowance;
-        (self.tokens + now.since(self.updated_at).as_secs_f64() * per_s).min(burst)
-    }
-}
-
 /// Buckets by key. A key without a stored bucket is treated as having a full one.
-pub(crate) struct Buckets<K>(HashMap<K, Bucket>);
+pub(crate) struct Buckets<K>(HashMap<K, TokenBucket>);
 
 impl<K> Default for Buckets<K> {
     fn default() -> Self {
@@ -54,15 +32,24 @@ impl<K: BucketKey> Buckets<K> {
     /// # Errors
     /// If any bucket is empty, takes nothing and returns the time until all of them have a token.
     pub(crate) fn take(&mut self, keys: &[K], now: Tick) -> Result<(), Duration> {
-        let longest_wait_s = keys
-            .iter()
-            .map(|key| (1.0 - self.tokens(key, now)) / key.allowance().per_s)
-            .fold(0.0, f64::max);
-        if longest_wait_s > 0.0 {
-            return Err(Duration::from_secs_f64(longest_wait_s));
+        // Charge copies, which are stored only if every bucket has a token.
+        let mut charged = Vec::with_capacity(keys.len());
+        let mut ready_at = now;
+        for key in keys {
+            let mut bucket = match self.0.get(key) {
+                Some(bucket) => *bucket,
+                None => TokenBucket::full(key.allowance()),
+            };
+            match bucket.take(1, now) {
+                Ok(()) => charged.push((key.clone(), bucket)),
+                Err(at) => ready_at = ready_at.max(at),
+            }
         }
-        keys.iter()
-            .for_each(|key| self.adjust(key.clone(), -1.0, now));
+        if ready_at > now {
+            return Err(ready_at.since(now));
+        }
+
+        self.0.extend(charged);
         self.evict_fullest(now);
         Ok(())
     }
@@ -78,58 +65,44 @@ impl<K: BucketKey> Buckets<K> {
         now: Tick,
         max_wait: Duration,
     ) -> Result<Duration, Duration> {
-        let allowance = key.allowance();
         // Look the key up only once, because this runs for every file request while holding a
         // shared lock.
-        let bucket = self.0.entry(key).or_insert(Bucket {
-            tokens: allowance.burst,
-            updated_at: now,
-        });
-        let tokens = bucket.tokens_at(now, allowance);
-        let wait = Duration::from_secs_f64((1.0 - tokens).max(0.0) / allowance.per_s);
-        if wait > max_wait {
-            return Err(wait);
+        let bucket = self
+            .0
+            .entry(key)
+            .or_insert_with_key(|key| TokenBucket::full(key.allowance()));
+
+        let mut wait = Duration::ZERO;
+        if let Err(ready_at) = bucket.take(1, now) {
+            wait = ready_at.since(now);
+            if wait > max_wait {
+                return Err(wait);
+            }
+            bucket.take(1, ready_at).expect("a token is ready by then");
         }
-        *bucket = Bucket {
-            tokens: tokens - 1.0,
-            updated_at: now,
-        };
+
         self.evict_fullest(now);
         Ok(wait)
     }
 
     /// Returns a token to the bucket of each key.
     pub(crate) fn refund(&mut self, keys: Vec<K>, now: Tick) {
-        keys.into_iter().for_each(|key| self.adjust(key, 1.0, now));
-    }
-
-    fn tokens(&self, key: &K, now: Tick) -> f64 {
-        let allowance = key.allowance();
-        self.0
-            .get(key)
-            .map_or(allowance.burst, |bucket| bucket.tokens_at(now, allowance))
-    }
-
-    fn adjust(&mut self, key: K, delta: f64, now: Tick) {
-        let tokens = (self.tokens(&key, now) + delta).min(key.allowance().burst);
-        self.0.insert(
-            key,
-            Bucket {
-                tokens,
-                updated_at: now,
-            },
-        );
+        for key in keys {
+            if let Some(bucket) = self.0.get_mut(&key) {
+                bucket.refund(now);
+            }
+        }
     }
 
     fn evict_fullest(&mut self, now: Tick) {
         if self.0.len() <= MAX_BUCKETS {
             return;
         }
-        let missing = |key: &K| key.allowance().burst - self.tokens(key, now);
+
         let mut missing: Vec<(f64, K)> = self
             .0
-            .keys()
-            .map(|key| (missing(key), key.clone()))
+            .iter()
+            .map(|(key, bucket)| (bucket.missing_tokens(now), key.clone()))
             .collect();
         missing.sort_by(|a, b| a.0.total_cmp(&b.0));
         for (_, key) in missing.into_iter().take(MAX_BUCKETS / 4) {
@@ -145,8 +118,8 @@ mod tests {
     impl BucketKey for u32 {
         fn allowance(&self) -> Allowance {
             Allowance {
-                burst: 2.0,
-                per_s: 0.5,
+                burst: 2,
+                period: Duration::from_secs(2),
             }
         }
     }

@@ -6,63 +6,64 @@
 //! recovers these addresses from the audit log. Even when a bucket is empty, each address keeps a
 //! few attempts per name, so that an attacker cannot lock users out.
 
-use super::buckets::{Allowance, BucketKey, Buckets};
+use super::buckets::{BucketKey, Buckets};
 use larder_policy::Tick;
+use larder_policy::token_bucket::Allowance;
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
 /// Failed attempts from one address.
 const PER_ADDRESS: Allowance = Allowance {
-    burst: 10.0,
-    per_s: 1.0 / 6.0,
+    burst: 10,
+    period: Duration::from_secs(6),
 };
 /// Failed attempts from all networks (/64) of an IPv6 site (/48). It does not apply to a user who
 /// has logged in from the same network before. A site can have 65,536 networks, and each attempt
 /// costs a password hash.
 const PER_SITE: Allowance = Allowance {
-    burst: 50.0,
-    per_s: 1.0,
+    burst: 50,
+    period: Duration::from_secs(1),
 };
 /// Failed attempts for one user name, from all addresses.
 const PER_USER: Allowance = Allowance {
-    burst: 30.0,
-    per_s: 1.0 / 3.0,
+    burst: 30,
+    period: Duration::from_secs(3),
 };
 /// The fallback allowance once the buckets above are empty: failed attempts for one name from one
 /// address.
 const FALLBACK: Allowance = Allowance {
-    burst: 2.0,
-    per_s: 1.0 / 60.0,
+    burst: 2,
+    period: Duration::from_secs(60),
 };
 /// The fallback allowance for one address across all names. It does not apply if the user has
 /// logged in from that address before.
 const FALLBACK_PER_ADDRESS: Allowance = Allowance {
-    burst: 10.0,
-    per_s: 1.0 / 2.0,
+    burst: 10,
+    period: Duration::from_secs(2),
 };
 /// The fallback allowance for one name across all addresses. It does not apply to addresses that
 /// the user has logged in from before.
 const FALLBACK_PER_USER: Allowance = Allowance {
-    burst: 10.0,
-    per_s: 1.0 / 30.0,
+    burst: 10,
+    period: Duration::from_secs(30),
 };
 /// Wrong second-factor codes after a correct password, per user. Three codes in a million are valid
 /// at any time, so an attacker with a stolen password needs 26 years for a 50% chance.
 const CODES: Allowance = Allowance {
-    burst: 10.0,
-    per_s: 1.0 / 3600.0,
+    burst: 10,
+    period: Duration::from_secs(3600),
 };
 /// Failed attempts to join a room from one address. The allowance is generous, because receivers
 /// keep retrying the correct code after a server restart, and a code has 44 bits.
 const ROOMS_PER_ADDRESS: Allowance = Allowance {
-    burst: 60.0,
-    per_s: 1.0,
+    burst: 60,
+    period: Duration::from_secs(1),
 };
 /// Failed attempts to join a room from all networks of an IPv6 site.
 const ROOMS_PER_SITE: Allowance = Allowance {
-    burst: 300.0,
-    per_s: 5.0,
+    burst: 300,
+    period: Duration::from_millis(200),
 };
 /// The maximum number of remembered user and address pairs. The set is cleared when it overflows.
 const MAX_KNOWN_LOGINS: usize = 10_000;

@@ -4,10 +4,11 @@
 //!
 //! The fail2ban filter in `docs/guide/server.md` matches the path of this module.
 
-use super::buckets::{Allowance, BucketKey, Buckets};
+use super::buckets::{BucketKey, Buckets};
 use super::login_limiter::{name_key, network};
 use crate::system::clock::tick;
 use larder_policy::Tick;
+use larder_policy::token_bucket::Allowance;
 use larder_services::{Caller, Credentials, RequestClient, Services, ShareLink, WRONG_PASSWORD};
 use parking_lot::Mutex;
 use std::net::IpAddr;
@@ -16,32 +17,32 @@ use std::time::Duration;
 
 /// Events about one user or link, from all addresses.
 const ALL_EVENTS: Allowance = Allowance {
-    burst: 20.0,
-    per_s: 1.0 / 360.0,
+    burst: 20,
+    period: Duration::from_secs(360),
 };
 /// Events about wrong passwords for one user or link from one address. These may come from one of
 /// the user's own devices that still has an old password.
 const FAILURE_EVENTS: Allowance = Allowance {
-    burst: 3.0,
-    per_s: 1.0 / 3600.0,
+    burst: 3,
+    period: Duration::from_secs(3600),
 };
 /// Events about correct passwords for one user from one address. The limit is low because
 /// applications send their password with every request.
 const SUCCESS_EVENTS: Allowance = Allowance {
-    burst: 1.0,
-    per_s: 1.0 / 3600.0,
+    burst: 1,
+    period: Duration::from_secs(3600),
 };
 /// Log lines about one address. This is enough for fail2ban, which bans an address after five
 /// failures within ten minutes, to ban it again once the ten-minute ban has expired. Source:
 /// fail2ban's jail.conf.
 const LINES_PER_ADDRESS: Allowance = Allowance {
-    burst: 20.0,
-    per_s: 1.0 / 60.0,
+    burst: 20,
+    period: Duration::from_secs(60),
 };
 /// Log lines about all addresses together, which amounts to about 1 MB a day.
 const ALL_LINES: Allowance = Allowance {
-    burst: 1000.0,
-    per_s: 1.0 / 10.0,
+    burst: 1000,
+    period: Duration::from_secs(10),
 };
 
 /// How often a connection checks whether its client's password use should be recorded again.

@@ -8,13 +8,14 @@
 //! mount may read thousands of files per second. At that limit, requests are delayed rather than
 //! rejected, because many applications treat a rejection as a drive failure.
 
-use super::buckets::{Allowance, BucketKey, Buckets};
+use super::buckets::{BucketKey, Buckets};
 use super::login_limiter::network;
 use super::rejection::Rejection;
 use crate::counters::HttpCounters;
 use crate::proxy::Client;
 use crate::system::clock::tick;
 use larder_policy::Tick;
+use larder_policy::token_bucket::Allowance;
 use parking_lot::Mutex;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,27 +23,26 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Requests from one user, or from one address to one share link. A script that sends more is
-/// probably buggy. Here and below, the burst is ten seconds' worth of requests.
-const PER_USER: Allowance = Allowance {
-    burst: 6000.0,
-    per_s: 600.0,
-};
+/// probably buggy.
+const PER_USER: Allowance = per_second(600);
 /// Anonymous requests from one address, which may be shared by a whole office.
-const PER_ADDRESS: Allowance = Allowance {
-    burst: 600.0,
-    per_s: 60.0,
-};
+const PER_ADDRESS: Allowance = per_second(60);
 /// Anonymous file requests from one address. Some clients first send every request without
 /// credentials.
-const FILES_PER_ADDRESS: Allowance = Allowance {
-    burst: 6000.0,
-    per_s: 600.0,
-};
+const FILES_PER_ADDRESS: Allowance = per_second(600);
 /// The default limit on file requests per user per second.
 pub const FILES_PER_USER: u32 = 10_000;
 /// The maximum delay for a file request. Devices consider a connection lost if a response does not
 /// start within two seconds.
 const MAX_DELAY: Duration = Duration::from_secs(1);
+
+/// Returns an allowance of this many requests per second, with a burst of ten seconds' worth.
+const fn per_second(requests: u32) -> Allowance {
+    Allowance {
+        burst: 10 * requests,
+        period: Duration::from_nanos(1_000_000_000 / requests as u64),
+    }
+}
 
 /// The sender of requests.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -60,13 +60,7 @@ impl BucketKey for Sender {
     fn allowance(&self) -> Allowance {
         match self {
             Sender::User(_) | Sender::Visitor(..) => PER_USER,
-            Sender::UserFiles(_, per_s) => {
-                let per_s = f64::from(*per_s);
-                Allowance {
-                    burst: 10.0 * per_s,
-                    per_s,
-                }
-            }
+            Sender::UserFiles(_, requests) => per_second(*requests),
             Sender::Anonymous(_) => PER_ADDRESS,
             Sender::AnonymousFiles(_) => FILES_PER_ADDRESS,
         }
