@@ -8,7 +8,7 @@
 //! [`manifest`].
 //!
 //! The crate also has small shared utilities: roles, byte sizes, histograms, reference counts, text
-//! encodings, authenticated encryption and cancellation.
+//! encodings, memory budgets, authenticated encryption and cancellation.
 //!
 //! This crate is pure: it uses no clock, disk, network or randomness, and depends on no other
 //! Larder crate. The only exception is [`Stop::pause`], which sleeps on behalf of threads in other
@@ -60,6 +60,7 @@ pub mod lazy_manifest;
 pub mod manifest;
 pub mod manifest_builder;
 pub mod manifest_cursor;
+mod memory_budget;
 pub mod name;
 pub mod node;
 pub mod page_walk;
@@ -85,6 +86,7 @@ pub use lazy_manifest::{LazyManifest, ManifestEntry};
 pub use manifest::{Extent, LocatedExtent, Manifest, ManifestRoot};
 pub use manifest_builder::{MAX_FILE_BYTES, ManifestBuilder};
 pub use manifest_cursor::ManifestCursor;
+pub use memory_budget::{MemoryBudget, Reservation};
 pub use name::{DrivePath, Name};
 pub use node::{
     Attrs, MAX_XATTR_BYTES, MAX_XATTR_NAME_BYTES, Node, NodeContent, NodeKind, NodeWithXattrs,

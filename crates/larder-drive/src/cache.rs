@@ -1,7 +1,7 @@
 //! A size-bounded in-memory cache of verified chunks, including manifest pages.
 
 use bytes::Bytes;
-use larder_core::{ChunkId, Result};
+use larder_core::{ChunkId, MemoryBudget, Reservation, Result};
 use parking_lot::Mutex;
 use quick_cache::Weighter;
 use quick_cache::sync::Cache;
@@ -34,22 +34,21 @@ pub(crate) struct Caches {
     chunks: Cache<ChunkId, Bytes, ChunkWeighter>,
     hits: AtomicU64,
     misses: AtomicU64,
-    /// The configured size minus all loans.
-    capacity_bytes: Mutex<usize>,
+    /// The memory that can be lent. The lock keeps changes of the capacity in order.
+    lendable: Mutex<MemoryBudget>,
     min_capacity_bytes: usize,
 }
 
 /// Memory that the cache does without until this is dropped.
 pub(crate) struct CacheLoan {
     caches: Arc<Caches>,
-    bytes: usize,
+    reservation: Reservation,
 }
 
 impl Drop for CacheLoan {
     fn drop(&mut self) {
-        let mut capacity_bytes = self.caches.capacity_bytes.lock();
-        *capacity_bytes += self.bytes;
-        self.caches.chunks.set_capacity(*capacity_bytes as u64);
+        self.reservation.shrink(0);
+        self.caches.update_capacity();
     }
 }
 
@@ -57,28 +56,32 @@ impl Caches {
     pub(crate) fn new(chunk_bytes: usize) -> Self {
         let items = (chunk_bytes / larder_core::chunker::AVG_BYTES).max(64);
         let chunks = Cache::with_weighter(items, chunk_bytes as u64, ChunkWeighter);
+        let min_capacity_bytes = chunk_bytes / MIN_CAPACITY_DIVISOR;
         Self {
             chunks,
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
-            capacity_bytes: Mutex::new(chunk_bytes),
-            min_capacity_bytes: chunk_bytes / MIN_CAPACITY_DIVISOR,
+            lendable: Mutex::new(MemoryBudget::new(chunk_bytes - min_capacity_bytes)),
+            min_capacity_bytes,
         }
     }
 
     /// Shrinks the cache by `bytes`, which the caller may allocate. Returns `None` if too little is
     /// left.
     pub(crate) fn lend(self: &Arc<Self>, bytes: usize) -> Option<CacheLoan> {
-        let mut capacity_bytes = self.capacity_bytes.lock();
-        if *capacity_bytes < self.min_capacity_bytes + bytes {
-            return None;
-        }
-        *capacity_bytes -= bytes;
-        self.chunks.set_capacity(*capacity_bytes as u64);
+        let reservation = self.lendable.lock().try_reserve(bytes)?;
+        self.update_capacity();
         Some(CacheLoan {
             caches: self.clone(),
-            bytes,
+            reservation,
         })
+    }
+
+    /// Sets the capacity to the configured size minus all loans.
+    fn update_capacity(&self) {
+        let lendable = self.lendable.lock();
+        let capacity_bytes = self.min_capacity_bytes + lendable.free_bytes();
+        self.chunks.set_capacity(capacity_bytes as u64);
     }
 
     pub(crate) fn counts(&self) -> CacheCounts {

@@ -46,7 +46,6 @@
 #![warn(unreachable_pub)]
 
 mod body_writer;
-mod budget;
 pub mod client;
 mod coding;
 mod detached;
@@ -59,9 +58,9 @@ pub mod ranges;
 pub mod zip;
 
 pub use body_writer::{BODY_WRITER_BYTES, BodyWriter, ReceivedBody, Sink};
-pub use budget::{DEFAULT_BUDGET_BYTES, MemoryBudget, Reservation};
 pub use coding::{Coding, Encoder, MAX_UNCOMPRESSED_BYTES};
 pub use job::Job;
+pub use larder_core::{MemoryBudget, Reservation};
 
 use detached::DetachedJobPermit;
 use job::Work;
@@ -78,6 +77,8 @@ use tracing::Span;
 pub const MAX_QUEUED_JOBS: usize = 1024;
 /// The divisor for a user's share: one user gets at most 1/4 of the threads and 1/4 of the memory.
 pub const USER_SHARE_DIVISOR: usize = 4;
+/// How long a request waits for memory before it fails.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a job whose client has disconnected may stay paused. A device retries within 35 s: it
 /// times out after 20 s and then backs off for up to 15 s.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
@@ -241,13 +242,19 @@ impl UserQueue {
         self.start(stop, work);
     }
 
-    /// Reserves `bytes` of memory for a body until the returned [`Reservation`] is dropped. A
-    /// request must reserve only once.
+    /// Reserves `bytes` of memory for a body until the returned [`Reservation`] is dropped. The
+    /// amount is capped at one user's share. A request must reserve only once, because requests
+    /// that hold some memory while waiting for more could deadlock.
     ///
     /// # Errors
     /// `Unavailable` if the memory does not become available within 30 s.
     pub async fn reserve(&self, bytes: usize) -> Result<Reservation> {
-        self.pool.budget.reservation(&self.user, bytes).await
+        let budget = &self.pool.budget;
+        let share = budget.share(&self.user, budget.max_bytes() / USER_SHARE_DIVISOR);
+        let reserved = tokio::time::timeout(RESERVE_TIMEOUT, share.reserve(bytes)).await;
+        reserved.map_err(|_| {
+            Error::unavailable("the server does not have enough free memory for this request")
+        })
     }
 
     /// Starts or queues the work. Returns false if the queue of the user is full.

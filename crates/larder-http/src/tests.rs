@@ -4,7 +4,6 @@ use super::detached::STEPS_BEFORE_PAUSE;
 use super::*;
 use bytes::Bytes;
 use larder_core::{ErrorKind, stop};
-use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Barrier, mpsc};
 use std::time::Duration;
@@ -308,8 +307,6 @@ fn one_user_cannot_take_all_memory() {
         let second = second.await.expect("the first reservation was dropped");
         drop((second, others));
         assert_eq!(budget.free_bytes(), 400);
-        let users: HashSet<_> = budget.users().into_iter().collect();
-        assert!(users.is_empty(), "{users:?} are still tracked");
     });
 }
 

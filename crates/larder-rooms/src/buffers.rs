@@ -2,11 +2,12 @@
 //! transfers buffer fewer parts, which makes them slower. When it runs out, new downloads are
 //! rejected.
 //!
-//! Memory is counted in parts, each of at most 1 MiB. It is charged to the room's creator, because
-//! guests can join under any number of identities.
+//! Memory is charged to the room's creator, because guests can join under any number of identities.
 
-use std::sync::{Arc, Weak};
+use larder_core::{MemoryBudget, Reservation};
 
+/// Every part is counted at the largest size of a part.
+const PART_BYTES: usize = 1 << 20;
 /// The maximum number of parts in memory per transfer, including the part that each reader's
 /// connection is still sending. Seven parts in flight sustain 350 MB/s at a round-trip time of
 /// 20 ms.
@@ -14,64 +15,70 @@ const MAX_PARTS_PER_TRANSFER: u64 = 8;
 /// A reader needs the part that its connection is sending, and the next one.
 const MIN_PARTS_PER_READER: u64 = 2;
 
-/// A limit on parts, for the rooms of one creator and for all rooms.
+/// A limit in bytes, for the rooms of one creator and for all rooms.
 struct Limit {
-    creator: u64,
-    total: u64,
+    creator: usize,
+    total: usize,
 }
 
 /// Up to this limit, transfers run at full speed. It covers the default of ten transfers in a room.
 const SOFT_LIMIT: Limit = Limit {
-    creator: 80,
-    total: 160,
+    creator: 80 * PART_BYTES,
+    total: 160 * PART_BYTES,
 };
 const HARD_LIMIT: Limit = Limit {
-    creator: 112,
-    total: 320,
+    creator: 112 * PART_BYTES,
+    total: 320 * PART_BYTES,
 };
 
-/// The number of parts that a transfer may buffer. They count toward the limits until this is
-/// dropped.
-pub(crate) type Window = Arc<u64>;
+/// The memory in which a transfer may buffer parts.
+pub(crate) struct Window(Reservation);
 
-/// The windows of all transfers, each with the creator of its room.
-#[derive(Default)]
-pub(crate) struct BufferMemory(Vec<(Weak<u64>, String)>);
+impl Window {
+    pub(crate) fn parts(&self) -> u64 {
+        (self.0.bytes() / PART_BYTES) as u64
+    }
+}
+
+/// The budget for the windows of all transfers.
+pub(crate) struct BufferMemory(MemoryBudget);
+
+impl Default for BufferMemory {
+    fn default() -> Self {
+        Self(MemoryBudget::new(HARD_LIMIT.total))
+    }
+}
 
 impl BufferMemory {
-    /// Returns a window for a transfer with this many readers, to replace its `current` one.
-    /// Returns `None` if there is not enough memory.
+    /// Creates or grows a transfer's `window` to serve this many readers. Returns false if there is
+    /// not enough memory.
     pub(crate) fn reserve(
         &mut self,
         creator: &str,
-        current: Option<&Window>,
+        window: &mut Option<Window>,
         readers: u64,
-    ) -> Option<Window> {
-        let needed = (MIN_PARTS_PER_READER * readers).min(MAX_PARTS_PER_TRANSFER);
-        let current_parts = current.map_or(0, |window| **window);
-        if current_parts >= needed {
-            return current.cloned();
+    ) -> bool {
+        let needed_parts = (MIN_PARTS_PER_READER * readers).min(MAX_PARTS_PER_TRANSFER);
+        let current_parts = window.as_ref().map_or(0, Window::parts);
+        if current_parts >= needed_parts {
+            return true;
         }
-        self.0.retain(|(window, _)| window.strong_count() > 0);
-        let mut used = Limit {
-            creator: 0,
-            total: 0,
+
+        let share = self.0.share(creator, HARD_LIMIT.creator);
+        let extra_bytes = (MAX_PARTS_PER_TRANSFER - current_parts) as usize * PART_BYTES;
+        let allows_full_speed = share.used_bytes() + extra_bytes <= SOFT_LIMIT.creator
+            && self.0.used_bytes() + extra_bytes <= SOFT_LIMIT.total;
+        let parts = if allows_full_speed {
+            MAX_PARTS_PER_TRANSFER
+        } else {
+            needed_parts
         };
-        for (window, owner) in &self.0 {
-            let parts = window.upgrade().map_or(0, |window| *window);
-            used.total += parts;
-            if owner == creator {
-                used.creator += parts;
-            }
+
+        let bytes = parts as usize * PART_BYTES;
+        if let Some(Window(reservation)) = window {
+            return reservation.grow_to(bytes);
         }
-        for (parts, limit) in [(MAX_PARTS_PER_TRANSFER, SOFT_LIMIT), (needed, HARD_LIMIT)] {
-            let added = parts - current_parts;
-            if used.creator + added <= limit.creator && used.total + added <= limit.total {
-                let window = Arc::new(parts);
-                self.0.push((Arc::downgrade(&window), creator.to_owned()));
-                return Some(window);
-            }
-        }
-        None
+        *window = share.try_reserve(bytes).map(Window);
+        window.is_some()
     }
 }

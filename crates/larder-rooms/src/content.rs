@@ -78,16 +78,12 @@ impl Participant {
         let range = range.start..range.end.min(entry.part_layout().content_bytes());
         if !range.is_empty() {
             let readers = relay.reader_count() + 1;
-            let window = room.shared.buffers.lock().reserve(
-                &room.creator.name,
-                relay.window.as_ref(),
-                readers,
-            );
-            let Some(window) = window else {
+            let window = &mut room.transfers[index].relay.window;
+            let mut buffers = room.shared.buffers.lock();
+            if !buffers.reserve(&room.creator.name, window, readers) {
                 return Err(rate_limited("too many downloads are running".to_owned())
                     .with_hint("try again when one has finished"));
-            };
-            room.transfers[index].relay.window = Some(window);
+            }
         }
 
         let transfer = &mut room.transfers[index];

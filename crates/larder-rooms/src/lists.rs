@@ -2,6 +2,7 @@
 //! reference is dropped, which may be held by a download that outlives its transfer.
 
 use crate::transfer::Transfer;
+use larder_core::{MemoryBudget, Reservation};
 use larder_rest_proto::RoomFile;
 use std::sync::{Arc, Weak};
 
@@ -14,37 +15,37 @@ const MAX_BYTES_PER_CREATOR: usize = 2 * MAX_BYTES_PER_ROOM;
 const MAX_TOTAL_BYTES: usize = 4 * MAX_BYTES_PER_CREATOR;
 
 /// The lists of all rooms.
-#[derive(Default)]
-pub(crate) struct ListMemory(Vec<CountedList>);
+pub(crate) struct ListMemory {
+    budget: MemoryBudget,
+    lists: Vec<(Weak<Vec<RoomFile>>, Reservation)>,
+}
 
-struct CountedList {
-    files: Weak<Vec<RoomFile>>,
-    bytes: usize,
-    /// The user who created the list's room.
-    creator: String,
+impl Default for ListMemory {
+    fn default() -> Self {
+        Self {
+            budget: MemoryBudget::new(MAX_TOTAL_BYTES),
+            lists: Vec::new(),
+        }
+    }
 }
 
 impl ListMemory {
     /// Accounts for the file list of a transfer in a room created by `creator`. Returns false if it
     /// does not fit.
     pub(crate) fn try_add(&mut self, creator: &str, transfer: &Transfer) -> bool {
-        self.0.retain(|list| list.files.strong_count() > 0);
-        let files = Arc::downgrade(&transfer.files);
+        self.lists.retain(|(list, _)| list.strong_count() > 0);
+
         // All transfers of one offer share its list, so count the list only once.
-        if transfer.list_bytes == 0 || self.0.iter().any(|list| list.files.ptr_eq(&files)) {
+        let files = Arc::downgrade(&transfer.files);
+        if transfer.list_bytes == 0 || self.lists.iter().any(|(list, _)| list.ptr_eq(&files)) {
             return true;
         }
-        let total_bytes: usize = self.0.iter().map(|list| list.bytes).sum();
-        let creator_lists = self.0.iter().filter(|list| list.creator == creator);
-        let creator_bytes: usize = creator_lists.map(|list| list.bytes).sum();
-        let bytes = transfer.list_bytes;
-        let fits = total_bytes + bytes <= MAX_TOTAL_BYTES
-            && creator_bytes + bytes <= MAX_BYTES_PER_CREATOR;
-        self.0.extend(fits.then(|| CountedList {
-            files,
-            bytes,
-            creator: creator.to_owned(),
-        }));
-        fits
+
+        let share = self.budget.share(creator, MAX_BYTES_PER_CREATOR);
+        let Some(reservation) = share.try_reserve(transfer.list_bytes) else {
+            return false;
+        };
+        self.lists.push((files, reservation));
+        true
     }
 }

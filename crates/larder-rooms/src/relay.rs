@@ -219,7 +219,7 @@ impl Relay {
         }
 
         let parts_per_reader = match &self.window {
-            Some(parts) => **parts / self.reader_count() - 1,
+            Some(window) => window.parts() / self.reader_count() - 1,
             None => 0,
         };
         let slot_bytes = self.slot_bytes(layout);

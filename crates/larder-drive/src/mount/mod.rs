@@ -26,7 +26,6 @@
 //! See `docs/design/mounts.md` and `docs/design/sync.md`.
 
 mod attributes;
-mod budget;
 mod commit;
 mod data;
 mod files;
@@ -48,9 +47,8 @@ mod working_file;
 
 use crate::drive::temp_file;
 use crate::{CommitEvent, Drive, Subscription, Usage, Worker};
-use budget::Budget;
 pub use inodes::{Inode, InodeTarget, Inodes};
-use larder_core::Result;
+use larder_core::{MemoryBudget, Result};
 use larder_store::CatalogChange;
 use larder_store::catalog::Attrs;
 pub use live_attrs::Xattr;
@@ -276,8 +274,8 @@ impl Drive {
             drive: self.clone(),
             mount: subscription.number,
             is_mirror: self.catalog().outbox().is_some(),
-            budget: Arc::new(Budget::new(MAX_MEMORY_BYTES)),
-            manifest_budget: Arc::new(Budget::new(self.settings().manifest_memory_bytes)),
+            budget: MemoryBudget::new(MAX_MEMORY_BYTES),
+            manifest_budget: MemoryBudget::new(self.settings().manifest_memory_bytes),
             evict_manifests: Box::new(evict_manifests),
             staging_dir,
             queue,

@@ -2,9 +2,8 @@
 //! bytes keep their file offset. Small amounts stay in memory, and larger amounts go to an
 //! anonymous sparse file. The page cache keeps that file fast, and writeback bounds its memory use.
 
-use super::budget::{Budget, Reservation};
 use crate::drive::temp_file::{self, StagingDir, staging_error};
-use larder_core::{Error, Result};
+use larder_core::{Error, MemoryBudget, Reservation, Result};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -15,7 +14,7 @@ const MAX_MEMORY_BYTES: u64 = 128 * 1024;
 /// The staging area of one file.
 pub(super) struct Staging {
     dir: StagingDir,
-    budget: Arc<Budget>,
+    budget: MemoryBudget,
     bytes: Storage,
 }
 
@@ -33,10 +32,8 @@ pub(super) enum StagingSnapshot {
 }
 
 impl Staging {
-    pub fn new(dir: StagingDir, budget: Arc<Budget>) -> Self {
-        let reserved = budget
-            .reserve(0)
-            .expect("reserving 0 bytes always succeeds");
+    pub fn new(dir: StagingDir, budget: MemoryBudget) -> Self {
+        let reserved = budget.empty_reservation();
         Self {
             dir,
             budget,
@@ -151,7 +148,7 @@ mod tests {
     fn spills_to_a_file_when_it_grows() {
         let folder = tempfile::tempdir().expect("temporary folder was created");
         for dir in [None, Some(Arc::new(folder.path().to_path_buf()))] {
-            let mut staging = Staging::new(dir, Arc::new(Budget::new(1 << 20)));
+            let mut staging = Staging::new(dir, MemoryBudget::new(1 << 20));
             staging.write(5, b"first").expect("the data is in memory");
             staging
                 .write(MAX_MEMORY_BYTES + 5, b"second")
@@ -171,12 +168,12 @@ mod tests {
 
     #[test]
     fn spills_to_a_file_when_the_budget_is_exhausted() {
-        let budget = Arc::new(Budget::new(4));
+        let budget = MemoryBudget::new(4);
         let mut staging = Staging::new(None, budget.clone());
         staging.write(0, b"12345").expect("the data is in a file");
         assert!(matches!(staging.bytes, Storage::File(_)));
         staging.clear();
         staging.write(0, b"1234").expect("the data is in memory");
-        assert!(matches!(staging.bytes, Storage::Memory(..)) && budget.reserve(1).is_none());
+        assert!(matches!(staging.bytes, Storage::Memory(..)) && budget.try_reserve(1).is_none());
     }
 }

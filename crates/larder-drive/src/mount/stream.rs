@@ -4,9 +4,8 @@
 //! chunks, hashed and stored. The bytes at the end of a block do not form a complete chunk yet, so
 //! they are carried over to space reserved at the front of the next block (its headroom).
 
-use super::budget::{Budget, Reservation};
 use larder_core::chunker::{self, MAX_BYTES};
-use larder_core::{ChunkId, Result};
+use larder_core::{ChunkId, MemoryBudget, Reservation, Result};
 use std::sync::Arc;
 
 /// The size at which a block is chunked. Large enough to amortize the carried-over bytes (under
@@ -31,8 +30,8 @@ impl Block {
         &self.bytes[self.from..self.to]
     }
 
-    fn new(budget: &Arc<Budget>, len: usize, from: usize) -> Option<Self> {
-        let reserved = budget.reserve(len)?;
+    fn new(budget: &MemoryBudget, len: usize, from: usize) -> Option<Self> {
+        let reserved = budget.try_reserve(len)?;
         Some(Self {
             bytes: vec![0; len],
             from,
@@ -130,7 +129,7 @@ pub(super) fn split_into_chunks(
 impl AppendStream {
     /// Starts a stream at `start`, a chunk boundary, with `tail`, the bytes that follow it in the
     /// file. Returns `None` if there is no memory.
-    pub fn new(budget: &Arc<Budget>, start: u64, tail: &[u8]) -> Option<Self> {
+    pub fn new(budget: &MemoryBudget, start: u64, tail: &[u8]) -> Option<Self> {
         let mut filling = Block::new(budget, 0, 0)?;
         if !filling.append(tail) {
             return None;
@@ -225,7 +224,7 @@ impl AppendStream {
 
     /// Swaps out the full block for chunking. Returns `None` if the previous block is not done yet,
     /// or if there is no memory for another block.
-    pub fn rotate(&mut self, budget: &Arc<Budget>) -> Option<Arc<Block>> {
+    pub fn rotate(&mut self, budget: &MemoryBudget) -> Option<Arc<Block>> {
         if self.is_chunking() {
             return None;
         }
@@ -298,7 +297,7 @@ mod tests {
     fn chunks_do_not_depend_on_write_sizes() {
         let mut content = vec![0; 9 << 20];
         blake3::Hasher::new().finalize_xof().fill(&mut content);
-        let budget = Arc::new(Budget::new(64 << 20));
+        let budget = MemoryBudget::new(64 << 20);
         for write_len in [4096, 100_000, MAX_WRITE_BYTES] {
             let mut stream = AppendStream::new(&budget, 0, &[]).expect("memory was reserved");
             let mut chunks = Vec::new();

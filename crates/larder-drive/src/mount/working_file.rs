@@ -5,7 +5,6 @@
 //! copies and page cache calls. It is released to read, split or store chunks, except when there is
 //! no memory for a second stream block.
 
-use super::budget::Budget;
 use super::data::layer::BackingStore;
 use super::data::{OpenFileData, is_unreadable_content};
 use super::live_attrs::LiveAttrs;
@@ -13,7 +12,7 @@ use super::stream::{self, AppendStream, Block, MAX_WRITE_BYTES};
 use super::worker::Queue;
 use crate::drive::temp_file::StagingDir;
 use crate::{Actor, Drive, SnapshotPin, WriteGuard};
-use larder_core::{Error, ErrorKind, Node, NodeId, Result, existing};
+use larder_core::{Error, ErrorKind, MemoryBudget, Node, NodeId, Result, existing};
 use larder_policy::ReadAhead;
 use larder_policy::tree_prefetch::ReadProgress;
 use larder_store::Lease;
@@ -43,9 +42,9 @@ pub(super) struct SharedMountState {
     pub mount: u64,
     /// True on a device, where other devices can replace files without passing local checks.
     pub is_mirror: bool,
-    pub budget: Arc<Budget>,
+    pub budget: MemoryBudget,
     /// The memory budget for the manifests of open files.
-    pub manifest_budget: Arc<Budget>,
+    pub manifest_budget: MemoryBudget,
     /// Makes open files drop manifests that can be read again.
     pub evict_manifests: Box<dyn Fn() + Send + Sync>,
     pub staging_dir: StagingDir,
@@ -114,10 +113,7 @@ impl WorkingFile {
     /// Opens `node`, which must have been read after `pin` was taken.
     pub fn new(shared: Arc<SharedMountState>, node: Node, pin: SnapshotPin) -> Self {
         let root = node.manifest_root().cloned().unwrap_or_default();
-        let manifest_memory = shared
-            .manifest_budget
-            .reserve(0)
-            .expect("reserving 0 bytes always succeeds");
+        let manifest_memory = shared.manifest_budget.empty_reservation();
         let data = OpenFileData::new(
             root,
             shared.staging_dir.clone(),

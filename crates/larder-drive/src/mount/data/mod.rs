@@ -3,12 +3,12 @@
 
 pub(super) mod layer;
 
-use super::budget::{Budget, Reservation};
 use super::staging::Staging;
 use super::stream::{AppendStream, Block, ChunkList};
 use crate::drive::temp_file::StagingDir;
 use larder_core::{
-    Error, ErrorKind, LazyManifest, MINUTE_NS, ManifestEntry, ManifestRoot, Result, Timestamp,
+    Error, ErrorKind, LazyManifest, MINUTE_NS, ManifestEntry, ManifestRoot, MemoryBudget,
+    Reservation, Result, Timestamp,
 };
 use larder_store::Lease;
 use layer::{BackingStore, Fragment, Layer};
@@ -143,14 +143,14 @@ pub(super) struct OpenFileData {
     pub interim_since: Option<Timestamp>,
     /// The smallest size since `frozen` was set.
     pub min_size: u64,
-    pub budget: Arc<Budget>,
+    pub budget: MemoryBudget,
 }
 
 impl OpenFileData {
     pub fn new(
         root: ManifestRoot,
         staging_dir: StagingDir,
-        budget: Arc<Budget>,
+        budget: MemoryBudget,
         manifest_memory: Reservation,
     ) -> Self {
         let staging = Staging::new(staging_dir, budget.clone());
