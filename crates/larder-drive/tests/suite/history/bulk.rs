@@ -189,6 +189,5 @@ fn restores_thousands_of_deletions_in_one_commit() {
 
     assert_eq!(f.restore_matching(&by_user("ann")).paths.len(), files);
     assert_eq!(f.tree().len(), files);
-    // The second commit records how to take the restore back.
-    assert_eq!(commits.load(Ordering::Relaxed), 2);
+    assert_eq!(commits.load(Ordering::Relaxed), 1);
 }
