@@ -38,6 +38,7 @@ impl Bypass {
         } = &*context.engine;
         let uploads = &context.remote.uploads;
         let settings = context.backup.settings.bypass;
+
         // Each round waits for one more upload. Only the bytes up to `end` count, so that other
         // writers cannot keep this one waiting.
         let end = appender.end();
@@ -45,11 +46,11 @@ impl Bypass {
             let stored_end = uploads.stored_end();
             let backlog_start = stored_end.max(appender.durable_end());
             // One half of the window is written while the other half is uploaded.
-            if segments.bytes_in(backlog_start.max(uploads.requested_end())..end)
-                >= settings.window_bytes / 2
-            {
+            let unrequested = backlog_start.max(uploads.requested_end())..end;
+            if segments.bytes_in(unrequested) >= settings.window_bytes / 2 {
                 uploads.request(end);
             }
+
             if segments.bytes_in(backlog_start..end) < settings.window_bytes {
                 return Ok(());
             }
@@ -58,6 +59,7 @@ impl Bypass {
                 break;
             }
         }
+
         appender.wait_durable(end)
     }
 
@@ -70,6 +72,7 @@ impl Bypass {
         let mut state = self.0.lock();
         let committed_end = appender.committed_end().unwrap_or_default();
         let log_end = appender.end();
+
         if state.bytes_until_bypass > 0 {
             let written_bytes = segments.bytes_in(state.log_end..log_end);
             state.bytes_until_bypass = state.bytes_until_bypass.saturating_sub(written_bytes);
@@ -88,6 +91,7 @@ impl Bypass {
         }
         state.log_end = log_end;
         state.committed_end = committed_end;
+
         let is_healthy = context.progress.lock().status.error.is_none();
         // A backup that has fallen this far behind is slower than the database.
         state.bytes_until_bypass == 0

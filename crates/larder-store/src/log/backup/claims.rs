@@ -41,6 +41,7 @@ pub fn current_primary(
     if has_drive(&disk) && !local.is_partial {
         return Ok(None);
     }
+
     let Some((epoch, marker)) = primaries::last_primary(&remote.objects, 0)? else {
         return Ok(None);
     };
@@ -49,11 +50,12 @@ pub fn current_primary(
         Some(marker) => (marker.host, marker.is_in_cluster),
         None => ("an unknown host".to_owned(), false),
     };
+
     // The restore itself reports a manifest that cannot be read.
-    let newest = primaries::newest_manifest(&remote.objects, epoch, None)
-        .ok()
-        .flatten();
-    let last_upload = newest.map(|newest| newest.time);
+    let last_upload = match primaries::newest_manifest(&remote.objects, epoch, None) {
+        Ok(Some(newest)) => Some(newest.time),
+        Ok(None) | Err(_) => None,
+    };
     Ok(Some(CurrentPrimary {
         host,
         last_upload,
@@ -79,11 +81,13 @@ pub(super) fn plan_reclaim(remote: &RemoteLog) -> Result<Option<(u32, BackupMani
     let Some(newest) = primaries::newest_manifest(objects, last_epoch, None)? else {
         return Ok(None);
     };
+
     // After an interrupted reclaim, the last marker is ours but the newest manifest is not.
     let author = primaries::primary(objects, newest.entries.epoch)?;
     if marker.token == local.token && author.is_some_and(|author| author.token == local.token) {
         return Ok(None);
     }
+
     let rejection = |reason: &str| {
         Error::conflict(format!("cannot reclaim the backup: {reason}"))
             .with_hint("run `larder backup stop`, and start a new backup in another location")
@@ -103,12 +107,14 @@ pub(super) fn plan_reclaim(remote: &RemoteLog) -> Result<Option<(u32, BackupMani
         .objects()
         .filter(|(name, _)| !listed.contains(name))
         .collect();
-    match in_parallel(&unlisted, |(name, len)| {
+    let checked = in_parallel(&unlisted, |(name, len)| {
         objects.get_range(name, *len as usize, 0..1)
-    }) {
+    });
+    match checked {
+        Ok(_) => Ok(Some((last_epoch, own))),
         Err(error) if error.kind() == ErrorKind::Corrupt => Err(rejection(
             "the other server has deleted data that this server needs",
         )),
-        checked => checked.map(|_| Some((last_epoch, own))),
+        Err(error) => Err(error),
     }
 }

@@ -61,6 +61,7 @@ impl IndexSnapshot {
         if engine.superblock.lock().checkpoint < end {
             engine.checkpoint()?;
         }
+
         if !compacted.is_empty() {
             // If the index still references a missing segment, the segment was not compacted but
             // deleted by accident, so keep it in the backup.
@@ -71,10 +72,10 @@ impl IndexSnapshot {
                 Ok(())
             })?;
         }
+
         let superblock = engine.superblock.lock();
-        engine
-            .check_complete()
-            .and_then(|()| engine.check_index())?;
+        engine.check_complete()?;
+        engine.check_index()?;
         let files = engine.index()?.open_files()?;
         Ok(Self {
             superblock: superblock.encode().to_vec(),
@@ -115,14 +116,14 @@ impl ManifestDraft {
                 self.upload_small_part(segments, remote, number, range)?;
                 continue;
             }
+
             let epoch = self.epoch;
             let ranges: Vec<_> = split(range, max_part_bytes).collect();
             let parts = in_parallel(&ranges, |part| {
                 let name = manifest::part_name(epoch, number, part);
                 if !self.uploaded_parts.lock().contains(&name) {
-                    remote
-                        .objects
-                        .put(&name, &self.log_bytes(segments, number, part)?)?;
+                    let bytes = self.log_bytes(segments, number, part)?;
+                    remote.objects.put(&name, &bytes)?;
                     self.uploaded_parts.lock().insert(name);
                 }
                 Ok(SegmentPart {
@@ -138,6 +139,7 @@ impl ManifestDraft {
                 .parts
                 .extend(parts);
         }
+
         let earlier = self.manifest.segments.range_mut(..end.segment());
         for (number, segment) in earlier.filter(|(_, segment)| !segment.is_finished) {
             if let Some(meta) = encode_segment_meta(segments, *number)? {
@@ -158,10 +160,9 @@ impl ManifestDraft {
         let mut bytes = segments.read_exact(start, range.len())?;
         let delta_bytes = &self.manifest.delta_bytes;
         if start.0 + delta_bytes.len() as u64 == self.manifest.end.position.0 {
-            bytes
-                .iter_mut()
-                .zip(delta_bytes)
-                .for_each(|(byte, sent)| *byte = *sent);
+            for (byte, sent) in bytes.iter_mut().zip(delta_bytes) {
+                *byte = *sent;
+            }
         }
         Ok(bytes)
     }
@@ -175,11 +176,11 @@ impl ManifestDraft {
         range: Range<u32>,
     ) -> Result<()> {
         let mut bytes = self.log_bytes(segments, number, &range)?;
-        let segment = self.manifest.segments.get(&number);
-        let mut earlier: Vec<_> = segment
-            .into_iter()
-            .flat_map(|found| found.named_parts(number))
-            .collect();
+        let mut earlier = match self.manifest.segments.get(&number) {
+            Some(segment) => segment.named_parts(number).collect(),
+            None => Vec::new(),
+        };
+
         let mut merged = Vec::new();
         while let Some((name, part)) = earlier.last()
             && part.len() <= bytes.len()
@@ -188,13 +189,16 @@ impl ManifestDraft {
             && let Ok(earlier_bytes) = remote.objects.get(name)
         {
             bytes.splice(..0, earlier_bytes);
-            merged.extend(earlier.pop().map(|(name, part)| (name, part.len() as u64)));
+            merged.push((name.clone(), part.len() as u64));
+            earlier.pop();
         }
+
         let merged_range = range.end - bytes.len() as u32..range.end;
         remote.objects.put(
             &manifest::part_name(self.epoch, number, &merged_range),
             &bytes,
         )?;
+
         let parts = &mut self.manifest.segments.entry(number).or_default().parts;
         parts.truncate(earlier.len());
         parts.push(SegmentPart {
@@ -223,25 +227,30 @@ impl ManifestDraft {
         let listed = self.manifest.index.iter().flat_map(|index| &index.files);
         let previous_files: Vec<BackedUpFile> =
             listed.chain(&self.uploaded_index_files).cloned().collect();
+
         let newly_uploaded = Mutex::new(Vec::new());
         let files: Vec<_> = files
             .into_iter()
             .map(|file| (file, self.next_file_name()))
             .collect();
         let files = in_parallel(&files, |(file, object)| {
-            match previous_files
+            let unchanged = previous_files
                 .iter()
-                .find(|sent| sent.name == file.name && sent.checksum == file.checksum)
-            {
-                Some(sent) => Ok(sent.clone()),
-                None => upload_file(remote, &file.name, &file.read()?, object.clone())
-                    .inspect(|sent| newly_uploaded.lock().push(sent.clone())),
+                .find(|sent| sent.name == file.name && sent.checksum == file.checksum);
+            if let Some(sent) = unchanged {
+                return Ok(sent.clone());
             }
+            let sent = upload_file(remote, &file.name, &file.read()?, object.clone())?;
+            newly_uploaded.lock().push(sent.clone());
+            Ok(sent)
         });
+
+        // If an upload has failed, the next attempt reuses the files that did arrive.
         self.uploaded_index_files
             .extend(newly_uploaded.into_inner());
         let files = files?;
         self.uploaded_index_files.clear();
+
         let replaced = previous_files
             .into_iter()
             .filter(|file| !files.contains(file));
@@ -253,14 +262,11 @@ impl ManifestDraft {
             time,
             files,
         });
+
         for number in compacted {
-            self.obsolete.extend(
-                self.manifest
-                    .segments
-                    .remove(&number)
-                    .iter()
-                    .flat_map(|compacted| compacted.objects(number)),
-            );
+            if let Some(segment) = self.manifest.segments.remove(&number) {
+                self.obsolete.extend(segment.objects(number));
+            }
         }
         Ok(())
     }
@@ -367,16 +373,14 @@ pub(super) fn encode_segment_meta(segments: &Segments, number: u32) -> Result<Op
     if large_bytes < len / 2 || !is_meta_intact(segments, number)? {
         return Ok(None);
     }
+
     let mut meta = SegmentMetadata::new();
     let mut start = 0;
+    // The empty payload at the end includes the bytes after the last real one.
     for payload in payloads.into_iter().chain(std::iter::once(len..len)) {
-        meta.push((
-            start,
-            segments.read_exact(
-                LogPosition::new(number, start),
-                (payload.start - start) as usize,
-            )?,
-        ));
+        let gap_len = (payload.start - start) as usize;
+        let bytes = segments.read_exact(LogPosition::new(number, start), gap_len)?;
+        meta.push((start, bytes));
         start = payload.end;
     }
     Ok(Some(manifest::encode(&meta)))

@@ -113,6 +113,7 @@ pub(super) fn prepare_failover(
             "a newer primary has taken over the drive",
         ));
     }
+
     let Newest {
         manifest: previous,
         lost,
@@ -121,6 +122,7 @@ pub(super) fn prepare_failover(
     if previous.is_none() && tail.initial_end() > 0 {
         return Err(restore::gap_error());
     }
+
     let was_primary =
         last_primary.is_some_and(|(_, marker)| is_this_directory(remote, marker.as_ref()));
     let keeps_local_data = match &previous {
@@ -133,6 +135,7 @@ pub(super) fn prepare_failover(
         Some(_) => was_primary,
         None => true,
     };
+
     // Only the last primary's disk has the changes that lost entries contained.
     let can_repair = was_primary && keeps_local_data;
     if !lost.is_empty() && !can_repair {
@@ -140,6 +143,7 @@ pub(super) fn prepare_failover(
             primaries::lost_error(&lost).with_hint("start the server that was primary last")
         );
     }
+
     // Update the directory before writing the epoch marker. If the update came second and failed,
     // the marker would make a stale directory look like the last primary's, and would fence a
     // server that has continued the backup without the database.
@@ -154,6 +158,8 @@ pub(super) fn prepare_failover(
         is_in_cluster: true,
     };
     primaries::claim(objects, last_epoch, tail.epoch(), &marker)?;
+
+    // The former primary may have stored more entries before the claim fenced it.
     let entries = previous.as_ref().map(|previous| previous.entries);
     let newest = if can_repair {
         primaries::find_newest(objects, tail.epoch(), previous, 0)?.manifest
@@ -163,6 +169,7 @@ pub(super) fn prepare_failover(
     if keeps_local_data && (entries.is_some() || newest.is_none()) {
         return Ok(newest);
     }
+
     let newest = require_complete(newest)?;
     if entries != Some(newest.entries) {
         replace_local_data(remote, deps, &newest, tail)?;

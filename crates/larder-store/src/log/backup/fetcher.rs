@@ -57,7 +57,10 @@ struct Waiter {
 impl Drop for Waiter {
     fn drop(&mut self) {
         if let Some(on_done) = self.on_done.get_mut().take() {
-            on_done(self.error.get_mut().take().map_or(Ok(()), Err));
+            match self.error.get_mut().take() {
+                Some(error) => on_done(Err(error)),
+                None => on_done(Ok(())),
+            }
         }
     }
 }
@@ -91,7 +94,9 @@ impl Fetcher {
             on_done: Mutex::new(Some(on_done)),
             error: Mutex::default(),
         });
-        ids.iter().for_each(|id| queue.add_waiter(id, &waiter));
+        for id in ids.iter() {
+            queue.add_waiter(id, &waiter);
+        }
         drop(queue);
         self.start_threads();
         None
@@ -114,7 +119,9 @@ impl Fetcher {
             return Ok(());
         }
         let (sender, receiver) = mpsc::channel();
-        let on_done: FetchCallback = Box::new(move |outcome| drop(sender.send(outcome)));
+        let on_done: FetchCallback = Box::new(move |outcome| {
+            let _ = sender.send(outcome);
+        });
         queue.add_waiter(
             id,
             &Arc::new(Waiter {
@@ -186,6 +193,7 @@ impl Fetcher {
         };
         let len = record_end(last).0 - first.position.0;
         self.offloader.make_room_for(len);
+
         let is_open = || !engine.checkpointer.lock().closing;
         // The run may have arrived with a region while it was queued.
         let is_needed = run
@@ -194,6 +202,7 @@ impl Fetcher {
         if !is_needed || !is_open() || !remote.has_space(len) {
             return Ok(());
         }
+
         let write_back = |at: LogPosition, bytes: &[u8]| {
             if !is_open() {
                 return Ok(());
@@ -206,6 +215,7 @@ impl Fetcher {
             };
             write_back(first.position, &bytes)?;
         }
+
         remote
             .fetched_records
             .fetch_add(run.len() as u64, Ordering::Relaxed);
@@ -256,16 +266,17 @@ impl Queue {
         let mut waiters = Vec::new();
         for (id, _) in run {
             let chunk_waiters = self.waiters.remove(id).unwrap_or_default();
-            self.recently_fetched
-                .extend(chunk_waiters.first().filter(|_| was_reachable).map(|_| *id));
+            if was_reachable && !chunk_waiters.is_empty() {
+                self.recently_fetched.push_back(*id);
+            }
             waiters.extend(chunk_waiters);
         }
-        self.recently_fetched.drain(
-            ..self
-                .recently_fetched
-                .len()
-                .saturating_sub(MAX_RECENTLY_FETCHED),
-        );
+
+        let excess = self
+            .recently_fetched
+            .len()
+            .saturating_sub(MAX_RECENTLY_FETCHED);
+        self.recently_fetched.drain(..excess);
         waiters
     }
 }

@@ -109,32 +109,35 @@ pub(super) fn open(
     tail: Option<Arc<dyn TailStore>>,
 ) -> Result<(Arc<Engine>, LogBackup)> {
     let remote = Arc::new(backup.remote_log(disk, deps)?);
-    let restored = tail
-        .as_deref()
-        .map(|tail| failover::prepare_failover(&remote, deps, &backup, tail))
-        .transpose()?;
+    let restored = match tail.as_deref() {
+        Some(tail) => Some(failover::prepare_failover(&remote, deps, &backup, tail)?),
+        None => None,
+    };
     if remote.local().is_partial {
         return Err(Error::unavailable(
             "this data directory belongs to a standby, or its restore is unfinished",
         )
         .with_hint("start the server as before, with --cluster or --restore-from"));
     }
-    let settings = backup
-        .settings
-        .local_bytes
-        .map_or(settings, |bytes| settings.for_disk_size(bytes));
+
+    let settings = match backup.settings.local_bytes {
+        Some(bytes) => settings.for_disk_size(bytes),
+        None => settings,
+    };
     let engine = Arc::new(super::open_engine(
         disk.clone(),
         settings,
         deps,
         Some(remote.clone()),
     )?);
+
     // If the store is opened without a WAL tail, new writes will exist only in this directory.
     // Record that, so that a later failover does not overwrite them.
-    if !has_backup(disk.root()) || tail.is_none() && remote.local().has_tail {
+    if !has_backup(disk.root()) || (tail.is_none() && remote.local().has_tail) {
         remote.update(|local| local.has_tail = false)?;
     }
     engine.change_format(|_| Version::Four)?;
+
     let capacity_bytes = match backup.settings.drive_bytes {
         Some(bytes) => bytes,
         None => default_capacity_bytes(disk.free_bytes()?.1, engine.log_bytes()?),
@@ -144,6 +147,7 @@ pub(super) fn open(
     if let Some(restored) = restored {
         uploader.take_over(restored)?;
     }
+
     let offloader = Arc::new(Offloader::new(context.clone()));
     let fetcher = Arc::new(Fetcher::new(context.clone(), offloader.clone()));
     Ok((
@@ -212,14 +216,16 @@ impl LogBackup {
         let now = (context.backup.now)();
         let is_primary = context.role() == BackupRole::Primary;
         let is_wanted = context.progress.lock().is_check_wanted;
+
         let mut state = self.automatic_check.lock();
         if is_primary && matches!(*state, AutomaticCheck::Unknown) {
             *state = AutomaticCheck::DoneAt(verify::last_check(context)?.unwrap_or_default());
         }
+
         let is_due = match *state {
             AutomaticCheck::Unknown => is_wanted,
             AutomaticCheck::DoneAt(time) => {
-                is_wanted || is_primary && has_elapsed(time, CHECK_INTERVAL_NS, now)
+                is_wanted || (is_primary && has_elapsed(time, CHECK_INTERVAL_NS, now))
             }
             AutomaticCheck::Running(_) => false,
         };
@@ -227,6 +233,7 @@ impl LogBackup {
             *state =
                 AutomaticCheck::Running(Check::begin(context, &self.uploader, CheckDepth::Quick)?);
         }
+
         let AutomaticCheck::Running(check) = &mut *state else {
             return Ok(());
         };
@@ -431,33 +438,42 @@ impl LogBackup {
                 "a drive in a cluster cannot be detached from its backup",
             ));
         }
+
         let _pause = self.offloader.pause();
         let is_abandoned = &self.context.remote.objects.is_abandoned;
         // The uploader must not see an abandoned store, because it would take it for an emptied
         // one.
-        let uploader = (loss == AcceptedLoss::AllOffloaded).then(|| self.uploader.lock());
+        let uploader = if loss == AcceptedLoss::AllOffloaded {
+            Some(self.uploader.lock())
+        } else {
+            None
+        };
         is_abandoned.store(uploader.is_some(), Ordering::Relaxed);
         let lost = verify::fetch_all(&self.context, throttle);
         is_abandoned.store(false, Ordering::Relaxed);
         drop(uploader);
+
         let lost = lost?;
         if !lost.is_empty() && loss == AcceptedLoss::Nothing {
             self.context.report_loss(&lost);
             let hint = "upload the damaged files again, or pass --force to stop without them";
             return Err(primaries::lost_error(&lost).with_hint(hint));
         }
+
         // Holes may remain, and recovery would take one after the checkpoint for the end of the
         // log. The first checkpoint may only complete an earlier one that had failed.
         if self.has_offloaded() {
             self.context.engine.checkpoint()?;
             self.context.engine.checkpoint()?;
         }
+
         let mut uploader = self.uploader.lock();
         // This order ensures that after a crash the store is still attached to its backup.
         self.context.engine.change_format(|_| Version::Three)?;
         uploader.detach();
         self.context.remote.disk.remove(local::FILE_NAME)?;
-        self.context.remote.disk.sync_folder("").map(|()| lost)
+        self.context.remote.disk.sync_folder("")?;
+        Ok(lost)
     }
 
     /// Returns the drive's remaining capacity in bytes, or `None` if it is limited only by the
@@ -485,8 +501,8 @@ impl LogBackup {
             return Ok(());
         };
         let message = format!(
-            "not enough space for {len} bytes: only {free} are free until the server's `drive-size` \
-             setting is raised"
+            "not enough space for {len} bytes: only {free} are free until the server's \
+             `drive-size` setting is raised"
         );
         Err(Error::new(ErrorKind::NoSpace, message))
     }
@@ -499,15 +515,15 @@ impl LogBackup {
     /// `NoSpace` if the drive is full; `Unavailable` if the WAL tail is too long or cannot be
     /// stored.
     pub(super) fn admit(&self, len: u64) -> Result<()> {
-        if self
-            .bytes_until_check
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| {
-                remaining.checked_sub(len)
-            })
-            .is_ok()
-        {
+        let spent = self.bytes_until_check.fetch_update(
+            Ordering::Relaxed,
+            Ordering::Relaxed,
+            |remaining| remaining.checked_sub(len),
+        );
+        if spent.is_ok() {
             return Ok(());
         }
+
         let engine = &self.context.engine;
         self.check_capacity(len)?;
         let mut interval_bytes = SPACE_CHECK_INTERVAL_BYTES;
@@ -523,17 +539,18 @@ impl LogBackup {
                 }
             }
         }
-        self.offloader
-            .make_room_for(len + SPACE_CHECK_INTERVAL_BYTES);
-        while engine.reserve.available_bytes()? < len + SPACE_CHECK_INTERVAL_BYTES
-            && self.upload_for_writer()
-        {
+
+        let needed_bytes = len + SPACE_CHECK_INTERVAL_BYTES;
+        self.offloader.make_room_for(needed_bytes);
+        while engine.reserve.available_bytes()? < needed_bytes {
+            if !self.upload_for_writer() {
+                break;
+            }
             self.offloader.make_room();
         }
-        self.bytes_until_check.store(
-            interval_bytes.min(engine.reserve.available_bytes()? / 2),
-            Ordering::Relaxed,
-        );
+
+        let until_check = interval_bytes.min(engine.reserve.available_bytes()? / 2);
+        self.bytes_until_check.store(until_check, Ordering::Relaxed);
         Ok(())
     }
 

@@ -149,6 +149,7 @@ impl Offloader {
             progress,
             ..
         } = &*self.context;
+
         // Do not offload while the object store is unreachable, because the files would become
         // unreadable.
         let is_reachable = !progress.lock().is_unreachable;
@@ -160,6 +161,7 @@ impl Offloader {
         if bytes == 0 || !is_reachable || is_paused || is_detached || !self.supports_holes() {
             return Ok(0);
         }
+
         let removable_before = remote.removable_before.load(Ordering::Acquire);
         let mut numbers = engine.segments.numbers();
         numbers
@@ -167,11 +169,13 @@ impl Offloader {
         let last_uses = remote.usage.lock().last_used.clone();
         numbers.sort_by_key(|number| last_uses.get(number));
         if bytes < u64::MAX {
-            numbers
-                .iter()
-                .filter(|number| !last_uses.contains_key(number))
-                .for_each(|number| self.detect_offloaded(*number));
+            for number in &numbers {
+                if !last_uses.contains_key(number) {
+                    self.detect_offloaded(*number);
+                }
+            }
         }
+
         let mut freed = 0;
         // The second pass may also offload the segment metadata that the first pass left.
         for _ in 0..2 {
@@ -182,18 +186,21 @@ impl Offloader {
                 .sum();
             for number in &numbers {
                 let meta_bytes = self.offloaded_size(*number);
-                if freed >= bytes
-                    || meta_bytes == Some(0)
-                    || meta_bytes.is_some() && total_meta_bytes <= total / 2
-                    || !self.is_in_backup(*number)?
-                {
+                let is_worthwhile = match meta_bytes {
+                    None => true,
+                    Some(0) => false,
+                    Some(_) => total_meta_bytes > total / 2,
+                };
+                if freed >= bytes || !is_worthwhile || !self.is_in_backup(*number)? {
                     continue;
                 }
+
                 let occupied = self.segment_disk_usage(*number);
                 engine.reserve.with_reserve(|| remote.allow_holes())?;
                 // The segment may have been deleted by compaction in the meantime.
                 let remaining =
                     existing(self.offload_segment(*number, meta_bytes.is_some()))?.unwrap_or(0);
+
                 let gained = occupied.saturating_sub(remaining);
                 total_meta_bytes =
                     (total_meta_bytes + remaining).saturating_sub(meta_bytes.unwrap_or(0));
@@ -202,6 +209,7 @@ impl Offloader {
                 self.offloaded_bytes.fetch_add(gained, Ordering::Relaxed);
             }
         }
+
         engine.reserve.replenish();
         Ok(freed)
     }
@@ -218,24 +226,26 @@ impl Offloader {
             return Ok(false);
         };
         let objects: Vec<_> = segment.objects(number).collect();
+
         let known = progress.lock();
-        if known.is_check_wanted
-            || objects
-                .iter()
-                .any(|(name, _)| known.status.lost_objects.contains(name))
-        {
+        let has_lost_object = objects
+            .iter()
+            .any(|(name, _)| known.status.lost_objects.contains(name));
+        if known.is_check_wanted || has_lost_object {
             return Ok(false);
         }
         drop(known);
-        let lost = in_parallel(&objects, |(name, len)| {
-            Ok(remote
-                .objects
-                .check(name, *len, CheckDepth::Quick)?
-                .map(|_| name.clone()))
+
+        let checked = in_parallel(&objects, |(name, len)| {
+            let loss = remote.objects.check(name, *len, CheckDepth::Quick)?;
+            Ok(loss.map(|_| name.clone()))
         });
-        // Keep other writers from waiting for the same timeout.
-        let lost = lost.inspect_err(|_| progress.lock().is_unreachable |= stop::check().is_ok())?;
-        let lost: Vec<String> = lost.into_iter().flatten().collect();
+        if checked.is_err() && stop::check().is_ok() {
+            // Keep other writers from waiting for the same timeout.
+            progress.lock().is_unreachable = true;
+        }
+
+        let lost: Vec<String> = checked?.into_iter().flatten().collect();
         self.context.report_loss(&lost);
         Ok(lost.is_empty())
     }
@@ -259,6 +269,7 @@ impl Offloader {
         let BackupContext { engine, remote, .. } = &*self.context;
         let segments = &engine.segments;
         let file = segments.file(number)?;
+
         // Mark the segment as offloaded before punching the holes, so that the mark is removed
         // again if a concurrent read writes fetched bytes back.
         remote.usage.lock().offloaded.insert(number, 0);
@@ -271,30 +282,28 @@ impl Offloader {
                 .into_iter()
                 .try_for_each(|payload| {
                     let start = payload.start.next_multiple_of(BLOCK_BYTES);
-                    file.punch_hole(
-                        start.into(),
-                        (payload.end / BLOCK_BYTES * BLOCK_BYTES - start).into(),
-                    )
+                    let end = payload.end / BLOCK_BYTES * BLOCK_BYTES;
+                    file.punch_hole(start.into(), (end - start).into())
                 })
         };
+
         let remaining = segments.occupied_bytes(number);
-        remote
-            .usage
-            .lock()
-            .offloaded
-            .entry(number)
-            .and_modify(|bytes| *bytes = remaining);
-        offloaded.map(|()| remaining).map_err(|error| {
-            remote.usage.lock().offloaded.remove(&number);
-            if error.errno() != Some(libc::EOPNOTSUPP) {
-                return error;
-            }
-            self.supports_holes.store(false, Ordering::Relaxed);
-            Error::new(
-                ErrorKind::Unsupported,
-                "this file system does not support holes, so nothing can be offloaded",
-            )
-        })
+        if let Some(bytes) = remote.usage.lock().offloaded.get_mut(&number) {
+            *bytes = remaining;
+        }
+        let Err(error) = offloaded else {
+            return Ok(remaining);
+        };
+
+        remote.usage.lock().offloaded.remove(&number);
+        if error.errno() != Some(libc::EOPNOTSUPP) {
+            return Err(error);
+        }
+        self.supports_holes.store(false, Ordering::Relaxed);
+        Err(Error::new(
+            ErrorKind::Unsupported,
+            "this file system does not support holes, so nothing can be offloaded",
+        ))
     }
 
     /// Returns the disk usage of segment `number` if its large payloads are offloaded.

@@ -68,8 +68,8 @@ impl Losses {
     fn add(&self, names: &[String]) -> Result<()> {
         if !names.is_empty() && !self.are_accepted {
             return Err(primaries::lost_error(names).with_hint(
-                "if the original server still runs, run `larder backup verify` there; otherwise add \
-                 --salvage to restore what is left",
+                "if the original server still runs, run `larder backup verify` there; \
+                 otherwise add --salvage to restore what is left",
             ));
         }
         self.names.lock().extend(names.iter().cloned());
@@ -132,18 +132,18 @@ fn restore_with(
             folder.display()
         )));
     }
+
     let last_epoch = primaries::last_primary(objects, 0)?.map_or(0, |(last_epoch, _)| last_epoch);
     let newest = primaries::find_newest(objects, last_epoch, None, MAX_DELTAS)?;
     // A gap does not matter for a restore point before it.
-    let is_before_gap = |at| {
-        newest
-            .manifest
-            .as_ref()
-            .is_some_and(|newest| at <= newest.time)
+    let is_before_gap = match (mode, &newest.manifest) {
+        (RestoreMode::Inspect { at: Some(at) }, Some(manifest)) => at <= manifest.time,
+        _ => false,
     };
-    if !matches!(mode, RestoreMode::Inspect { at: Some(at) } if is_before_gap(at)) {
+    if !is_before_gap {
         losses.add(&newest.lost)?;
     }
+
     let mut target = require_complete(newest.manifest)?;
     // Check the key and format before fencing the former primary.
     restored_superblock(&target, deps)?;
@@ -154,12 +154,15 @@ fn restore_with(
             Error::not_found("the backup has no restore point at or before that time")
         })?;
     }
+
     remote.update(|local| {
-        (local.is_partial, local.is_detached) = (true, mode != RestoreMode::TakeOver)
+        local.is_partial = true;
+        local.is_detached = mode != RestoreMode::TakeOver;
     })?;
     // Download before claiming the backup, so that a restore that fails leaves the primary able to
     // repair it.
     let mut is_index_lost = download_with(&remote, &target, &losses)?;
+
     let as_of = if mode == RestoreMode::TakeOver {
         let marker = EpochMarker {
             token: remote.local().token,
@@ -168,12 +171,15 @@ fn restore_with(
         };
         let epoch = primaries::unique_epoch(objects, last_epoch)?;
         primaries::claim(objects, last_epoch, epoch, &marker)?;
+
+        // The former primary may have stored more entries before the claim fenced it.
         let downloaded = target.entries;
         let newest = primaries::find_newest(objects, epoch, Some(target), 0)?;
         losses.add(&newest.lost)?;
         target = require_complete(newest.manifest)?;
         if target.entries != downloaded {
-            is_index_lost |= download_with(&remote, &target, &losses)?;
+            let has_lost_newer_index = download_with(&remote, &target, &losses)?;
+            is_index_lost |= has_lost_newer_index;
         }
         append_tail(&remote, &target, None)?;
         if let Some(other) = primaries::primary(objects, epoch + 1)? {
@@ -182,6 +188,7 @@ fn restore_with(
                 other.host
             )));
         }
+
         // Once this epoch has a manifest, anything the former primary still stores is ignored.
         let as_of = target.time;
         let obsolete = replace_salvaged(&remote, &mut target, epoch, &losses.names.lock())?;
@@ -191,8 +198,10 @@ fn restore_with(
         primaries::store_entry(objects, &target, &entry)?;
         as_of
     } else {
-        append_tail(&remote, &target, None).map(|()| target.time)?
+        append_tail(&remote, &target, None)?;
+        target.time
     };
+
     let lost: Vec<String> = losses.names.into_inner().into_iter().collect();
     if !lost.is_empty() {
         append_empty_segment(&disk, &target)?;
@@ -246,21 +255,20 @@ fn replace_salvaged(
         .filter(|(name, _)| lost.contains(name))
         .collect();
     target.files.retain(|file| !lost.contains(&file.object));
+
     for (number, segment) in &mut target.segments {
         let parts: Vec<_> = segment.named_parts(*number).collect();
         for (part, (name, range)) in segment.parts.iter_mut().zip(parts) {
             if lost.contains(&name) {
-                let bytes = remote
-                    .disk
-                    .open(&segments::name(*number))?
-                    .read_at(range.start.into(), range.len())?;
-                remote
-                    .objects
-                    .put(&manifest::part_name(epoch, *number, &range), &bytes)?;
+                let file = remote.disk.open(&segments::name(*number))?;
+                let bytes = file.read_at(range.start.into(), range.len())?;
+                let new_name = manifest::part_name(epoch, *number, &range);
+                remote.objects.put(&new_name, &bytes)?;
                 part.epoch = epoch;
             }
         }
     }
+
     if !lost.is_empty() {
         target.end = end_marks::end_mark(&remote.disk, target.end.position)?.unwrap_or(target.end);
     }
@@ -323,28 +331,37 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
     let has_index = previous.manifest.index.as_ref() == Some(index)
         && !disk.path(superblock::FILE_NAME).exists();
     let reusable = reusable_segments(&previous.manifest, target);
+
     // First remove the data that is about to be overwritten from the local state, so that it does
     // not count as present after a crash.
     remote.update(|local| {
         local.manifest.segments = reusable.clone();
-        local.manifest.index = local.manifest.index.take().filter(|_| has_index);
+        if !has_index {
+            local.manifest.index = None;
+        }
         local.has_holes |= target.first_unfinished_segment() > 0;
     })?;
+
     disk.remove(superblock::FILE_NAME)?;
     disk.create_folder(segments::FOLDER)?;
     download_segments(remote, target, &reusable, losses)?;
-    let is_index_lost = !has_index && unless_lost(download_index(remote, &index.files))?.is_none();
+
+    let mut is_index_lost = false;
+    if !has_index {
+        let downloaded = download_index(remote, &index.files);
+        is_index_lost = unless_lost(downloaded)?.is_none();
+    }
     if is_index_lost {
         // The index is derived from the log, so opening the store rebuilds it.
         std::fs::remove_dir_all(disk.path(index::FOLDER))
             .map_err(|e| Error::io("remove the index", e))?;
         disk.sync_folder("")?;
     }
-    for file in target
-        .files
-        .iter()
-        .filter(|file| !has_file(disk, &file.name, file))
-    {
+
+    for file in &target.files {
+        if has_file(disk, &file.name, file) {
+            continue;
+        }
         match unless_lost(remote.objects.get(&file.object))? {
             Some(bytes) => {
                 disk.replace(&file.name, &manifest::decompress(&file.object, &bytes)?)?
@@ -353,6 +370,7 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
         }
     }
     remote.update(|local| local.manifest = target.clone())?;
+
     let first_replayed = if is_index_lost {
         0
     } else {
@@ -361,21 +379,26 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
     let replayed: Vec<_> = target.segments.range(first_replayed..).collect();
     let outcome = in_parallel_phase("Restoring metadata", &replayed, |(number, segment)| {
         let file = disk.open(&segments::name(**number))?;
-        if remote.is_meta_missing(**number, &file)
-            && unless_lost(remote.write_meta(**number, &file))?.is_none()
-        {
+        if !remote.is_meta_missing(**number, &file) {
+            return Ok(());
+        }
+        let written = remote.write_meta(**number, &file);
+        if unless_lost(written)?.is_none() {
             let parts: Vec<_> = segment.named_parts(**number).collect();
             salvage_parts(remote, target, **number, &file, &parts, losses)?;
         }
         Ok(())
     });
+
     if is_index_lost || !losses.names.lock().is_empty() {
         // If the restore is interrupted, the next attempt must come across the same losses.
         remote.update(|local| {
-            (local.manifest.segments, local.manifest.index) = (BTreeMap::new(), None)
+            local.manifest.segments.clear();
+            local.manifest.index = None;
         })?;
     }
-    outcome.map(|_| is_index_lost)
+    outcome?;
+    Ok(is_index_lost)
 }
 
 /// Converts the error for a missing or damaged object to `None`.
@@ -396,7 +419,8 @@ fn salvage_parts(
     losses: &Losses,
 ) -> Result<()> {
     for part in parts {
-        if remote.salvage_part(number, file, part)?.is_some() {
+        let loss = remote.salvage_part(number, file, part)?;
+        if loss.is_some() {
             let (name, range) = part;
             losses.add(std::slice::from_ref(name))?;
             // Replace the holes with zeros, because a scrub takes a hole for offloaded data and
@@ -405,13 +429,9 @@ fn salvage_parts(
             file.write_at(&mut [IoSlice::new(&bytes)], range.start.into())?;
         }
     }
-    finish_salvage(
-        Format {
-            store_id: target.store_id,
-        },
-        number,
-        file,
-    )
+
+    let store_id = target.store_id;
+    finish_salvage(Format { store_id }, number, file)
 }
 
 /// Returns the segment parts of `previous` that can be reused for `target`. Parts are compared by
@@ -433,6 +453,7 @@ fn reusable_segments(
             .take_while(|(local, wanted)| local == wanted)
             .count();
         local.parts.truncate(shared_parts);
+
         // A finished segment may have holes locally, so it cannot be reused as the unfinished last
         // segment, which must have none.
         if wanted.is_finished {
@@ -451,48 +472,56 @@ fn download_segments(
     losses: &Losses,
 ) -> Result<()> {
     let disk = &remote.disk;
-    for number in segments::numbers(disk)?
-        .into_iter()
-        .filter(|number| !reusable.contains_key(number))
-    {
-        disk.remove(&segments::name(number))?;
+    for number in segments::numbers(disk)? {
+        if !reusable.contains_key(&number) {
+            disk.remove(&segments::name(number))?;
+        }
     }
+
     let mut changed_files = Vec::new();
     for (number, segment) in &target.segments {
         let name = segments::name(*number);
-        let file = existing(disk.open(&name))?.map_or_else(|| disk.create(&name), Ok)?;
+        let file = open_or_create(disk, &name)?;
         let len = file.len()?;
-        let present_len = reusable.get(number).map_or(0, BackedUpSegment::len);
-        let present_len = if len >= present_len.into() {
-            present_len
-        } else {
-            0
+        let present_len = match reusable.get(number) {
+            Some(present) if len >= present.len().into() => present.len(),
+            _ => 0,
         };
         if present_len == segment.len() && len == u64::from(present_len) {
             continue;
         }
+
         file.truncate(present_len.into())?;
         file.truncate(segment.len().into())?;
-        let parts = segment
-            .named_parts(*number)
-            .filter(|(_, range)| range.start >= present_len);
-        let parts: Vec<_> = parts.filter(|_| !segment.is_finished).collect();
+
+        // A finished segment stays a hole, and is fetched when it is read.
+        let mut parts = Vec::new();
+        if !segment.is_finished {
+            parts.extend(segment.named_parts(*number));
+            parts.retain(|(_, range)| range.start >= present_len);
+        }
         let downloaded = in_parallel_phase("Restoring the log", &parts, |(name, range)| {
-            file.write_at(
-                &mut [IoSlice::new(&remote.objects.get(name)?)],
-                range.start.into(),
-            )
+            let bytes = remote.objects.get(name)?;
+            file.write_at(&mut [IoSlice::new(&bytes)], range.start.into())
         });
         if unless_lost(downloaded)?.is_none() {
             salvage_parts(remote, target, *number, &file, &parts, losses)?;
         }
         changed_files.push(name);
     }
+
     // Sync only after all writes, so that the files share one file system journal commit.
-    changed_files
-        .iter()
-        .try_for_each(|name| disk.open(name)?.sync())?;
+    for name in &changed_files {
+        disk.open(name)?.sync()?;
+    }
     disk.sync_folder(segments::FOLDER)
+}
+
+fn open_or_create(disk: &Disk, name: &str) -> Result<DiskFile> {
+    match existing(disk.open(name))? {
+        Some(file) => Ok(file),
+        None => disk.create(name),
+    }
 }
 
 fn download_index(remote: &RemoteLog, files: &[BackedUpFile]) -> Result<()> {
@@ -535,15 +564,13 @@ pub(super) fn append_tail(
     let mut files = BTreeMap::new();
     // Writes `bytes` to the log so that they end at `end_position`.
     let mut write = |end_position: LogPosition, bytes: &[u8]| {
-        let name = segments::name(end_position.segment());
-        let file = existing(disk.open(&name))?.map_or_else(|| disk.create(&name), Ok)?;
-        file.write_at(
-            &mut [IoSlice::new(bytes)],
-            u64::from(end_position.offset()) - bytes.len() as u64,
-        )?;
+        let file = open_or_create(disk, &segments::name(end_position.segment()))?;
+        let offset = u64::from(end_position.offset()) - bytes.len() as u64;
+        file.write_at(&mut [IoSlice::new(bytes)], offset)?;
         files.insert(end_position.segment(), file);
         Ok(())
     };
+
     let mut end = target.end.position;
     write(end, &target.delta_bytes)?;
     if let Some(tail) = tail {
@@ -552,17 +579,19 @@ pub(super) fn append_tail(
             let bytes = remote.objects.decrypt(&row_name(row.end), row.body)?;
             // A row skips bytes that were in the backup, so check that this manifest has them too.
             let first_byte = LogPosition(row.end.saturating_sub(bytes.len() as u64));
-            if row.start > end.0 || first_byte > end && first_byte.offset() > 0 {
+            if row.start > end.0 || (first_byte > end && first_byte.offset() > 0) {
                 return Err(gap_error());
             }
-            let new = bytes.len().min(row.end.saturating_sub(end.0) as usize);
-            let (overlap, new) = bytes.split_at(bytes.len() - new);
+
+            let new_len = bytes.len().min(row.end.saturating_sub(end.0) as usize);
+            let (overlap, new) = bytes.split_at(bytes.len() - new_len);
             if row.start < end.0 && !end_marks::ends_with(disk, end, overlap)? {
                 return Err(Error::conflict(
                     "another server has written to the backup without the database",
                 )
                 .with_hint("start that server first, with --cluster"));
             }
+
             end = LogPosition(row.end);
             write(end, new)
         })?;
@@ -570,6 +599,7 @@ pub(super) fn append_tail(
             return Err(gap_error());
         }
     }
+
     files.values().try_for_each(|file| file.sync())?;
     disk.sync_folder(segments::FOLDER)
 }

@@ -149,10 +149,12 @@ impl BackupContext {
     /// says so.
     fn report_stale_directory(&self) -> Error {
         self.engine.is_behind_backup.store(true, Ordering::Relaxed);
-        Error::conflict("the backup has changes that are missing from this data directory").with_hint(
-            "to get them back, save any newer files from here and restore into an empty folder with `larder \
-             up --restore-from`; to continue without them, run `larder backup stop` and start a new backup",
-        )
+        Error::conflict("the backup has changes that are missing from this data directory")
+            .with_hint(
+                "to get them back, save any newer files from here and restore into an empty \
+             folder with `larder up --restore-from`; to continue without them, run `larder \
+             backup stop` and start a new backup",
+            )
     }
 
     fn trusted_time(&self) -> TrustedTime {
@@ -216,7 +218,10 @@ impl BackupContext {
     /// that.
     fn end_mark(&self, position: LogPosition) -> Result<Option<EndMark>> {
         let end_mark = end_marks::end_mark(&self.remote.disk, position)?;
-        Ok(end_mark.filter(|_| position <= self.engine.appender.end()))
+        if position > self.engine.appender.end() {
+            return Ok(None);
+        }
+        Ok(end_mark)
     }
 }
 
@@ -351,6 +356,7 @@ impl Uploader {
         let context = self.context.clone();
         let now = (context.backup.now)();
         let log_end = self.uploadable_end();
+
         let mut progress = context.progress.lock();
         let uploaded_end = progress.end;
         let unsent_since = if log_end > uploaded_end {
@@ -360,6 +366,7 @@ impl Uploader {
         };
         let has_failed = progress.status.error.is_some();
         drop(progress);
+
         // Upload right away at startup, because data left by an earlier process may be arbitrarily
         // old.
         let is_first_attempt = context.role() == BackupRole::Unknown;
@@ -370,42 +377,36 @@ impl Uploader {
         if is_retry {
             self.store_entry()?;
         }
+
         let interval_ns = context.backup.settings.interval_ns;
-        let is_late = unsent_since.is_some_and(|unsent_since| {
-            has_elapsed(
-                unsent_since,
-                (interval_ns - UPLOAD_MARGIN_NS).max(interval_ns / 2),
-                now,
-            )
-        });
+        let max_delay_ns = (interval_ns - UPLOAD_MARGIN_NS).max(interval_ns / 2);
+        let is_late = unsent_since.is_some_and(|since| has_elapsed(since, max_delay_ns, now));
         let has_backlog = log_end.segment() > uploaded_end.segment()
             || context.remote.uploads.requested_end() > uploaded_end
-            || context.tail.is_some() && context.unsent_bytes() >= TAIL_UPLOAD_THRESHOLD_BYTES;
+            || (context.tail.is_some() && context.unsent_bytes() >= TAIL_UPLOAD_THRESHOLD_BYTES);
         let is_urgent = is_late
             || has_backlog
             || is_first_attempt
             || context.is_tail_down()
             || urgency == Urgency::Now;
+
         let files = self
             .draft
             .changed_files(&context.remote, &context.backup.settings.files)?;
         let is_log_due = is_urgent && log_end > self.draft.manifest.end.position;
         let is_due =
             is_log_due || self.needs_full_manifest || !files.is_empty() || self.is_index_due(now);
+
         // After a failure, probe with a cheap request first. A full attempt reads and encrypts data
         // and may take a checkpoint.
-        if has_failed || !is_due && has_elapsed(self.last_primary_check, interval_ns, now) {
+        if has_failed || (!is_due && has_elapsed(self.last_primary_check, interval_ns, now)) {
             self.check_not_fenced()?;
         }
-        if urgency == Urgency::Now
-            || has_elapsed(
-                self.last_marker_check,
-                INTERVALS_PER_MARKER_CHECK * interval_ns,
-                now,
-            )
-        {
+        let marker_interval_ns = INTERVALS_PER_MARKER_CHECK * interval_ns;
+        if urgency == Urgency::Now || has_elapsed(self.last_marker_check, marker_interval_ns, now) {
             self.check_own_marker()?;
         }
+
         if is_due {
             if self.draft.epoch == 0 {
                 self.claim()?;
@@ -413,17 +414,18 @@ impl Uploader {
             self.prepare_entry(&files, now)?;
             self.store_entry()?;
         }
+
         // While changes keep coming, each entry is soon vouched for by the next one.
         let current = &self.draft.manifest;
         let is_quiet = unsent_since.is_none() && has_elapsed(current.time, interval_ns, now);
-        if (is_quiet || urgency == Urgency::Now)
-            && self.draft.epoch > 0
+        let is_unrecorded = self.draft.epoch > 0
             && current.entries.epoch == self.draft.epoch
-            && current.entries != self.recorded_entries
-        {
+            && current.entries != self.recorded_entries;
+        if is_unrecorded && (is_quiet || urgency == Urgency::Now) {
             primaries::store_last(&context.remote.objects, current)?;
             self.recorded_entries = current.entries;
         }
+
         let mut progress = context.progress.lock();
         if progress.end >= log_end {
             progress.unsent_since = (context.engine.appender.end() > progress.end).then_some(now);
@@ -455,6 +457,7 @@ impl Uploader {
     fn adopt_newest(&mut self, cached: Option<BackupManifest>, epoch: u32) -> Result<()> {
         let context = self.context.clone();
         let newest = primaries::find_newest(&context.remote.objects, self.last_epoch, cached, 0)?;
+
         // Until the store has been reached, an empty one is more likely the wrong store than an
         // emptied one.
         let was_confirmed = context.role() == BackupRole::Primary;
@@ -470,20 +473,20 @@ impl Uploader {
         if newest.lost.is_empty() && !was_emptied {
             return self.adopt(newest.manifest, epoch);
         }
+
         if let Some(end) = newest.end
             && end.position > own.end.position
             && context.end_mark(end.position)? != Some(end)
         {
             return Err(context.report_stale_directory());
         }
-        self.adopt(
-            if is_older {
-                Some(own.clone())
-            } else {
-                newest.manifest
-            },
-            epoch,
-        )?;
+
+        let manifest = if is_older {
+            Some(own.clone())
+        } else {
+            newest.manifest
+        };
+        self.adopt(manifest, epoch)?;
         self.needs_full_manifest = true;
         context.report_loss(&newest.lost);
         Ok(())
@@ -549,19 +552,23 @@ impl Uploader {
             store_id,
             ..BackupManifest::default()
         });
+
         let is_empty = current.segments.is_empty();
         if current.store_id != store_id {
             return Err(other_drive_error());
         }
         if current.end.position < local.manifest.end.position && (local.has_holes || !is_empty) {
-            return Err(Error::conflict("the backup is missing data that was uploaded to it").with_hint(
-                "use the bucket and prefix that this drive was backed up to, with all of their objects; if \
-                 they are gone, run `larder backup stop --force` and start a new backup",
+            let message = "the backup is missing data that was uploaded to it";
+            return Err(Error::conflict(message).with_hint(
+                "use the bucket and prefix that this drive was backed up to, with all of their \
+                 objects; if they are gone, run `larder backup stop --force` and start a new \
+                 backup",
             ));
         }
         if !is_empty && context.end_mark(current.end.position)? != Some(current.end) {
             return Err(context.report_stale_directory());
         }
+
         if current.id() != local.manifest.id() {
             context.engine.reserve.with_reserve(|| {
                 context
@@ -569,6 +576,7 @@ impl Uploader {
                     .update(|local| local.manifest = current.clone())
             })?;
         }
+
         context.update_status(&current);
         context.confirm(BackupRole::Primary);
         self.last_primary_check = (context.backup.now)();
@@ -618,17 +626,15 @@ impl Uploader {
     fn is_index_due(&self, now: Timestamp) -> bool {
         let engine = &self.context.engine;
         if self.context.is_tail_down()
-            || engine
-                .check_complete()
-                .and_then(|()| engine.check_index())
-                .is_err()
+            || engine.check_complete().is_err()
+            || engine.check_index().is_err()
         {
             return false;
         }
         let Some(index) = &self.draft.manifest.index else {
             return true;
         };
-        let log_growth = self.context.bytes_since(index.complete_to);
+
         // Also upload the index if a restore would have to replay a finished segment without a
         // metadata object, such as a segment of small files, because it would have to download that
         // whole segment.
@@ -637,14 +643,21 @@ impl Uploader {
             .manifest
             .segments
             .range(index.complete_to.segment()..);
-        self.is_index_wanted
-            || replayed.any(|(_, segment)| segment.is_finished && segment.meta.is_none())
-            || INDEX_UPLOAD_THRESHOLDS.iter().any(|(bytes, ns)| {
-                log_growth >= *bytes && (*ns == 0 || has_elapsed(index.time, *ns, now))
-            })
-            || log_growth > 0
-                && has_elapsed(index.time, HOUR_NS, now)
-                && !self.compacted_segments().is_empty()
+        let is_replay_costly =
+            replayed.any(|(_, segment)| segment.is_finished && segment.meta.is_none());
+
+        let log_growth = self.context.bytes_since(index.complete_to);
+        let is_outdated = INDEX_UPLOAD_THRESHOLDS.iter().any(|(bytes, ns)| {
+            log_growth >= *bytes && (*ns == 0 || has_elapsed(index.time, *ns, now))
+        });
+        if self.is_index_wanted || is_replay_costly || is_outdated {
+            return true;
+        }
+
+        // Compacted segments leave the backup only when a new index is uploaded.
+        log_growth > 0
+            && has_elapsed(index.time, HOUR_NS, now)
+            && !self.compacted_segments().is_empty()
     }
 
     /// Uploads the objects for the next entry, and makes that entry pending.
@@ -654,41 +667,43 @@ impl Uploader {
         let unsent = engine
             .segments
             .ranges(self.draft.uploaded_end()..self.uploadable_end())?;
+
         // When far behind, store a manifest after each segment, so that the segment can be
         // offloaded and is never uploaded twice.
-        let limit = unsent.first().filter(|_| unsent.len() > 2);
-        let limit = limit.map(|(number, range)| LogPosition::new(*number, range.end));
-        let is_index_due = limit.is_none() && self.is_index_due(now);
-        // If the disk is full, skip the index but still upload the log, because that allows space
-        // to be freed.
-        let snapshot = match is_index_due
-            .then(|| IndexSnapshot::take(engine, self.compacted_segments()))
-            .transpose()
-        {
-            Err(error) if error.kind().is_full() && !unsent.is_empty() => None,
-            taken => taken?,
+        let limit = match unsent.first() {
+            Some((number, range)) if unsent.len() > 2 => Some(LogPosition::new(*number, range.end)),
+            _ => None,
         };
+
+        let mut snapshot = None;
+        if limit.is_none() && self.is_index_due(now) {
+            match IndexSnapshot::take(engine, self.compacted_segments()) {
+                Ok(taken) => snapshot = Some(taken),
+                // If the disk is full, skip the index but still upload the log, because that allows
+                // space to be freed.
+                Err(error) if error.kind().is_full() && !unsent.is_empty() => {}
+                Err(error) => return Err(error),
+            }
+        }
+
         let position = limit.unwrap_or_else(|| self.uploadable_end());
         if position > engine.appender.durable_end() {
             engine.appender.wait_on_disk(position)?;
         }
+
         // Rewrite a zeroed header before uploading it. Otherwise the backup would store the zeros,
         // and scrubs would skip the segment as offloaded.
-        for (number, range) in engine
-            .segments
-            .ranges(self.draft.uploaded_end()..position)?
-        {
+        let span = self.draft.uploaded_end()..position;
+        for (number, range) in engine.segments.ranges(span)? {
             if range.start == 0 {
-                ensure_segment_header(
-                    engine.segments.format(),
-                    number,
-                    &*engine.segments.file(number)?,
-                )?;
+                let file = engine.segments.file(number)?;
+                ensure_segment_header(engine.segments.format(), number, &file)?;
             }
         }
         let end_mark = context
             .end_mark(position)?
             .ok_or_else(|| Error::corrupt("the end of the log is missing"))?;
+
         let current = &mut self.draft.manifest;
         let len = (position.0 - current.end.position.0) as usize;
         self.needs_full_manifest |= snapshot.is_some()
@@ -696,6 +711,7 @@ impl Uploader {
             || current.entries.epoch != self.draft.epoch
             || current.entries.last - current.entries.first >= MAX_DELTAS
             || len > MAX_DELTA_BYTES.saturating_sub(current.delta_bytes.len());
+
         if !self.needs_full_manifest {
             let bytes = engine.segments.read_exact(current.end.position, len)?;
             current.apply_delta(now, end_mark, &bytes);
@@ -706,6 +722,7 @@ impl Uploader {
             }));
             return Ok(());
         }
+
         let max_part_bytes = if context.tail.is_some() {
             MAX_TAIL_PART_BYTES
         } else {
@@ -722,23 +739,16 @@ impl Uploader {
                 .inspect_err(|error| engine.report_index_error(error))?;
             self.is_index_wanted = false;
         }
-        let ManifestDraft {
-            manifest: current,
-            obsolete,
-            epoch,
-            ..
-        } = &mut self.draft;
+
+        let obsolete = std::mem::take(&mut self.draft.obsolete);
+        let retained_from = context.trusted_time().latest;
+        let current = &mut self.draft.manifest;
         current.end = end_mark;
-        current.advance(
-            *epoch,
-            now,
-            context.trusted_time().latest,
-            std::mem::take(obsolete),
-        );
+        current.advance(self.draft.epoch, now, retained_from, obsolete);
         current.delta_bytes.clear();
-        self.pending_entry = Some(manifest::encode(&BackupEntry::Manifest(Box::new(
-            current.clone(),
-        ))));
+
+        let entry = BackupEntry::Manifest(Box::new(current.clone()));
+        self.pending_entry = Some(manifest::encode(&entry));
         self.needs_full_manifest = false;
         Ok(())
     }
@@ -751,6 +761,7 @@ impl Uploader {
             self.check_own_marker()?;
         }
         self.check_not_fenced()?;
+
         let BackupContext {
             engine,
             remote,
@@ -768,14 +779,19 @@ impl Uploader {
                 .reserve
                 .with_reserve(|| remote.update(|local| local.manifest = current.clone()))?;
         }
+
         self.pending_entry = None;
         self.context.update_status(current);
         // Syncs must learn to skip these bytes before `confirm` allows offloading them.
         remote.uploads.report_stored(current.end.position);
         self.context.confirm(BackupRole::Primary);
-        tail.as_ref()
-            .filter(|tail| tail.is_available())
-            .map_or(Ok(()), |tail| tail.trim(current.end.position.0))
+
+        if let Some(tail) = tail
+            && tail.is_available()
+        {
+            tail.trim(current.end.position.0)?;
+        }
+        Ok(())
     }
 
     /// Starts a pruning round once a day, and runs the next batch of the current round.
@@ -843,6 +859,7 @@ impl Uploader {
         };
         let is_expired =
             |deletion: &&PendingDeletion| age_ns(deletion) >= retention_ns || is_thinned(deletion);
+
         self.left_to_prune = 0;
         let pending = &self.draft.manifest.pending_deletions;
         let oldest = pending
@@ -850,15 +867,11 @@ impl Uploader {
             .find(|deletion| !is_thinned(deletion))
             .or(pending.first());
         let has_expired = oldest.is_some_and(|deletion| age_ns(deletion) >= retention_ns);
-        if !has_expired
-            && pending
-                .iter()
-                .filter(|deletion| is_thinned(deletion))
-                .count()
-                < MIN_THINNED
-        {
+        let thinned = pending.iter().filter(|deletion| is_thinned(deletion));
+        if !has_expired && thinned.count() < MIN_THINNED {
             return Ok(());
         }
+
         if self.draft.epoch == 0 {
             self.needs_full_manifest = true;
             self.upload_next(Urgency::Now)?;
@@ -870,6 +883,7 @@ impl Uploader {
             .sort_by_key(|deletion| !is_thinned(deletion));
         self.needs_full_manifest = true;
         self.upload_next(Urgency::Now)?;
+
         let current = &self.draft.manifest;
         let limit = if force {
             u64::MAX
@@ -881,11 +895,9 @@ impl Uploader {
             if bytes > limit {
                 break;
             }
-            bytes += if is_thinned(deletion) {
-                0
-            } else {
-                deletion.bytes
-            };
+            if !is_thinned(deletion) {
+                bytes += deletion.bytes;
+            }
             self.left_to_prune += 1;
         }
         Ok(())
@@ -929,6 +941,7 @@ impl Uploader {
         if self.last_epoch == 0 {
             return Ok(());
         }
+
         match primaries::look_up::<EpochMarker>(&remote.objects, &name)? {
             Ok(primary) if primary.token == remote.local().token => {}
             Ok(primary) => return Err(self.replaced_by(primary)),
@@ -940,6 +953,7 @@ impl Uploader {
                 if found.is_some_and(|found| found.store_id != engine.segments.format().store_id) {
                     return Err(other_drive_error());
                 }
+
                 self.context.report_loss(&[name]);
                 primaries::claim(
                     &remote.objects,
@@ -949,6 +963,7 @@ impl Uploader {
                 )?;
             }
         }
+
         self.last_marker_check = (backup.now)();
         Ok(())
     }

@@ -74,6 +74,7 @@ impl Check {
         if context.role() == BackupRole::Primary {
             report.repaired = uploader.lock().repair_entries()?;
         }
+
         let remaining = context
             .remote
             .local()
@@ -82,6 +83,7 @@ impl Check {
             .keys()
             .copied()
             .collect();
+
         let mut progress = context.progress.lock();
         progress.is_check_wanted = false;
         let suspects = progress.status.lost_objects.clone();
@@ -112,16 +114,16 @@ impl Check {
             .get(&number)
             .cloned()
             .unwrap_or_default();
+
         let lost = self.find_lost(context, segment.objects(number).collect())?;
         if !lost.is_empty() {
             let _pause = offloader.pause();
             // Compaction may have deleted the segment.
             let repaired = existing(repair(context, number, &segment, &lost))?.unwrap_or_default();
-            for part in segment
-                .named_parts(number)
-                .filter(|(name, _)| !repaired.contains(name))
-            {
-                if let Some(loss) = lost.get(&part.0) {
+            for part in segment.named_parts(number) {
+                if let Some(loss) = lost.get(&part.0)
+                    && !repaired.contains(&part.0)
+                {
                     self.lost_parts.push(LostPart::new(number, part, *loss));
                 }
             }
@@ -130,6 +132,7 @@ impl Check {
                 .damaged
                 .extend(lost.into_keys().filter(|name| !repaired.contains(name)));
         }
+
         self.remaining.pop();
         Ok(Some(segment.len().into()))
     }
@@ -142,6 +145,7 @@ impl Check {
     ) -> Result<VerifyReport> {
         let remote = &context.remote;
         quarantine(context, &self.lost_parts)?;
+
         let files = remote
             .local()
             .manifest
@@ -151,6 +155,7 @@ impl Check {
         let lost_files = self.find_lost(context, files)?;
         let mut report = self.report.clone();
         report.damaged.extend(lost_files.into_keys());
+
         let is_primary = context.role() == BackupRole::Primary;
         if is_primary && !report.damaged.is_empty() {
             uploader.lock().replace_objects(&report.damaged)?;
@@ -160,19 +165,24 @@ impl Check {
                 .objects()
                 .map(|(name, _)| name)
                 .collect();
-            report.repaired += report
-                .damaged
-                .extract_if(.., |name| !needed.contains(name))
-                .count() as u64;
+            let damaged_count = report.damaged.len();
+            report.damaged.retain(|name| needed.contains(name));
+            report.repaired += (damaged_count - report.damaged.len()) as u64;
         }
+
         if is_primary {
             // A damaged backup is checked again after a restart, which brings the damage back into
             // the status.
-            let time = report.damaged.is_empty().then(|| (context.backup.now)());
+            let time = if report.damaged.is_empty() {
+                Some((context.backup.now)())
+            } else {
+                None
+            };
             remote
                 .objects
                 .put(LAST_CHECK, &manifest::encode(&(remote.local().token, time)))?;
         }
+
         report.damaged.sort();
         let lost_objects = &mut context.progress.lock().status.lost_objects;
         lost_objects.retain(|name| !self.suspects.contains(name));
@@ -194,6 +204,7 @@ impl Check {
             };
             context.remote.objects.check(name, *len, depth)
         })?;
+
         let mut lost = BTreeMap::new();
         for ((name, len), loss) in objects.into_iter().zip(losses) {
             self.report.objects += 1;
@@ -230,12 +241,16 @@ pub(super) fn quarantine_lost_with(context: &BackupContext, id: &ChunkId) -> Res
     let Some(location) = engine.location(id)? else {
         return Ok(());
     };
-    let (start, len) = (location.position, location.record_bytes() as u32);
+    let start = location.position;
+    let len = location.record_bytes() as u32;
+
     // Rule out other causes with a small request, before reading whole objects.
     match remote.read(start, len) {
         Err(error) if error.kind() == ErrorKind::Corrupt => {}
-        read => return read.map(drop),
+        Err(error) => return Err(error),
+        Ok(_) => return Ok(()),
     }
+
     let number = start.segment();
     let segment = remote
         .local()
@@ -244,14 +259,15 @@ pub(super) fn quarantine_lost_with(context: &BackupContext, id: &ChunkId) -> Res
         .get(&number)
         .cloned()
         .unwrap_or_default();
+
     let mut lost = Vec::new();
     for (name, range) in segment.named_parts(number) {
-        if range.start < start.offset() + len
-            && start.offset() < range.end
-            && let Some(loss) = remote
-                .objects
-                .check(&name, range.len() as u64, CheckDepth::Full)?
-        {
+        let overlaps_chunk = range.start < start.offset() + len && start.offset() < range.end;
+        if !overlaps_chunk {
+            continue;
+        }
+        let part_len = range.len() as u64;
+        if let Some(loss) = remote.objects.check(&name, part_len, CheckDepth::Full)? {
             context.report_loss(std::slice::from_ref(&name));
             lost.push(LostPart::new(number, (name, range), loss));
         }
@@ -266,18 +282,14 @@ fn quarantine(context: &BackupContext, lost: &[LostPart]) -> Result<()> {
     if lost.is_empty() {
         return Ok(());
     }
-    for number in lost
-        .iter()
-        .map(|part| part.span.start.segment())
-        .collect::<BTreeSet<u32>>()
-    {
-        existing(
-            engine
-                .segments
-                .file(number)
-                .and_then(|file| remote.salvage_meta(number, &file)),
-        )?;
+
+    let numbers: BTreeSet<u32> = lost.iter().map(|part| part.span.start.segment()).collect();
+    for number in numbers {
+        if let Some(file) = existing(engine.segments.file(number))? {
+            existing(remote.salvage_meta(number, &file))?;
+        }
     }
+
     let by_start: BTreeMap<LogPosition, &LostPart> =
         lost.iter().map(|part| (part.span.start, part)).collect();
     let log = Maintenance::for_quarantine(engine);
@@ -286,11 +298,11 @@ fn quarantine(context: &BackupContext, lost: &[LostPart]) -> Result<()> {
             return Ok(());
         };
         let end = LogPosition(location.position.0 + location.record_bytes());
-        let part = by_start
-            .range(..end)
-            .next_back()
-            .filter(|(_, part)| part.span.end > location.position);
-        let Some((_, part)) = part else { return Ok(()) };
+        let part = match by_start.range(..end).next_back() {
+            Some((_, part)) if part.span.end > location.position => part,
+            _ => return Ok(()),
+        };
+
         // An emptied bucket must not cost one request per chunk.
         let is_gone = part.loss == Loss::Missing
             && part.span.start <= location.position
@@ -325,13 +337,19 @@ fn repair(
     let segments = &engine.segments;
     let file = segments.file(number)?;
     let mut repaired = Vec::new();
-    if context.role() != BackupRole::Primary || !remote.salvage_meta(number, &file)? {
+    if context.role() != BackupRole::Primary {
         return Ok(repaired);
     }
+    let has_meta = remote.salvage_meta(number, &file)?;
+    if !has_meta {
+        return Ok(repaired);
+    }
+
     for part in segment.named_parts(number) {
         let Some(loss) = lost.get(&part.0) else {
             continue;
         };
+
         // The intact frames of a damaged object may be the only copy of offloaded chunks, including
         // chunks that only older restore points need.
         if *loss == Loss::Damaged && segment.is_finished && remote.local().has_holes {
@@ -340,6 +358,7 @@ fn repair(
             }
             remote.salvage_part(number, &file, &part)?;
         }
+
         let (name, range) = part;
         if is_intact(context, number, &range)? {
             let bytes = segments.read_exact(LogPosition::new(number, range.start), range.len())?;
@@ -347,11 +366,13 @@ fn repair(
             repaired.push(name);
         }
     }
-    let meta = segment
+
+    let meta_name = segment
         .meta
         .map(|(epoch, _)| manifest::meta_name(epoch, number));
-    if let Some(name) = meta.filter(|name| lost.contains_key(name))
-        && let Some(meta) = encode_segment_meta(segments, number).ok().flatten()
+    if let Some(name) = meta_name
+        && lost.contains_key(&name)
+        && let Ok(Some(meta)) = encode_segment_meta(segments, number)
     {
         remote.objects.put(&name, &meta)?;
         repaired.push(name);
@@ -364,12 +385,17 @@ fn repair(
 pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Result<Vec<String>> {
     let BackupContext { engine, remote, .. } = context;
     let local = remote.local();
+    if !local.has_holes {
+        return Ok(Vec::new());
+    }
+
     let mut lost = Vec::new();
-    for (number, segment) in local.manifest.segments.iter().filter(|_| local.has_holes) {
+    for (number, segment) in &local.manifest.segments {
         let Some(file) = existing(engine.segments.file(*number))? else {
             continue;
         };
         let has_meta = remote.salvage_meta(*number, &file)?;
+
         let parts: Vec<_> = segment.named_parts(*number).collect();
         let losses = in_parallel(&parts, |part| {
             if has_meta && is_intact(context, *number, &part.1)? {
@@ -379,6 +405,7 @@ pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Resu
             remote.salvage_part(*number, &file, part)
         })?;
         finish_salvage(engine.segments.format(), *number, &file)?;
+
         for (part, loss) in parts.into_iter().zip(losses) {
             if let Some(loss) = loss
                 && !is_intact(context, *number, &part.1)?
@@ -388,6 +415,7 @@ pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Resu
         }
         throttle(segment.len().into());
     }
+
     quarantine(context, &lost)?;
     Ok(lost.into_iter().map(|part| part.name).collect())
 }

@@ -88,18 +88,24 @@ impl EncryptedObjects {
         let ciphertext = self.encrypt(name, plaintext);
         let len = ciphertext.len() as u64;
         let put = self.objects.put(name, ciphertext.into());
+
         let mut traffic = self.traffic.lock();
         traffic.puts += 1;
         traffic.sent_bytes += len;
-        traffic.failures += u64::from(put.is_err());
+        if put.is_err() {
+            traffic.failures += 1;
+        }
         put
     }
 
     pub(crate) fn delete(&self, name: &str) -> Result<()> {
         let deleted = self.objects.delete(name);
+
         let mut traffic = self.traffic.lock();
         traffic.deletes += 1;
-        traffic.failures += u64::from(deleted.is_err());
+        if deleted.is_err() {
+            traffic.failures += 1;
+        }
         deleted
     }
 
@@ -155,7 +161,10 @@ impl EncryptedObjects {
         mut visit: impl FnMut(usize, &[u8]) -> Result<()>,
     ) -> Result<Option<Loss>> {
         match self.find(name) {
-            Ok(Some(bytes)) => return visit(0, &bytes).map(|()| None),
+            Ok(Some(bytes)) => {
+                visit(0, &bytes)?;
+                return Ok(None);
+            }
             Ok(None) => return Ok(Some(Loss::Missing)),
             Err(error) if error.kind() != ErrorKind::Corrupt => return Err(error),
             Err(_) => {}
@@ -249,11 +258,14 @@ impl EncryptedObjects {
         if self.is_abandoned.load(Ordering::Relaxed) {
             return Ok(None);
         }
+
         let attempt = || {
             let found = self.objects.get(name, range.clone());
             let mut traffic = self.traffic.lock();
             traffic.gets += 1;
-            traffic.failures += u64::from(found.is_err());
+            if found.is_err() {
+                traffic.failures += 1;
+            }
             let Some(ciphertext) = found? else {
                 return Ok(None);
             };
@@ -261,13 +273,11 @@ impl EncryptedObjects {
             drop(traffic);
             decrypt(ciphertext.into()).map(Some)
         };
-        attempt().or_else(|error| {
-            if error.kind() == ErrorKind::Corrupt {
-                attempt()
-            } else {
-                Err(error)
-            }
-        })
+
+        match attempt() {
+            Err(error) if error.kind() == ErrorKind::Corrupt => attempt(),
+            outcome => outcome,
+        }
     }
 }
 

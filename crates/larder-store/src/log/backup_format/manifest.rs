@@ -217,6 +217,7 @@ impl BackupManifest {
             objects: PendingObjects::Object(name),
         });
         self.pending_deletions.extend(obsolete);
+
         let first = if previous.epoch == epoch {
             previous.last + 1
         } else {

@@ -160,25 +160,28 @@ impl RemoteLog {
     pub(crate) fn read(&self, start: LogPosition, len: u32) -> Result<Option<Vec<u8>>> {
         let local = self.local();
         let wanted = start.offset()..start.offset().saturating_add(len);
-        let segment = local.manifest.segments.get(&start.segment());
-        let Some(segment) = segment.filter(|segment| wanted.end <= segment.len()) else {
-            return Ok(None);
+        let segment = match local.manifest.segments.get(&start.segment()) {
+            Some(segment) if wanted.end <= segment.len() => segment,
+            _ => return Ok(None),
         };
+
         let mut bytes = Vec::new();
-        for (name, part_range) in segment.named_parts(start.segment()) {
-            let part = wanted.start.max(part_range.start)..wanted.end.min(part_range.end);
-            if !part.is_empty() {
-                let range_in_part = (part.start - part_range.start) as usize
-                    ..(part.end - part_range.start) as usize;
-                let part = self
-                    .objects
-                    .get_range(&name, part_range.len(), range_in_part)
-                    .map_err(to_client_error)?;
-                if bytes.is_empty() {
-                    bytes = part
-                } else {
-                    bytes.extend_from_slice(&part)
-                }
+        for (name, part) in segment.named_parts(start.segment()) {
+            let overlap = wanted.start.max(part.start)..wanted.end.min(part.end);
+            if overlap.is_empty() {
+                continue;
+            }
+
+            let range_in_part =
+                (overlap.start - part.start) as usize..(overlap.end - part.start) as usize;
+            let fetched = self
+                .objects
+                .get_range(&name, part.len(), range_in_part)
+                .map_err(to_client_error)?;
+            if bytes.is_empty() {
+                bytes = fetched;
+            } else {
+                bytes.extend_from_slice(&fetched);
             }
         }
         Ok(Some(bytes))
@@ -206,11 +209,13 @@ impl RemoteLog {
         {
             return Ok(false);
         }
+
         let aligned = start.offset() / REGION_BYTES * REGION_BYTES;
         // Leave out the segment header, because its presence signals that all metadata is on disk.
         let region = LogPosition::new(start.segment(), aligned.max(HEADER_BYTES as u32));
         // Cover every small read that starts in the region.
         let end = segment_len.min(aligned.saturating_add(REGION_BYTES + SMALL_READ_BYTES));
+
         let mut missed = self.missed_regions.lock();
         let Some((_, fetch)) = missed.iter().find(|(other, _)| *other == region).cloned() else {
             if missed.len() == MAX_MISSED_REGIONS {
@@ -220,18 +225,24 @@ impl RemoteLog {
             return Ok(false);
         };
         drop(missed);
+
         let outcome = fetch.get_or_init(|| {
-            let bytes = self.read(region, end.saturating_sub(region.offset()))?;
-            Ok(bytes.is_some_and(|bytes| write_back(region, &bytes).is_ok()))
+            let Some(bytes) = self.read(region, end.saturating_sub(region.offset()))? else {
+                return Ok(false);
+            };
+            let written = write_back(region, &bytes);
+            Ok(written.is_ok())
         });
         self.missed_regions
             .lock()
             .retain(|(_, other)| !Arc::ptr_eq(other, &fetch));
+
         match outcome {
             Err(error) if error.kind() == ErrorKind::Unavailable => {
                 Err(Error::unavailable(error.message()).with_source(error.to_string()))
             }
-            _ => Ok(matches!(outcome, Ok(true))),
+            Err(_) => Ok(false),
+            Ok(was_written) => Ok(*was_written),
         }
     }
 
@@ -324,6 +335,7 @@ impl RemoteLog {
         let Some(segment) = local.manifest.segments.get(&number) else {
             return Ok(false);
         };
+
         // Write the segment header last, because its presence signals that the rest of the metadata
         // is on disk.
         let header = Mutex::new(Vec::new());
@@ -334,20 +346,21 @@ impl RemoteLog {
                 0
             };
             header.lock().extend_from_slice(&bytes[..skip]);
-            self.write_back(
-                file,
-                LogPosition::new(number, offset + skip as u32),
-                &bytes[skip..],
-            )
+            let start = LogPosition::new(number, offset + skip as u32);
+            self.write_back(file, start, &bytes[skip..])
         };
-        match segment
+
+        let downloaded = segment
             .meta
-            .map(|(epoch, _)| self.download_meta(epoch, number))
-        {
-            Some(Ok(meta)) => meta
-                .iter()
-                .try_for_each(|(offset, bytes)| write(*offset, bytes))?,
+            .map(|(epoch, _)| self.download_meta(epoch, number));
+        match downloaded {
+            Some(Ok(meta)) => {
+                for (offset, bytes) in &meta {
+                    write(*offset, bytes)?;
+                }
+            }
             Some(Err(error)) if error.kind() != ErrorKind::Corrupt => return Err(error),
+            // Without an intact metadata object, download the whole segment.
             _ => {
                 let parts: Vec<_> = segment.named_parts(number).collect();
                 in_parallel(&parts, |(name, range)| {
@@ -355,6 +368,7 @@ impl RemoteLog {
                 })?;
             }
         }
+
         file.sync()?;
         self.write_back(file, LogPosition::new(number, 0), &header.lock())?;
         Ok(true)
@@ -422,7 +436,9 @@ pub(crate) fn in_parallel_phase<T: Sync, R: Send>(
 ) -> Result<Vec<R>> {
     stop::start_phase(phase, items.len());
     // The requests check for cancellation themselves.
-    run_requests(items, request, || drop(stop::step()))
+    run_requests(items, request, || {
+        let _ = stop::step();
+    })
 }
 
 fn run_requests<T: Sync, R: Send>(
@@ -435,9 +451,11 @@ fn run_requests<T: Sync, R: Send>(
         on_finished();
         return Ok(vec![response]);
     }
+
     let next = Mutex::new(0..items.len());
     let cancel = Stop::new();
     let work = |done: mpsc::Sender<(usize, Result<R>)>| {
+        // The braces release the lock before the request runs.
         while let Some(index) = { next.lock().next() } {
             let result = stop::check().and_then(|()| request(&items[index]));
             if result.is_err() {
@@ -447,6 +465,7 @@ fn run_requests<T: Sync, R: Send>(
             let _ = done.send((index, result));
         }
     };
+
     let mut results = Vec::new();
     std::thread::scope(|scope| {
         let (done, receiver) = mpsc::channel();
@@ -454,14 +473,13 @@ fn run_requests<T: Sync, R: Send>(
             let worker_done = done.clone();
             let cancel = &cancel;
             let thread = std::thread::Builder::new().name("larder-backup".into());
-            if thread
-                .spawn_scoped(scope, move || cancel.scope(|| work(worker_done)))
-                .is_err()
-            {
+            let spawned = thread.spawn_scoped(scope, move || cancel.scope(|| work(worker_done)));
+            if spawned.is_err() {
                 work(done.clone());
             }
         }
         drop(done);
+
         loop {
             match receiver.recv_timeout(CANCEL_POLL_INTERVAL) {
                 Ok(result) => {
@@ -476,6 +494,7 @@ fn run_requests<T: Sync, R: Send>(
             }
         }
     });
+
     results.sort_unstable_by_key(|(index, _)| *index);
     results.into_iter().map(|(_, result)| result).collect()
 }

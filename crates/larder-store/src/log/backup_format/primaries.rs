@@ -74,30 +74,48 @@ pub(crate) fn last_primary(
     known_epoch: u32,
 ) -> Result<Option<(u32, Option<EpochMarker>)>> {
     let marker = |epoch| look_up::<EpochMarker>(objects, &marker_name(epoch));
-    let (mut last, mut found) = (0, None);
+    let mut last = 0;
+    let mut found = None;
     // Exponential search: double the step while markers exist, and reset it to 1 after a miss.
     let mut step = known_epoch.max(1);
     let mut damaged = 0;
+
     loop {
         let epoch = last + step;
         let next = marker(epoch)?;
-        damaged += usize::from(matches!(next, Err(Loss::Damaged)));
+        if matches!(next, Err(Loss::Damaged)) {
+            damaged += 1;
+        }
+        if damaged > MAX_DAMAGED {
+            return Err(wrong_key_error());
+        }
+
         match next {
-            _ if damaged > MAX_DAMAGED => return Err(wrong_key_error()),
             Err(Loss::Missing)
                 if (step == 1 || epoch == known_epoch) && has_traces(objects, epoch)? =>
             {
                 // Read the marker again, because it may have been written in the meantime.
-                (last, found, step) = (epoch, marker(epoch)?.ok(), 1);
+                found = marker(epoch)?.ok();
+                last = epoch;
+                step = 1;
             }
             Err(Loss::Missing) if step == 1 => break,
             Err(Loss::Missing) => step = 1,
-            next => (last, found, step) = (epoch, next.ok(), if last == 0 { 1 } else { step * 2 }),
+            next => {
+                step = if last == 0 { 1 } else { step * 2 };
+                found = next.ok();
+                last = epoch;
+            }
         }
     }
-    if last == 0 || found.is_some() {
-        return Ok((last > 0).then_some((last, found)));
+
+    if last == 0 {
+        return Ok(None);
     }
+    if found.is_some() {
+        return Ok(Some((last, found)));
+    }
+
     // A damaged marker looks like a wrong key, unless another object can be decrypted.
     for name in [hint_name(last), entry_name(last, 0), marker_name(last - 1)] {
         if look_up_bytes(objects, &name)?.is_ok() {
@@ -201,14 +219,19 @@ pub(crate) fn find_newest(
         let mut first = last.map_or(0, |(entries, _)| entries.first);
         // The highest number that is known to have been stored.
         let mut stored = last.map(|(entries, _)| entries.last);
+
+        // Start from the cached manifest if it is current, and otherwise from the hint.
         let mut found = cached
             .clone()
             .filter(|cached| cached.id().0 == epoch && cached.id().1 >= first);
         if found.is_none()
             && let Ok((number, copy)) = hint(objects, epoch)?
         {
-            (first, stored, found) = (number, stored.max(Some(number)), Some(copy));
+            first = number;
+            stored = stored.max(Some(number));
+            found = Some(copy);
         }
+
         let mut number = match &found {
             Some(found) => found.entries.last + 1,
             None => readable_manifest_before(objects, epoch, first)?,
@@ -216,21 +239,25 @@ pub(crate) fn find_newest(
         let mut gap = Vec::new();
         loop {
             let name = entry_name(epoch, number);
-            match (
-                look_up(objects, &name)?,
-                found.as_mut().filter(|_| gap.is_empty()),
-            ) {
-                (Ok(BackupEntry::Manifest(next)), _) => (found, gap) = (Some(*next), Vec::new()),
-                (Ok(BackupEntry::Delta { time, end, bytes }), Some(found)) => {
-                    found.apply_delta(time, end, &bytes);
+            match look_up(objects, &name)? {
+                Ok(BackupEntry::Manifest(next)) => {
+                    found = Some(*next);
+                    gap.clear();
                 }
-                (Ok(BackupEntry::Delta { end, .. }), None) => {
-                    newest.end = newest
+                Ok(BackupEntry::Delta { time, end, bytes }) => {
+                    if gap.is_empty()
+                        && let Some(found) = &mut found
+                    {
+                        found.apply_delta(time, end, &bytes);
+                    } else if newest
                         .end
-                        .filter(|known| known.position > end.position)
-                        .or(Some(end));
+                        .is_none_or(|known| known.position <= end.position)
+                    {
+                        // The delta cannot be applied, but it shows how far the log reached.
+                        newest.end = Some(end);
+                    }
                 }
-                (Err(Loss::Missing), _) if stored < Some(number) => {
+                Err(Loss::Missing) if stored < Some(number) => {
                     let later: Vec<u32> = (number + 1..=number + lookahead).collect();
                     let later = in_parallel(&later, |later| {
                         Ok(exists(objects, &entry_name(epoch, *later))?.then_some(*later))
@@ -243,11 +270,12 @@ pub(crate) fn find_newest(
                     // meantime.
                     continue;
                 }
-                (Err(_), _) if stored < Some(number) && gap.len() >= MAX_DAMAGED => break,
-                (Err(_), _) => gap.push(name),
+                Err(_) if stored < Some(number) && gap.len() >= MAX_DAMAGED => break,
+                Err(_) => gap.push(name),
             }
             number += 1;
         }
+
         newest.lost.append(&mut gap);
         if found.is_some() {
             newest.manifest = found;
@@ -260,10 +288,11 @@ pub(crate) fn find_newest(
 /// Returns `first` if that entry is a readable manifest, and otherwise the previous manifest if
 /// possible.
 fn readable_manifest_before(objects: &EncryptedObjects, epoch: u32, first: u32) -> Result<u32> {
-    for number in (first.saturating_sub(MAX_DELTAS + 1)..=first)
-        .rev()
-        .filter(|_| first > 0)
-    {
+    if first == 0 {
+        return Ok(0);
+    }
+
+    for number in (first.saturating_sub(MAX_DELTAS + 1)..=first).rev() {
         if let Ok(BackupEntry::Manifest(_)) = look_up(objects, &entry_name(epoch, number))? {
             return Ok(number);
         }
@@ -291,17 +320,14 @@ pub(crate) fn manifest_at(
     time: Timestamp,
 ) -> Result<Option<BackupManifest>> {
     let entry_ranges = newest.retained_manifests().chain([newest.entries]);
-    let Some(EntryRange {
-        epoch, first, last, ..
-    }) = entry_ranges
-        .filter(|entries| entries.first_time <= time)
-        .last()
-    else {
+    let started_in_time = entry_ranges.filter(|entries| entries.first_time <= time);
+    let Some(entries) = started_in_time.last() else {
         return Ok(None);
     };
+
     let mut found = None;
-    for number in first..=last {
-        match entry(objects, epoch, number)? {
+    for number in entries.first..=entries.last {
+        match entry(objects, entries.epoch, number)? {
             Some(BackupEntry::Delta {
                 time: delta_time, ..
             }) if delta_time > time => break,
@@ -378,7 +404,8 @@ fn exists(objects: &EncryptedObjects, name: &str) -> Result<bool> {
 
 fn wrong_key_error() -> Error {
     Error::denied("the backup was encrypted with a different key").with_hint(
-        "use the key that was shown when the backup was created, or choose another prefix for a new backup",
+        "use the key that was shown when the backup was created, or choose another prefix for \
+         a new backup",
     )
 }
 
