@@ -159,6 +159,7 @@ fn commits(folder: &Path) {
                 });
             }
         });
+
         let speed = (commits_per_thread * threads) as f64 / started.elapsed().as_secs_f64();
         report(
             "commits",
@@ -220,6 +221,7 @@ fn start(folder: &Path) {
         &format!("rebuilt: {}", store.was_rebuilt()),
         started,
     );
+
     let started = Instant::now();
     for i in 0..100_000 {
         let id = (i * 7919) % FILES;
@@ -232,6 +234,7 @@ fn start(folder: &Path) {
         );
     }
     report("start", "100,000 random reads of the index", started);
+
     let started = Instant::now();
     let listed = store
         .kv()
@@ -239,6 +242,7 @@ fn start(folder: &Path) {
         .expect("store is readable")
         .len();
     report("start", &format!("{listed} pairs listed"), started);
+
     let started = Instant::now();
     let stats = store.stats().expect("the store is readable");
     report(
@@ -250,9 +254,11 @@ fn start(folder: &Path) {
         ),
         started,
     );
+
     let started = Instant::now();
     store.checkpoint().expect("the index is written");
     report("start", "checkpoint", started);
+
     let started = Instant::now();
     store.close().expect("the store is closed");
     report("start", "close", started);

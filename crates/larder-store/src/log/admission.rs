@@ -25,6 +25,7 @@ impl Engine {
             let bytes: usize = tables.all().map(|table| table.replay_bytes()).sum();
             bytes >= 2 * self.settings.memtable_bytes
         };
+
         let mut attempts_before_waiting = None;
         loop {
             // Read the attempt count before checking the memtables, so that a checkpoint that
@@ -33,11 +34,11 @@ impl Engine {
             if !is_full(&self.tables.read()) {
                 return Ok(());
             }
+
             let mut checkpointer = self.checkpointer.lock();
-            if let (true, Some(error)) = (
-                attempts_before_waiting.is_some_and(|attempts| attempts < checkpointer.attempts),
-                &checkpointer.last_error,
-            ) {
+            let has_tried =
+                attempts_before_waiting.is_some_and(|before| before < checkpointer.attempts);
+            if has_tried && let Some(error) = &checkpointer.last_error {
                 return Err(Error::new(
                     error.kind(),
                     format!("no space for changes: {error}"),
@@ -46,6 +47,7 @@ impl Engine {
             if checkpointer.closing {
                 return Err(Error::unavailable("the store is closing"));
             }
+
             attempts_before_waiting.get_or_insert(attempts);
             checkpointer.checkpoint_requested = true;
             self.checkpointer_changed.notify_all();
@@ -71,6 +73,7 @@ impl Engine {
             .with_hint("the operator should run `larder backup status`"));
         }
         self.wait_for_memtable()?;
+
         let reserved = if frees_space(batch) {
             0
         } else {
@@ -79,18 +82,20 @@ impl Engine {
         if self.fits_checkpoint(reserved)? {
             return Ok(());
         }
+
         let checkpointed = self.checkpoint();
         // A change that frees space is accepted as long as the log has space for it.
-        if reserved == 0 || checkpointed.is_ok() && self.fits_checkpoint(reserved)? {
+        if reserved == 0 {
             return Ok(());
         }
-        let no_space = || {
-            Error::new(
-                ErrorKind::NoSpace,
-                "no space for changes: the remaining space is reserved for garbage collection",
-            )
-        };
-        Err(checkpointed.err().unwrap_or_else(no_space))
+        checkpointed?;
+        if self.fits_checkpoint(reserved)? {
+            return Ok(());
+        }
+        Err(Error::new(
+            ErrorKind::NoSpace,
+            "no space for changes: the remaining space is reserved for garbage collection",
+        ))
     }
 
     /// Returns true if a checkpoint of both memtables fits on the disk and leaves `reserved` bytes.

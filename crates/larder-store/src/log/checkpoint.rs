@@ -25,6 +25,7 @@ impl Engine {
             // checkpointer thread.
             checkpointer.checkpoint_requested &= checkpointer.rebuild_requested;
         }
+
         let outcome = self.checkpoint_with(&mut superblock);
         let mut checkpointer = self.checkpointer.lock();
         checkpointer.attempts += 1;
@@ -65,6 +66,7 @@ impl Engine {
             if checkpointer.closing {
                 return;
             }
+
             checkpointer.checkpoint_requested = false;
             let rebuild = checkpointer.rebuild_requested;
             drop(checkpointer);
@@ -92,11 +94,13 @@ impl Engine {
             }
             (tables.frozen.clone().unwrap_or_default(), tables.frozen_end)
         };
+
         let usable = superblock.index == IndexState::Usable && !self.must_rebuild();
         if frozen.is_empty() && usable && superblock.checkpoint == end {
             self.tables.write().frozen = None;
             return Ok(());
         }
+
         // Writing the index also creates files, so make sure that the directory is still ours.
         self.appender.check_in_place()?;
         self.check_checkpoint_space(&frozen)?;
@@ -104,6 +108,7 @@ impl Engine {
         // power loss.
         self.appender.wait_durable(end)?;
         self.segments.add_to_list(end.segment());
+
         let is_complete = !self.must_rebuild();
         if let Err(error) = index.write(&frozen, is_complete.then_some(end)) {
             if error.kind() == ErrorKind::Corrupt {
@@ -111,19 +116,21 @@ impl Engine {
             }
             return Err(error);
         }
-        let index = if is_complete {
+
+        let index_state = if is_complete {
             IndexState::Usable
         } else {
             IndexState::Lost
         };
         let next = Superblock {
-            index,
+            index: index_state,
             generation: superblock.generation + 1,
             checkpoint: end,
             ..*superblock
         };
         self.replace_superblock(&next)?;
         *superblock = next;
+
         self.tables.write().frozen = None;
         if self.needs_reserve() {
             self.reserve.replenish();
@@ -155,7 +162,8 @@ impl Engine {
         let merged = index.merge(should_continue);
         // Report the error only if this is still the current index. A rebuild may have replaced it
         // during the merge.
-        if let (Err(error), true) = (&merged, Arc::ptr_eq(&index, &self.index()?)) {
+        let is_current = Arc::ptr_eq(&index, &self.index()?);
+        if is_current && let Err(error) = &merged {
             self.report_index_error(error);
         }
         merged
@@ -201,7 +209,7 @@ impl Engine {
         self.checkpoint()?;
         let mut superblock = self.superblock.lock();
         let end = self.appender.end();
-        drop(self.index.write().take());
+        *self.index.write() = None;
         superblock.closed_cleanly = superblock.checkpoint == end;
         self.replace_superblock(&superblock)
     }
@@ -209,7 +217,7 @@ impl Engine {
     /// Marks the index as lost, so that the next start rebuilds it even if it looks intact.
     fn close_without_index(&self) -> Result<()> {
         let mut superblock = self.superblock.lock();
-        drop(self.index.write().take());
+        *self.index.write() = None;
         superblock.index = IndexState::Lost;
         self.replace_superblock(&superblock)?;
         self.appender.wait_durable(self.appender.end())

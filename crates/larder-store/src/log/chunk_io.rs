@@ -54,10 +54,11 @@ impl Engine {
     pub(crate) fn get_chunk(&self, id: &ChunkId) -> Result<Bytes> {
         let mut location = self.require_location(id)?;
         loop {
-            match self
-                .read_verified_cached(id, location)
-                .map_or_else(|| self.read_chunk(id, location), Ok)
-            {
+            if let Some(body) = self.read_verified_cached(id, location) {
+                return Ok(body);
+            }
+
+            match self.read_chunk(id, location) {
                 Ok(body) => return Ok(body),
                 Err(error) => match self.require_location(id)? {
                     // Compaction moved the record after its position was looked up.
@@ -156,20 +157,23 @@ impl Engine {
         if self.verified_records.contains(location.position) {
             return self.read_verified_cached(id, location);
         }
+
         let body = self.cached_record(location)?.slice(HEADER_BYTES..);
-        let is_valid = ChunkId::from_body(&body) == *id;
-        is_valid
-            .then(|| self.verified_records.insert(location.position))
-            .map(|()| body)
+        if ChunkId::from_body(&body) != *id {
+            return None;
+        }
+        self.verified_records.insert(location.position);
+        Some(body)
     }
 
     /// Like [`Engine::cached_chunk`], but verifies only the CRC32C of the record. Returns `None` if
     /// the record at `location` was not verified against the id before.
     fn read_verified_cached(&self, id: &ChunkId, location: RecordLocation) -> Option<Bytes> {
-        let record = self
-            .verified_records
-            .contains(location.position)
-            .then(|| self.cached_record(location))??;
+        if !self.verified_records.contains(location.position) {
+            return None;
+        }
+
+        let record = self.cached_record(location)?;
         let (header, payload) = record.split_first_chunk()?;
         let header = self.segments.format().decode(header, location.position)?;
         let is_valid = header.id == *id && header.payload_crc == crc32c::crc32c(payload);
@@ -180,11 +184,11 @@ impl Engine {
     /// page cache.
     fn cached_record(&self, location: RecordLocation) -> Option<Bytes> {
         let is_plain = location.flags == 0;
-        is_plain
-            .then(|| {
-                self.segments
-                    .cached_record(location.position, location.stored_len)
-            })?
+        if !is_plain {
+            return None;
+        }
+        self.segments
+            .cached_record(location.position, location.stored_len)
             .map(Bytes::from)
     }
 
@@ -196,12 +200,17 @@ impl Engine {
             match &mut run {
                 Some(run) if run.end == location.position => run.end = end,
                 _ => {
-                    run.replace(location.position..end)
-                        .inspect(|run| self.segments.read_ahead(run));
+                    if let Some(finished) = &run {
+                        self.segments.read_ahead(finished);
+                    }
+                    run = Some(location.position..end);
                 }
             }
         }
-        run.inspect(|run| self.segments.read_ahead(run));
+
+        if let Some(last) = &run {
+            self.segments.read_ahead(last);
+        }
     }
 
     /// Stores `body` as chunk `id`.
@@ -299,12 +308,11 @@ impl Engine {
         if chunks.is_empty() {
             return Ok(0);
         }
-        match self.reserve.check(
-            chunks
-                .iter()
-                .map(|chunk| u64::from(chunk.header.stored_len))
-                .sum(),
-        ) {
+
+        let stored_lengths = chunks
+            .iter()
+            .map(|chunk| u64::from(chunk.header.stored_len));
+        match self.reserve.check(stored_lengths.sum()) {
             Ok(SpaceCheck::Estimated) => {}
             Ok(SpaceCheck::Measured) => self.leases.shortage().report_space_available(),
             Err(error) => {
@@ -312,6 +320,7 @@ impl Engine {
                 return Err(error);
             }
         }
+
         let records: Vec<ChunkRecord<'_>> = chunks.iter().map(NewChunk::record).collect();
         let headers = match log.append_chunks(&records) {
             Err(error) if error.kind() == ErrorKind::NoSpace => {
@@ -320,10 +329,13 @@ impl Engine {
             }
             appended => appended?,
         };
+
         // The caller has just hashed the bodies, so records that store them unchanged count as
         // verified.
-        let plain = headers.iter().filter(|header| header.flags == 0);
-        plain.for_each(|header| self.verified_records.insert(header.position));
+        for header in headers.iter().filter(|header| header.flags == 0) {
+            self.verified_records.insert(header.position);
+        }
+
         let slots = chunks
             .into_iter()
             .zip(&headers)
@@ -331,14 +343,11 @@ impl Engine {
                 let unquarantine = chunk
                     .was_quarantined
                     .then(|| (slot::quarantine_key(&header.id), None));
-                [(
-                    chunk.key,
-                    Some(RecordLocation::from_header(header).chunk_slot()),
-                )]
-                .into_iter()
-                .chain(unquarantine)
+                let slot = RecordLocation::from_header(header).chunk_slot();
+                std::iter::once((chunk.key, Some(slot))).chain(unquarantine)
             });
         self.apply_slots(log, slots);
+
         Ok(headers
             .iter()
             .map(|header| u64::from(header.record_bytes()))

@@ -89,7 +89,7 @@ impl Codec {
     /// is true, because compressed META records need format version 3.
     pub(crate) fn encode_meta(&self, plain: Vec<u8>, may_compress: bool) -> Payload {
         let raw_len = plain.len() as u32;
-        let compressed = may_compress.then(|| compress(&plain)).flatten();
+        let compressed = if may_compress { compress(&plain) } else { None };
         let flags = if compressed.is_some() { ZSTD } else { 0 };
         let bytes = compressed.unwrap_or(plain);
         match &self.cipher {

@@ -154,20 +154,23 @@ impl Engine {
             let page = self.scan_slots(prefix, after.as_deref(), wanted)?;
             let is_last = page.len() < wanted;
             after = page.last().map(|(key, _)| key.clone());
+
             for (key, slot) in page {
                 let found = Slot::decode(&slot)?;
-                match found {
-                    Slot::Inline(_) => pairs.push((key, slot::into_inline(slot))),
-                    Slot::Encrypted(_) => {
-                        pairs.extend(self.codec.decode_slot(found)?.map(|value| (key, value)))
-                    }
-                    // If the key was deleted meanwhile, skip it, as a later scan would.
-                    Slot::Pointer(_) => pairs.extend(self.value(&key)?.map(|value| (key, value))),
+                let value = match found {
+                    Slot::Inline(_) => Some(slot::into_inline(slot)),
+                    Slot::Encrypted(_) => self.codec.decode_slot(found)?,
+                    Slot::Pointer(_) => self.value(&key)?,
                     Slot::Chunk(_) => {
                         return Err(Error::invalid("keys belong to chunks, not to values"));
                     }
+                };
+                // If the key was deleted meanwhile, skip it, as a later scan would.
+                if let Some(value) = value {
+                    pairs.push((key, value));
                 }
             }
+
             if is_last {
                 break;
             }
@@ -203,6 +206,7 @@ impl Engine {
                 }
             }
         })?;
+
         if needs_scan {
             let after = if visited == 0 {
                 after
@@ -320,6 +324,7 @@ impl Engine {
             }
             outcome => outcome?,
         }
+
         let mut log = self.appender.lock()?;
         let headers = self.reserve.with_reserve(|| log.append_batch(&payloads))?;
         // Possession records accompany the chunks of an upload. Like those, they are promised to
@@ -330,17 +335,16 @@ impl Engine {
         let feed_headers = &headers[headers.len() - edits::parts_with_changes(&batch)..];
         self.feeds
             .add(project, feed_headers.iter().map(|header| header.position));
+
         let mut slots = Vec::with_capacity(batch.edits.len());
         let mut edits = batch.edits.into_iter();
         for (header, payload) in headers.iter().zip(&payloads) {
-            let part = edits.by_ref().take(payload.edits);
-            slots.extend(part.map(|(key, value)| {
-                (
-                    key,
-                    value.map(|value| self.codec.encode_slot(header, &value)),
-                )
-            }));
+            for (key, value) in edits.by_ref().take(payload.edits) {
+                let slot = value.map(|value| self.codec.encode_slot(header, &value));
+                slots.push((key, slot));
+            }
         }
+
         let end = log.end();
         self.apply_slots(log, slots);
         Ok(end)
@@ -354,9 +358,9 @@ impl Engine {
         slots: impl IntoIterator<Item = (Vec<u8>, Option<Vec<u8>>)>,
     ) {
         let mut tables = self.tables.write();
-        slots
-            .into_iter()
-            .for_each(|(key, slot)| tables.active.set(key, slot));
+        for (key, slot) in slots {
+            tables.active.set(key, slot);
+        }
         let is_full = tables.active.bytes() >= self.settings.memtable_bytes;
         drop(tables);
         self.after_append(log, is_full);
@@ -404,9 +408,9 @@ impl Engine {
         log: &mut LogEndGuard<'_>,
         payloads: &[Payload],
     ) -> Result<Vec<Header>> {
-        self.reserve
-            .with_reserve(|| log.append_batch(payloads))
-            .inspect(|_| log.mark_visible())
+        let headers = self.reserve.with_reserve(|| log.append_batch(payloads))?;
+        log.mark_visible();
+        Ok(headers)
     }
 
     /// Encodes a batch that has no feed entries as META payloads, using the store's current format.

@@ -63,10 +63,12 @@ impl Engine {
         if position > end {
             return Err(unknown_cursor());
         }
-        visible_end.map_or(Ok(()), |visible_end| {
-            self.appender.wait_durable(visible_end)
-        })?;
+
+        if let Some(visible_end) = visible_end {
+            self.appender.wait_durable(visible_end)?;
+        }
         let end = visible_end.unwrap_or(end);
+
         let mut reader = FeedReader {
             project,
             position,
@@ -76,7 +78,9 @@ impl Engine {
         };
         while reader.changes.len() < limit && reader.position < end {
             let next = self.next_record_with_changes(&reader, end);
-            if let Some(next) = next.filter(|next| *next != reader.position) {
+            if let Some(next) = next
+                && next != reader.position
+            {
                 reader.position = next;
                 reader.skip = 0;
                 continue;
@@ -84,14 +88,11 @@ impl Engine {
             if next.is_none() && !self.can_scan(reader.position, end) {
                 return Err(unknown_cursor());
             }
-            let records = RecordReader::open(&self.segments, reader.position..end);
-            let mut records = records.map_err(|e| {
-                if e.kind() == ErrorKind::NotFound {
-                    unknown_cursor()
-                } else {
-                    e
-                }
-            })?;
+
+            let mut records = match RecordReader::open(&self.segments, reader.position..end) {
+                Err(error) if error.kind() == ErrorKind::NotFound => return Err(unknown_cursor()),
+                opened => opened?,
+            };
             self.read_feed(&mut records, &mut reader, end)?;
         }
         Ok((reader.changes, encode_cursor(reader.position, reader.skip)))
@@ -134,6 +135,7 @@ impl Engine {
                 reader.position = LogPosition::first_in(reader.position.segment() + 1);
                 return Ok(());
             }
+
             let header = records.header()?.ok_or_else(unknown_cursor)?;
             if header.kind == RecordKind::Meta {
                 let payload = records.payload(&header)?.ok_or_else(unknown_cursor)?;
@@ -141,6 +143,7 @@ impl Engine {
                     .codec
                     .decode_meta(header.flags, header.raw_len, payload)?;
                 let found = edits::decode(&plain)?.changes_for(reader.project)?;
+
                 let entry_count = found.len();
                 let remaining = reader.limit - reader.changes.len();
                 reader
@@ -151,9 +154,11 @@ impl Engine {
                     return Ok(());
                 }
             }
+
             reader.skip = 0;
             records.skip(&header);
             reader.position = records.position();
+
             // Once the limit is reached, do not skip ahead, because the cursor must not depend on
             // concurrent writes.
             if reader.changes.len() < reader.limit

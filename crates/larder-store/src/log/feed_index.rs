@@ -42,7 +42,9 @@ impl FeedIndex {
     /// lock since appending them.
     pub(crate) fn add(&self, project: ProjectNumber, positions: impl Iterator<Item = LogPosition>) {
         let mut records = self.0.lock();
-        positions.for_each(|position| records.add(project, position));
+        for position in positions {
+            records.add(project, position);
+        }
     }
 
     /// Returns the position of the first record with changes for `project` at or after `from`, or

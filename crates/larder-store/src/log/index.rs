@@ -118,16 +118,17 @@ impl Index {
         // instead of 100 KiB or more.
         .filter_block_partitioning_policy(PartitioningPolicy::all(true))
         .index_block_partitioning_policy(PartitioningPolicy::all(true));
+
         let tree = catch_lsm(|| config.open())?;
         sequence_counter.set(
             tree.get_highest_persisted_seqno()
                 .map_or(0, |last| last + 1),
         );
-        let folder = folder.to_owned();
+
         Ok(Self {
             tree,
             cache: SlotCache::new(),
-            folder,
+            folder: folder.to_owned(),
             write_lock: Mutex::default(),
             is_obsolete: AtomicBool::new(false),
         })
@@ -154,10 +155,11 @@ impl Index {
 
     /// Deletes all other indexes in `root`. None of them may be open.
     pub(crate) fn remove_others(&self, root: &Path) {
-        index_folders(root)
-            .iter()
-            .filter(|folder| **folder != self.folder)
-            .for_each(|folder| remove(folder));
+        for folder in index_folders(root) {
+            if folder != self.folder {
+                remove(&folder);
+            }
+        }
     }
 
     /// Deletes this index once its last reader has finished.
@@ -209,6 +211,7 @@ impl Index {
         if table.is_empty() && complete_to.is_none() {
             return Ok(());
         }
+
         if self.unmerged_runs()? >= RUNS_BEFORE_MERGE {
             self.merge_step()?;
         }
@@ -218,6 +221,7 @@ impl Index {
                 "no space to merge the index tables",
             ));
         }
+
         let written = self.mutate(|| {
             let mut ingestion = self.tree.ingestion()?;
             if let Some(position) = complete_to {
@@ -404,7 +408,8 @@ pub(crate) fn content_checksum(content: &[u8]) -> u128 {
 
 fn read_all(file: &File) -> std::io::Result<Vec<u8>> {
     let mut content = vec![0; file.metadata()?.len() as usize];
-    file.read_exact_at(&mut content, 0).map(|()| content)
+    file.read_exact_at(&mut content, 0)?;
+    Ok(content)
 }
 
 /// Prepares `disk` to receive another index's files. Keeps only the newest index directory, and
@@ -416,23 +421,22 @@ pub(crate) fn keep_only(disk: &Disk, is_kept: impl Fn(&str) -> bool) -> Result<[
         "{FOLDER}/{:08}",
         index_numbers(&root).into_iter().max().unwrap_or(1)
     );
-    index_folders(&root)
-        .iter()
-        .skip(1)
-        .for_each(|folder| remove(folder));
+    for folder in index_folders(&root).iter().skip(1) {
+        remove(folder);
+    }
     disk.create_folder(&format!("{newest}/{TABLES_FOLDER}"))?;
+
     for prefix in [String::new(), format!("{TABLES_FOLDER}/")] {
-        let entries = std::fs::read_dir(disk.path(&format!("{newest}/{prefix}")));
-        for entry in entries
-            .map_err(|e| Error::io("list the index", e))?
-            .flatten()
-        {
+        let entries = std::fs::read_dir(disk.path(&format!("{newest}/{prefix}")))
+            .map_err(|e| Error::io("list the index", e))?;
+        for entry in entries.flatten() {
             let name = format!("{prefix}{}", entry.file_name().display());
             if entry.path().is_file() && !is_kept(&name) {
                 disk.remove(&format!("{newest}/{name}"))?;
             }
         }
     }
+
     Ok([
         format!("{newest}/{TABLES_FOLDER}"),
         newest,

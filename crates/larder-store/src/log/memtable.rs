@@ -275,7 +275,10 @@ impl Memtables {
             .flat_map(|frozen| frozen.range_from(start))
             .peekable();
         let mut index = index.peekable();
+
         loop {
+            // Find the smallest remaining key. Afterward, `edited` is set if a memtable has that
+            // key, and `indexed` is set if the index has it.
             let edited = active
                 .peek()
                 .into_iter()
@@ -288,15 +291,17 @@ impl Memtables {
                 .transpose()?;
             let edited =
                 edited.filter(|edited| indexed.as_ref().is_none_or(|(key, _)| key == edited));
+
             let should_continue = match (edited, indexed) {
                 (Some(key), _) => {
                     let active_edit = active.next_if(|edit| edit.0 == key);
                     let frozen_edit = frozen.next_if(|edit| edit.0 == key);
                     // The newest layer that has the key wins.
-                    active_edit
-                        .or(frozen_edit)
-                        .and_then(|edit| edit.1)
-                        .is_none_or(|slot| visit(key.into(), slot.into()))
+                    match active_edit.or(frozen_edit) {
+                        Some((_, Some(slot))) => visit(key.into(), slot.into()),
+                        // The key is deleted.
+                        _ => true,
+                    }
                 }
                 (None, Some((key, slot))) => visit(key.into(), slot.into()),
                 (None, None) => false,

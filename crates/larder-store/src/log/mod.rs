@@ -210,10 +210,10 @@ impl LogStore {
     /// # Errors
     /// `Unavailable` if another server has become primary or the WAL tail is unreachable.
     pub fn wait_replicated(&self) -> Result<()> {
-        self.engine
-            .appender
-            .committed_end()
-            .map_or(Ok(()), |end| self.engine.appender.wait_durable(end))
+        match self.engine.appender.committed_end() {
+            Some(end) => self.engine.appender.wait_durable(end),
+            None => Ok(()),
+        }
     }
 
     /// Returns true if [`LogStore::wait_replicated`] has nothing to wait for. Does not block.
@@ -284,13 +284,12 @@ impl LogStore {
     /// Returns how many more bytes of chunks fit. The limit is the drive's capacity if it can
     /// offload, and the free disk space otherwise.
     fn free_bytes(&self) -> Result<u64> {
-        let drive_bytes = self
-            .backup
-            .as_ref()
-            .map(LogBackup::available_bytes)
-            .transpose()?
-            .flatten();
-        drive_bytes.map_or_else(|| self.engine.reserve.available_bytes(), Ok)
+        if let Some(backup) = &self.backup
+            && let Some(drive_bytes) = backup.available_bytes()?
+        {
+            return Ok(drive_bytes);
+        }
+        self.engine.reserve.available_bytes()
     }
 
     /// Returns the approximate length of the log in bytes. This is cheap.
@@ -505,9 +504,10 @@ impl Drop for LogStore {
 
 impl ChunkStore for LogStore {
     fn get(&self, id: &ChunkId) -> Result<Bytes> {
-        self.backup
-            .iter()
-            .try_for_each(|backup| backup.wait_for_chunk(id))?;
+        if let Some(backup) = &self.backup {
+            backup.wait_for_chunk(id)?;
+        }
+
         let body = self.engine.get_chunk(id);
         if let (Err(error), Some(backup)) = (&body, &self.backup)
             && error.kind() == ErrorKind::Corrupt
@@ -522,9 +522,9 @@ impl ChunkStore for LogStore {
     }
 
     fn get_compressed(&self, id: &ChunkId) -> Result<Option<Bytes>> {
-        self.backup
-            .iter()
-            .try_for_each(|backup| backup.wait_for_chunk(id))?;
+        if let Some(backup) = &self.backup {
+            backup.wait_for_chunk(id)?;
+        }
         self.engine.compressed_chunk(id)
     }
 
@@ -534,7 +534,9 @@ impl ChunkStore for LogStore {
 
     fn read_ahead(&self, ids: &[ChunkId]) {
         self.engine.read_ahead(ids);
-        self.backup.iter().for_each(|backup| backup.read_ahead(ids));
+        if let Some(backup) = &self.backup {
+            backup.read_ahead(ids);
+        }
     }
 
     fn has_offloaded(&self) -> bool {
@@ -556,31 +558,34 @@ impl ChunkStore for LogStore {
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         let len = body.len() as u64;
-        self.backup
-            .iter()
-            .try_for_each(|backup| backup.admit(len))?;
+        if let Some(backup) = &self.backup {
+            backup.admit(len)?;
+        }
+
         let put = || self.engine.put_chunk(lease, id, body);
-        let put = if lease.waits_for_space() {
-            self.retry_after_gc(len, put)
+        let outcome = if lease.waits_for_space() {
+            self.retry_after_gc(len, put)?
         } else {
-            put()
-        }?;
+            put()?
+        };
         lease.add_bytes(len);
-        Ok(put)
+        Ok(outcome)
     }
 
     fn put_all(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
         let len: u64 = chunks.iter().map(|(_, body)| body.len() as u64).sum();
-        self.backup
-            .iter()
-            .try_for_each(|backup| backup.admit(len))?;
+        if let Some(backup) = &self.backup {
+            backup.admit(len)?;
+        }
+
         let put = || self.engine.put_chunks(lease, chunks);
-        let put = if lease.waits_for_space() {
-            self.retry_after_gc(len, put)
+        if lease.waits_for_space() {
+            self.retry_after_gc(len, put)?;
         } else {
-            put()
-        };
-        put.map(|()| lease.add_bytes(len))
+            put()?;
+        }
+        lease.add_bytes(len);
+        Ok(())
     }
 
     fn repair(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<()> {
@@ -646,12 +651,14 @@ fn open_engine(
     backup: Option<Arc<RemoteLog>>,
 ) -> Result<Engine> {
     let engine = recover::recover(disk, settings, deps, backup)?;
-    match engine.rebuilt.then(|| engine.checkpoint()) {
-        // A full disk must not prevent opening. The next start rebuilds the index again.
-        Some(Err(error)) if error.kind().is_full() => {
-            tracing::warn!(%error, "rebuilt index not saved")
+    if engine.rebuilt {
+        match engine.checkpoint() {
+            // A full disk must not prevent opening. The next start rebuilds the index again.
+            Err(error) if error.kind().is_full() => {
+                tracing::warn!(%error, "rebuilt index not saved")
+            }
+            outcome => outcome?,
         }
-        outcome => outcome.unwrap_or(Ok(()))?,
     }
     Ok(engine)
 }

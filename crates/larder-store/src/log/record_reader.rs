@@ -148,6 +148,7 @@ impl RecordReader {
         let mut read_ahead = MAX_WINDOW_BYTES;
         let mut unreadable = 0;
         let mut all_read = true;
+
         while !self.at_end() {
             self.position.0 += 1;
             let position = self.position.offset();
@@ -155,10 +156,11 @@ impl RecordReader {
             self.read_ahead_bytes = read_ahead.max(bytes_to_block_end);
             match self.bytes(position.into(), read_ahead.max(bytes_to_block_end)) {
                 Ok(bytes) => {
+                    // Skip to the next byte that could begin a header's magic number.
                     let skipped = bytes.iter().position(|byte| *byte == b'L');
                     self.position.0 += skipped.unwrap_or(bytes.len().max(1) - 1) as u64;
-                    (read_ahead, unreadable) =
-                        ((read_ahead * 4).clamp(BLOCK_BYTES, MAX_WINDOW_BYTES), 0);
+                    read_ahead = (read_ahead * 4).clamp(BLOCK_BYTES, MAX_WINDOW_BYTES);
+                    unreadable = 0;
                 }
                 Err(_) if read_ahead > 0 => {
                     // Try again without read-ahead, up to the end of the block.
@@ -174,15 +176,16 @@ impl RecordReader {
                     continue;
                 }
             }
+
             match self.header() {
                 Ok(Some(_)) => break,
-                found => all_read &= found.is_ok(),
+                Ok(None) => {}
+                Err(_) => all_read = false,
             }
         }
-        self.position.0 = self
-            .position
-            .0
-            .min(LogPosition::new(self.position.segment(), self.len as u32).0);
+
+        let segment_end = LogPosition::new(self.position.segment(), self.len as u32);
+        self.position = self.position.min(segment_end);
         Ok(all_read)
     }
 
@@ -198,14 +201,14 @@ impl RecordReader {
         if wanted.is_empty() {
             return Ok(&[]);
         }
-        if !(buffered.start <= wanted.start && wanted.end <= buffered.end) {
+
+        let is_buffered = buffered.start <= wanted.start && wanted.end <= buffered.end;
+        if !is_buffered {
             // Sequential reading increases the read-ahead.
             let is_sequential = buffered.contains(&offset) || buffered.end == offset;
-            self.read_ahead_bytes = if is_sequential {
-                (self.read_ahead_bytes * 4).min(MAX_WINDOW_BYTES)
-            } else {
-                self.read_ahead_bytes
-            };
+            if is_sequential {
+                self.read_ahead_bytes = (self.read_ahead_bytes * 4).min(MAX_WINDOW_BYTES);
+            }
             let read = self.file.read_at(offset, len.max(self.read_ahead_bytes));
             self.window = match read {
                 // Retry without read-ahead, in case the unreadable part lies beyond the wanted
@@ -215,6 +218,7 @@ impl RecordReader {
             };
             self.window_offset = offset;
         }
+
         let from = (offset - self.window_offset) as usize;
         let to = (from + len).min(self.window.len());
         Ok(&self.window[from..to])

@@ -206,12 +206,14 @@ impl Reserve {
         let Ok((free, _)) = self.disk.free_bytes() else {
             return;
         };
+
         let current_size = self.file_bytes();
         let full_size = self.reserve_bytes / FILE_DIVISOR;
         let has_space = free + current_size > self.reserve_bytes + full_size;
         if current_size == full_size || (current_size > 0 && !has_space) {
             return;
         }
+
         let wanted = full_size.min(free + current_size);
         let mut options = std::fs::File::options();
         options

@@ -104,6 +104,7 @@ pub(crate) fn stats(engine: &Engine) -> Result<StoreStats> {
         syncs: engine.appender.sync_stats(),
         ..StoreStats::default()
     };
+
     let mut chunk_bytes_by_segment: BTreeMap<u32, u64> = BTreeMap::new();
     engine.for_each_slot(&[CHUNK], |_, slot| {
         if let Slot::Chunk(location) = Slot::decode(&slot)? {
@@ -121,6 +122,7 @@ pub(crate) fn stats(engine: &Engine) -> Result<StoreStats> {
         stats.quarantined += 1;
         Ok(())
     })?;
+
     let end = engine.appender.end();
     for number in engine.segments.numbers() {
         // Skip the segment if compaction has deleted it since it was listed.
@@ -135,6 +137,7 @@ pub(crate) fn stats(engine: &Engine) -> Result<StoreStats> {
             chunk_bytes,
         });
     }
+
     stats.memtable_bytes = engine
         .tables
         .read()

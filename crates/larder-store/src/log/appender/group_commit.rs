@@ -53,7 +53,10 @@ impl GroupCommit {
         sync: impl Fn() -> Result<()>,
     ) -> Result<()> {
         let mut state = self.state.lock();
-        state.stats.waiters += u64::from(state.durable < position);
+        if state.durable < position {
+            state.stats.waiters += 1;
+        }
+
         loop {
             if let Some(reason) = &state.failure {
                 return Err(Error::unavailable(format!(
@@ -63,11 +66,18 @@ impl GroupCommit {
             if state.durable >= position {
                 return Ok(());
             }
+
             if let Some(covered) = state.running_to {
-                let number = state.stats.count + u64::from(position > covered);
+                let running = state.stats.count;
+                let number = if position <= covered {
+                    running
+                } else {
+                    running + 1
+                };
                 self.condvar_for(number).wait(&mut state);
                 continue;
             }
+
             // `end` takes the log lock, which an append may hold for a long time. Unlock the state
             // in the meantime, so that other callers can return.
             let count = state.stats.count;
@@ -76,11 +86,13 @@ impl GroupCommit {
                 // Another caller started a sync while the state was unlocked.
                 continue;
             }
+
             state.running_to = Some(covered);
             drop(state);
             let outcome = sync();
             state = self.state.lock();
             state.running_to = None;
+
             let number = state.stats.count;
             state.stats.count += 1;
             match outcome {

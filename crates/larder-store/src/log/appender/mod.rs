@@ -111,25 +111,20 @@ impl Appender {
         let Range { start, end } = unsynced;
         let mut unsynced_segments = Vec::new();
         let numbers = segments.numbers();
-        for number in numbers
-            .iter()
-            .filter(|n| **n >= start.segment() && **n < end.segment())
-        {
-            unsynced_segments.push(segments.file(*number)?);
+        for number in &numbers {
+            if (start.segment()..end.segment()).contains(number) {
+                unsynced_segments.push(segments.file(*number)?);
+            }
         }
-        let is_new = !numbers.contains(&end.segment());
+
         let number = end.segment();
-        let file = if is_new {
-            segments.create(number, 0)?
+        let (file, end) = if numbers.contains(&number) {
+            (segments.file(number)?, end)
         } else {
-            segments.file(number)?
-        };
-        let end = if is_new {
-            LogPosition::first_in(number)
-        } else {
-            end
+            (segments.create(number, 0)?, LogPosition::first_in(number))
         };
         file.truncate(end.offset().into())?;
+
         let padding = Padding::new(segment_bytes, end);
         let writeback_offset = end.offset();
         let log = LogEnd {
@@ -262,6 +257,7 @@ impl Appender {
         if let Some(reason) = &*failure {
             return Err(Error::unavailable(reason.clone()));
         }
+
         let (files, end, needs_dir_sync) = {
             let mut log = self.log.lock();
             let LogEnd {
@@ -272,20 +268,16 @@ impl Appender {
             files.push(log.file.clone());
             (files, log.end, log.needs_dir_sync)
         };
-        let sync = || {
-            files.iter().try_for_each(|file| file.sync())?;
-            if needs_dir_sync {
-                self.segments.sync_dir()
-            } else {
-                Ok(())
-            }
-        };
-        let outcome = sync();
+
+        let mut outcome = files.iter().try_for_each(|file| file.sync());
+        if outcome.is_ok() && needs_dir_sync {
+            outcome = self.segments.sync_dir();
+        }
+
         let mut log = self.log.lock();
         // Syncing a deleted file succeeds, so check explicitly. Garbage collection never deletes
         // the current segment, so only something outside the store can have done that.
-        let outcome = outcome.and_then(|()| log.file.check_not_deleted());
-        match outcome.inspect_err(|_| self.segments.record_failed_sync()) {
+        match outcome.and_then(|()| log.file.check_not_deleted()) {
             Ok(()) => {
                 // The synced segments are still at the front of the list, because other threads
                 // only append to it.
@@ -296,6 +288,7 @@ impl Appender {
                 Ok(())
             }
             Err(error) => {
+                self.segments.record_failed_sync();
                 // After a failed fsync the kernel may drop dirty pages and report success the next
                 // time.
                 log.poisoned = Some(error.to_string());
@@ -403,6 +396,7 @@ impl LogEndGuard<'_> {
             )));
         }
         self.roll_if_full(total)?;
+
         let mut headers = Vec::with_capacity(payloads.len());
         let mut buffer = Vec::with_capacity(total.min(2 * BATCH_WRITE_BYTES));
         let mut crc_of_crcs = 0;
@@ -418,6 +412,7 @@ impl LogEndGuard<'_> {
             buffer.extend_from_slice(&payload.bytes);
             headers.push(header);
         }
+
         let commit = Payload {
             flags: 0,
             raw_len: payloads.len() as u32,

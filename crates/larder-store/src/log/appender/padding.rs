@@ -81,6 +81,7 @@ impl Padding {
         } else {
             0
         };
+
         let from = u64::from(log_end.offset());
         let to = (from + self.small_sync_bytes)
             .next_multiple_of(BLOCK_BYTES)
@@ -88,6 +89,7 @@ impl Padding {
         if self.small_sync_bytes == 0 || log_end <= self.end || to <= from {
             return;
         }
+
         // Set this first, because the write may fail partway.
         self.end = LogPosition(log_end.0 + (to - from));
         let len = (to - from) as usize;
@@ -96,7 +98,11 @@ impl Padding {
         if let Err(error) = file.write_at(&mut zeros, from) {
             // The disk is full, for instance.
             let truncated = self.truncate(file, log_end);
-            tracing::debug!(%error, ?truncated, "writing log padding failed; continuing without it");
+            tracing::debug!(
+                %error,
+                ?truncated,
+                "writing log padding failed; continuing without it"
+            );
         }
     }
 

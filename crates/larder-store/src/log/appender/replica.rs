@@ -57,7 +57,8 @@ impl Replica {
         if segments.bytes_in(uploads.stored_end().max(*replicated_end)..end) > self.large_bytes {
             uploads.request(end);
         }
-        let mut pending = None;
+
+        let mut pending: Option<backup_format::PendingRow<'_>> = None;
         while *replicated_end < end {
             let stored_end = uploads.stored_end();
             // Offset 0 is avoided because it marks a row that continues from the previous segment.
@@ -69,14 +70,15 @@ impl Replica {
             if uploads.stored_end() != stored_end {
                 continue;
             }
+
             let (next, bytes) = read?;
             let body = self
                 .remote
                 .objects
                 .encrypt(&backup_format::row_name(next.0), &bytes);
-            pending
-                .take()
-                .map_or(Ok(()), |wait: backup_format::PendingRow<'_>| wait())?;
+            if let Some(wait_for_row) = pending.take() {
+                wait_for_row()?;
+            }
             pending = Some(self.store.append(TailRow {
                 start: replicated_end.0,
                 end: next.0,
@@ -84,8 +86,12 @@ impl Replica {
             }));
             *replicated_end = next;
         }
+
         while_waiting();
-        pending.map_or(Ok(()), |wait| wait())
+        if let Some(wait_for_row) = pending {
+            wait_for_row()?;
+        }
+        Ok(())
     }
 }
 

@@ -194,10 +194,8 @@ impl DiskFile {
         let flags = fs::FallocateFlags::PUNCH_HOLE | fs::FallocateFlags::KEEP_SIZE;
         fs::fallocate(&self.file, flags, offset, len)
             .map_err(|e| self.io_error("offload from", e.into()))?;
-        if let Some(trace) = self
-            .trace
-            .as_ref()
-            .filter(|_| self.len().is_ok_and(|end| offset < end))
+        if let Some(trace) = &self.trace
+            && self.len().is_ok_and(|end| offset < end)
         {
             trace.record(|| IoEvent::Write(self.name.clone(), offset, vec![0; len as usize]));
         }
@@ -206,8 +204,10 @@ impl DiskFile {
 
     /// Returns true if the byte at `offset` is in a hole. Source: SEEK_DATA in lseek(2).
     pub(crate) fn is_hole(&self, offset: u64) -> bool {
-        fs::seek(&self.file, fs::SeekFrom::Data(offset))
-            .map_or_else(|e| e == Errno::NXIO, |data| data > offset)
+        match fs::seek(&self.file, fs::SeekFrom::Data(offset)) {
+            Ok(next_data) => next_data > offset,
+            Err(errno) => errno == Errno::NXIO,
+        }
     }
 
     /// Asks the kernel to drop the file's clean pages from the page cache. This is only a hint, so
@@ -242,7 +242,8 @@ impl DiskFile {
         let error = Error::io(format!("{action} {}", self.name), e);
         if error.errno() == Some(libc::EIO) {
             return error.with_hint(
-                "the data directory's disk may be failing: check `dmesg`, and clone the disk with `ddrescue`",
+                "the data directory's disk may be failing: check `dmesg`, and clone the disk \
+                 with `ddrescue`",
             );
         }
         error

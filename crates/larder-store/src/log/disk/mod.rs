@@ -71,9 +71,11 @@ impl Disk {
 
     /// Returns the path of `name` in the base, if this is an overlay that does not shadow `name`.
     fn path_in_base(&self, name: &str) -> Option<PathBuf> {
-        self.base()
-            .filter(|_| !self.path(name).exists())
-            .map(|base| base.join(name))
+        let base = self.base()?;
+        if self.path(name).exists() {
+            return None;
+        }
+        Some(base.join(name))
     }
 
     /// Returns the full path of `name`.
@@ -305,9 +307,10 @@ impl Disk {
     }
 
     fn check_injected_fault(&self, action: IoOperation) -> io::Result<()> {
-        self.trace
-            .as_ref()
-            .map_or(Ok(()), |trace| trace.check(action))
+        match &self.trace {
+            Some(trace) => trace.check(action),
+            None => Ok(()),
+        }
     }
 }
 

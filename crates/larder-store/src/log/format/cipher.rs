@@ -86,8 +86,8 @@ impl LogCipher {
 /// Returns the error for a record that cannot be decrypted. The key check is stored in the
 /// superblock, so if the superblock is lost, a wrong key is indistinguishable from damage.
 pub(crate) fn decrypt_error(message: &str) -> Error {
-    let hint = "use the encryption key that the drive was created with; if the key is correct, run `larder admin \
-         scrub`";
+    let hint = "use the encryption key that the drive was created with; if the key is \
+                correct, run `larder admin scrub`";
     Error::corrupt(message).with_hint(hint)
 }
 

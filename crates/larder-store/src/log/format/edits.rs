@@ -124,10 +124,12 @@ impl BatchPart {
         if edit_count == 0 && changes.is_empty() {
             return None;
         }
+
         if bytes.is_empty() {
             bytes.extend_from_slice(&[0; 4]);
         }
         bytes[..4].copy_from_slice(&edit_count.to_le_bytes());
+
         if !changes.is_empty() {
             if project != ProjectNumber::HOME {
                 is_format_2 = true;
@@ -136,6 +138,7 @@ impl BatchPart {
             }
             bytes = postcard::to_extend(changes, bytes).expect("plain records always encode");
         }
+
         Some(EncodedPayload {
             bytes,
             edit_count: edit_count as usize,
@@ -174,6 +177,7 @@ impl DecodedPayload<'_> {
 pub(crate) fn decode(payload: &[u8]) -> Result<DecodedPayload<'_>> {
     let corrupt = || Error::corrupt("invalid META record in the log");
     let mut rest = payload;
+
     let count = u32::from_le_bytes(*take::<4>(&mut rest).ok_or_else(corrupt)?);
     let mut edits = Vec::with_capacity(count.min(1 << 16) as usize);
     for _ in 0..count {
@@ -186,6 +190,7 @@ pub(crate) fn decode(payload: &[u8]) -> Result<DecodedPayload<'_>> {
         };
         edits.push((key, value));
     }
+
     let mut project = ProjectNumber::HOME;
     if let Some((&PROJECT_TAG, tagged)) = rest.split_first() {
         rest = tagged;
@@ -193,6 +198,7 @@ pub(crate) fn decode(payload: &[u8]) -> Result<DecodedPayload<'_>> {
             *take::<4>(&mut rest).ok_or_else(corrupt)?,
         ));
     }
+
     Ok(DecodedPayload {
         edits,
         project,

@@ -123,6 +123,7 @@ impl Format {
         if bytes[..4] != MAGIC || read_u32(bytes, CRC_OFFSET) != self.header_crc(bytes) {
             return None;
         }
+
         let kind = match bytes[4] {
             1 => RecordKind::Chunk,
             2 | META_2 | META_3 => RecordKind::Meta,
@@ -139,7 +140,9 @@ impl Format {
             id: ChunkId(bytes[24..56].try_into().expect("the range has 32 bytes")),
             payload_crc: payload_crc(bytes),
         };
-        (header.position == position && header.stored_len <= MAX_PAYLOAD_BYTES).then_some(header)
+
+        let is_valid = header.position == position && header.stored_len <= MAX_PAYLOAD_BYTES;
+        is_valid.then_some(header)
     }
 
     /// Encodes the header of segment `number`. `predecessor_bytes` is the length of the previous

@@ -101,6 +101,7 @@ impl Superblock {
         if bytes[..8] != MAGIC || word(124) != crc32c::crc32c(&bytes[..124]) {
             return DecodedSuperblock::Damaged;
         }
+
         let version = match word(8) {
             1 => Version::One,
             2 => Version::Two,
@@ -111,6 +112,7 @@ impl Superblock {
         if bytes[96..108] != chunker_bytes() {
             return DecodedSuperblock::Unsupported;
         }
+
         let index = match word(12) {
             2 => IndexState::Usable,
             _ => IndexState::Lost,

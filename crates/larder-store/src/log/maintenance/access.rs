@@ -119,7 +119,8 @@ impl<'a> Maintenance<'a> {
     /// `Corrupt` if the index is incomplete.
     pub(crate) fn begin_deleting(engine: &'a Engine) -> Result<Self> {
         let maintenance = Self::begin(engine);
-        engine.check_complete().map(|()| maintenance)
+        engine.check_complete()?;
+        Ok(maintenance)
     }
 
     /// Yields the maintenance lock to any waiting task, then reacquires it.
@@ -257,6 +258,7 @@ impl<'a> Maintenance<'a> {
         // A writer first protects a chunk and then looks it up. Under this lock, either its lease
         // is visible here, or the writer will find that the chunk is missing.
         let mut tables = self.engine.tables.write();
+
         let deletable = dead
             .iter()
             .filter(|(id, ..)| !self.leases.protects(id) && !must_keep(id));
@@ -268,17 +270,15 @@ impl<'a> Maintenance<'a> {
                 bytes += location.record_bytes();
             }
         }
+
         if !edits.is_empty() {
-            self.engine.append_batch(
-                &mut log,
-                &self.engine.payloads(&WriteBatch {
-                    edits: edits.clone(),
-                    changes: Vec::new(),
-                })?,
-            )?;
+            let batch = WriteBatch::from_edits(edits.clone());
+            let payloads = self.engine.payloads(&batch)?;
+            self.engine.append_batch(&mut log, &payloads)?;
         }
         stats.chunks += edits.len() as u64;
         stats.chunk_bytes += bytes;
+
         for (key, _) in edits {
             tables.active.set(key, None);
         }
@@ -323,6 +323,7 @@ impl<'a> Maintenance<'a> {
         if pending.is_empty() {
             return Ok(0);
         }
+
         self.engine.wait_for_memtable()?;
         let mut log = self.engine.appender.lock()?;
         let mut edits = Vec::with_capacity(pending.len());
@@ -335,12 +336,11 @@ impl<'a> Maintenance<'a> {
         if edits.is_empty() {
             return Ok(0);
         }
-        let batch = WriteBatch {
-            edits,
-            changes: Vec::new(),
-        };
+
+        let batch = WriteBatch::from_edits(edits);
         let payloads = self.engine.payloads(&batch)?;
         let headers = self.engine.append_batch(&mut log, &payloads)?;
+
         let mut tables = self.engine.tables.write();
         let mut edits = batch.edits.into_iter();
         for (header, payload) in headers.iter().zip(&payloads) {
@@ -349,9 +349,8 @@ impl<'a> Maintenance<'a> {
                 // slot of a long value must point to its new record.
                 match value {
                     Some(value) if edits::is_large(&value) => {
-                        tables
-                            .active
-                            .set(key, Some(self.codec.encode_slot(header, &value)));
+                        let slot = self.codec.encode_slot(header, &value);
+                        tables.active.set(key, Some(slot));
                     }
                     value => tables
                         .active
@@ -361,6 +360,7 @@ impl<'a> Maintenance<'a> {
         }
         let is_full = tables.active.replay_bytes() >= self.engine.settings.memtable_bytes;
         drop(tables);
+
         let bytes = headers
             .iter()
             .map(|header| u64::from(header.record_bytes()))
@@ -376,6 +376,7 @@ impl<'a> Maintenance<'a> {
         if self.engine.location(id)? != Some(location) {
             return Ok(());
         }
+
         let RecordLocation {
             position,
             stored_len,
@@ -384,21 +385,21 @@ impl<'a> Maintenance<'a> {
         } = location;
         let stored = self.segments.payload(position, stored_len, |stored| {
             self.codec
-                .decode_chunk(id, flags, raw_len, stored.clone())
-                .map(|_| stored)
+                .decode_chunk(id, flags, raw_len, stored.clone())?;
+            Ok(stored)
         })?;
-        let payload_crc = crc32c::crc32c(&stored);
-        let kind = RecordKind::Chunk;
+
         let header = Header {
-            kind,
+            kind: RecordKind::Chunk,
             flags,
             stored_len,
             raw_len,
             position,
             id: *id,
-            payload_crc,
+            payload_crc: crc32c::crc32c(&stored),
         };
-        self.move_chunk(&header, &stored).map(drop)
+        self.move_chunk(&header, &stored)?;
+        Ok(())
     }
 
     /// Quarantines chunk `id` if it is still at `location`. Returns true if it did. The record is
@@ -412,6 +413,7 @@ impl<'a> Maintenance<'a> {
         let key = slot::chunk_key(id);
         let quarantine_key = slot::quarantine_key(id);
         let slot_bytes = location.chunk_slot();
+
         // If the data directory was moved, reads fail because its path is gone or belongs to
         // another store, not because of damage.
         self.engine.appender.check_in_place()?;
@@ -420,19 +422,16 @@ impl<'a> Maintenance<'a> {
         if self.slot(&key)?.as_ref() != Some(&slot_bytes) {
             return Ok(false);
         }
+
         tracing::error!(chunk = %id, at = %location.position, error = %cause, "chunk damaged");
         self.engine.has_quarantined.store(true, Ordering::Release);
         let edits = vec![
             (key.clone(), None),
             (quarantine_key.clone(), Some(slot_bytes.clone())),
         ];
-        let headers = self.engine.append_batch(
-            &mut log,
-            &self.engine.payloads(&WriteBatch {
-                edits,
-                changes: Vec::new(),
-            })?,
-        )?;
+        let payloads = self.engine.payloads(&WriteBatch::from_edits(edits))?;
+        let headers = self.engine.append_batch(&mut log, &payloads)?;
+
         let slot = headers
             .first()
             .map(|header| self.codec.encode_slot(header, &slot_bytes));
@@ -533,10 +532,12 @@ impl<'a> Maintenance<'a> {
                 Ok(None) => stats.recovered += 1,
                 Err(error) if error.kind().is_full() => return Err(error),
                 Err(error) => {
-                    tracing::error!(key = %key.escape_ascii(), %error, "value lost with a damaged record");
+                    let key = key.escape_ascii();
+                    tracing::error!(%key, %error, "value lost with a damaged record");
                     stats.lost += 1;
                 }
             }
+
             if pending_bytes >= MOVE_BATCH_BYTES {
                 self.move_edits(std::mem::take(&mut pending))?;
                 pending_bytes = 0;
@@ -544,15 +545,15 @@ impl<'a> Maintenance<'a> {
             Ok(())
         })?;
         self.move_edits(pending)?;
+
         // The recovered data must be durable before the holes are recorded as harmless.
         self.engine
             .appender
             .wait_durable(self.engine.appender.end())?;
         if stats.lost == 0 {
-            self.engine.record_harmless_holes(holes)
-        } else {
-            Ok(())
+            self.engine.record_harmless_holes(holes)?;
         }
+        Ok(())
     }
 
     /// Returns the edit that restores the current entry of `key`, with the location of its record.
@@ -565,7 +566,8 @@ impl<'a> Maintenance<'a> {
             Slot::Chunk(location) => {
                 let id = slot::parse_chunk_key(key)?;
                 self.read_chunk(&id, location)?;
-                return self.rewrite_chunk(&id, location).map(|()| None);
+                self.rewrite_chunk(&id, location)?;
+                return Ok(None);
             }
             Slot::Pointer(location) => location,
             Slot::Inline(_) | Slot::Encrypted(_) => NO_LOCATION,

@@ -45,21 +45,23 @@ pub(crate) fn compact_sparse(
     // Count freed bytes instead of measuring free space again, because some file systems release a
     // deleted file's space asynchronously.
     let target_bytes = stats.freed_bytes() + log.reserve.shortfall(chunker::MAX_BYTES as u64)?;
+
     for below_percent in [normal_percent, COMPACT_IF_FULL_PERCENT] {
         for number in sparse_segments(log, end, live_chunk_bytes, below_percent)? {
             let is_normal_pass = below_percent == normal_percent;
             if !should_continue() || (!is_normal_pass && stats.freed_bytes() >= target_bytes) {
                 return Ok(());
             }
+
             let free_bytes = log.reserve.bytes_for_moves()?;
-            if live_chunk_bytes
-                .get(&number)
-                .is_some_and(|bytes| *bytes > free_bytes)
+            if let Some(live_bytes) = live_chunk_bytes.get(&number)
+                && *live_bytes > free_bytes
             {
                 // The segment's live chunks alone do not fit on the disk, so reading the segment
                 // would be useless.
                 continue;
             }
+
             match compact(log, number, below_percent, stats, throttle) {
                 // Skip this segment. Another one may need less space, or no checkpoint.
                 Err(error) if error.kind().is_full() => {
@@ -139,35 +141,35 @@ fn compact(
     if log.skipped_segments.lock().contains(&number) {
         return Ok(());
     }
+
     let size = log.segments.file(number)?.len()?;
     // Tombstones can be dropped only from the oldest segment. If any segment is missing, this one
     // may not be the oldest, because the missing one may be older and may reappear.
     let is_oldest =
         log.segments.numbers().first() == Some(&number) && log.segments.missing().is_empty();
-    let moved = match live_bytes(log, number, is_oldest, throttle)? {
-        Some(live_size) => {
-            if live_size * 100 / size.max(1) >= below_percent {
-                return Ok(());
-            }
-            log.checkpoint_after(number)?;
-            // Skip a move that does not fit, because it would use up the remaining disk space
-            // without freeing any.
-            if live_size > space_for_move(log, number, size)? {
-                return Ok(());
-            }
-            move_live(log, number, is_oldest, throttle)?.or_else(|| {
-                // The segment is damaged and cannot be deleted. Skip it from now on, or each
-                // collection would try to move its records again.
-                log.skipped_segments.lock().insert(number);
-                None
-            })
-        }
-        None => None,
-    };
-    let Some(moved) = moved else {
+    let Some(live_size) = live_bytes(log, number, is_oldest, throttle)? else {
         tracing::warn!(segment = number, "damaged segment not compacted");
         return Ok(());
     };
+    if live_size * 100 / size.max(1) >= below_percent {
+        return Ok(());
+    }
+
+    log.checkpoint_after(number)?;
+    // Skip a move that does not fit, because it would use up the remaining disk space without
+    // freeing any.
+    if live_size > space_for_move(log, number, size)? {
+        return Ok(());
+    }
+
+    let Some(moved) = move_live(log, number, is_oldest, throttle)? else {
+        // The segment is damaged and cannot be deleted. Skip it from now on, or each collection
+        // would try to move its records again.
+        log.skipped_segments.lock().insert(number);
+        tracing::warn!(segment = number, "damaged segment not compacted");
+        return Ok(());
+    };
+
     log.remove_segment(number)?;
     stats.segments += 1;
     stats.segment_bytes += size;
@@ -224,13 +226,14 @@ fn move_live(
     let mut pending = Vec::new();
     let mut pending_bytes = 0;
     let is_intact = for_each_record(log, number, throttle, |header, payload| {
+        let location = RecordLocation::from_header(header);
         match header.kind {
             RecordKind::Chunk if log.is_current(header)? => {
-                match log
+                let read = log
                     .segments
-                    .checked_payload(header.position, header.stored_len)
-                {
-                    Ok(payload) => moved += log.move_chunk(header, &payload)?,
+                    .checked_payload(header.position, header.stored_len);
+                let stored = match read {
+                    Ok(stored) => stored,
                     // The backup is unreachable for now, which does not mean that the segment is
                     // damaged.
                     Err(error)
@@ -239,30 +242,31 @@ fn move_live(
                         return Err(error);
                     }
                     Err(_) => return Ok(false),
-                }
+                };
+                let chunk_bytes = log.move_chunk(header, &stored)?;
+                moved += chunk_bytes;
             }
             RecordKind::Chunk if log.quarantined_at(&header.id)?.is_some() => {
-                return log.recheck_quarantined(&header.id, RecordLocation::from_header(header));
+                return log.recheck_quarantined(&header.id, location);
             }
             RecordKind::Chunk | RecordKind::Commit => {}
             RecordKind::Meta => {
                 let (edits, bytes) = live_edits(log, header, payload, is_oldest)?;
-                pending.extend(
-                    edits
-                        .into_iter()
-                        .map(|edit| (RecordLocation::from_header(header), edit)),
-                );
+                pending.extend(edits.into_iter().map(|edit| (location, edit)));
                 pending_bytes += bytes;
             }
         }
+
         if pending_bytes >= MOVE_BATCH_BYTES {
-            moved += log.move_edits(std::mem::take(&mut pending))?;
+            let batch_bytes = log.move_edits(std::mem::take(&mut pending))?;
+            moved += batch_bytes;
             pending_bytes = 0;
         }
         Ok(true)
     })?;
-    moved += log.move_edits(pending)?;
-    Ok(is_intact.then_some(moved))
+
+    let last_batch_bytes = log.move_edits(pending)?;
+    Ok(is_intact.then_some(moved + last_batch_bytes))
 }
 
 /// Calls `visit` for each record until it returns false, with the plain payload of META records.
@@ -289,6 +293,7 @@ fn for_each_record(
                 .codec
                 .decode_meta(header.flags, header.raw_len, payload)?;
         }
+
         if !visit(&header, &plain)? {
             return Ok(false);
         }

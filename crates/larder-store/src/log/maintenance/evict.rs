@@ -63,7 +63,10 @@ impl Plan<'_> {
     /// Returns the age of a chunk, or `None` if it must stay.
     fn age(&self, id: &ChunkId, location: &RecordLocation) -> Option<Age> {
         let must_keep = self.only.is_some_and(|only| !only.contains(id)) || self.sweep.is_live(id);
-        (!must_keep).then(|| Age {
+        if must_keep {
+            return None;
+        }
+        Some(Age {
             last_use: self.lru.last_use(id),
             position: location.position,
         })
@@ -124,12 +127,14 @@ pub(crate) fn evict(
         0 => 0,
         bytes => log.reserve.shortfall(bytes)?,
     };
+
     let mut stats = EvictionStats::default();
     let sweep = Sweep::begin(log.leases, mark)?;
     stats.gc.unreadable_pages = sweep.unreadable_pages;
     if stats.gc.unreadable_pages > 0 {
         return Ok(stats);
     }
+
     let mut plan = Plan {
         sweep,
         lru,
@@ -142,16 +147,14 @@ pub(crate) fn evict(
         if pass > 0 && cutoff.is_none() {
             break;
         }
+
         let last_use = cutoff.map_or(0, |cutoff| cutoff.last_use);
         let live_chunk_bytes = delete_where(
             log,
             CHUNK,
-            |id, location| {
-                cutoff.is_some_and(|cutoff| {
-                    location
-                        .and_then(|at| plan.age(id, &at))
-                        .is_some_and(|age| age <= cutoff)
-                })
+            |id, location| match (cutoff, location) {
+                (Some(cutoff), Some(at)) => plan.age(id, &at).is_some_and(|age| age <= cutoff),
+                _ => false,
             },
             // A chunk that was used after it was selected is spared.
             &|id| lru.last_use(id) > last_use,
@@ -165,6 +168,7 @@ pub(crate) fn evict(
             should_continue,
         )?;
         stats.remaining_bytes = remaining_bytes;
+
         // Less space may have been freed than predicted, because segments also contain metadata.
         plan.missing_bytes = shortfall_bytes.saturating_sub(stats.gc.freed_bytes());
         if plan.missing_bytes == 0 || !should_continue() {
@@ -190,6 +194,7 @@ fn select_cutoff(log: &Maintenance<'_>, plan: &Plan<'_>) -> Result<(Option<Age>,
             },
         );
     }
+
     let mut candidates = Vec::new();
     log.for_each_chunk(CHUNK, |(id, _, slot)| {
         let Slot::Chunk(location) = Slot::decode(&slot)? else {
@@ -200,10 +205,13 @@ fn select_cutoff(log: &Maintenance<'_>, plan: &Plan<'_>) -> Result<(Option<Age>,
             .entry(location.position.segment())
             .or_default()
             .live_bytes += bytes;
-        candidates.extend(plan.age(&id, &location).map(|age| (age, bytes)));
+        if let Some(age) = plan.age(&id, &location) {
+            candidates.push((age, bytes));
+        }
         Ok(())
     })?;
     candidates.sort_unstable();
+
     let min_bytes = match plan.missing_bytes {
         0 => 0,
         missing => missing.max(plan.target_log_bytes / MAX_EXTRA_PASSES),
@@ -212,6 +220,7 @@ fn select_cutoff(log: &Maintenance<'_>, plan: &Plan<'_>) -> Result<(Option<Age>,
     if candidates.iter().map(|(_, bytes)| bytes).sum::<u64>() < plan.missing_bytes {
         return Ok((None, remaining));
     }
+
     let mut cutoff = None;
     let mut selected_bytes = 0;
     for (age, bytes) in candidates {

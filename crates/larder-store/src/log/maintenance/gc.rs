@@ -89,11 +89,13 @@ pub(crate) fn collect(
 ) -> Result<GcStats> {
     let _collection = log.leases.shortage().begin_collection();
     log.roll_if_disk_full()?;
+
     let sweep = Sweep::begin(log.leases, mark)?;
     let mut stats = GcStats {
         unreadable_pages: sweep.unreadable_pages,
         ..GcStats::default()
     };
+
     let is_dead = |id: &ChunkId, _| !sweep.is_live(id);
     delete_where(
         log,
@@ -104,6 +106,7 @@ pub(crate) fn collect(
     )?;
     let live_chunk_bytes = delete_where(log, CHUNK, is_dead, &|_| false, &mut stats)?;
     drop(sweep);
+
     compact_sparse(log, &live_chunk_bytes, &mut stats, throttle, &|| true)?;
     stats.shortfall_bytes = compaction_shortfall(log, &live_chunk_bytes)?;
     Ok(stats)
@@ -129,12 +132,14 @@ pub(crate) fn delete_where(
                 .entry(location.position.segment())
                 .or_default() += location.record_bytes();
         }
+
         if dead.len() >= DELETE_BATCH_SIZE {
             log.delete_all(&dead, must_keep, stats)?;
             dead.clear();
         }
         Ok(())
     })?;
+
     log.delete_all(&dead, must_keep, stats)?;
     Ok(live_chunk_bytes)
 }

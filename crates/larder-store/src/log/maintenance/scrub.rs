@@ -29,36 +29,37 @@ pub(crate) fn scrub(log: &mut Maintenance<'_>, throttle: Throttle<'_>) -> Result
     log.skipped_segments.lock().clear();
     let mut progress = ScrubProgress::default();
     recheck_all_quarantined(log, &mut progress.stats)?;
+
     let end = log.end();
-    for number in log
-        .segments
-        .numbers()
-        .into_iter()
-        .filter(|number| *number <= end.segment())
-    {
+    for number in log.segments.numbers() {
+        if number > end.segment() || !log.segments.contains_range(number, number) {
+            continue;
+        }
         // Skip fully offloaded segments. `larder backup verify` checks the data that exists only in
         // the backup.
-        if log.segments.contains_range(number, number) && !log.segments.is_meta_missing(number) {
-            if log.segments.removable_before().is_some() && !is_meta_intact(log, number, end)? {
-                tracing::warn!(segment = number, "damaged segment read from the backup");
-                log.segments.repair(number)?;
-            }
-            scrub_segment(log, number, end, &mut progress, throttle)?;
+        if log.segments.is_meta_missing(number) {
+            continue;
         }
+
+        if log.segments.removable_before().is_some() && !is_meta_intact(log, number, end)? {
+            tracing::warn!(segment = number, "damaged segment read from the backup");
+            log.segments.repair(number)?;
+        }
+        scrub_segment(log, number, end, &mut progress, throttle)?;
     }
+
     let ScrubProgress {
         mut stats,
         mut damaged_ranges,
     } = progress;
     let missing = log.segments.missing();
-    damaged_ranges.extend(
-        missing
-            .iter()
-            .map(|number| LogPosition::new(*number, 0)..LogPosition::new(*number, u32::MAX)),
-    );
+    for number in &missing {
+        damaged_ranges.push(LogPosition::new(*number, 0)..LogPosition::new(*number, u32::MAX));
+    }
     if !damaged_ranges.is_empty() {
         scrub_damaged_ranges(log, &damaged_ranges, &mut stats, throttle)?;
     }
+
     let damaged = stats.damaged_records + missing.len() as u64;
     if damaged > 0
         && let Err(error) = log.reappend_lost(&mut stats)
@@ -66,6 +67,7 @@ pub(crate) fn scrub(log: &mut Maintenance<'_>, throttle: Throttle<'_>) -> Result
         tracing::error!(%error, "cannot recover damaged log records");
         stats.lost = stats.lost.max(damaged);
     }
+
     let is_intact = stats.damaged.is_empty() && stats.unreadable == 0 && stats.lost == 0;
     if is_intact && !missing.is_empty() {
         // Nothing needs the missing segments, so forget them. This can happen in a copied data
@@ -112,8 +114,9 @@ fn scrub_segment(
     while !records.at_end() && records.position() < end {
         larder_core::stop::check()?;
         let at = records.position();
+
         // An unreadable block counts as damaged.
-        let Some(header) = records.header().unwrap_or(None) else {
+        let Ok(Some(header)) = records.header() else {
             if records.resync().is_err() {
                 records.skip_to_end();
             }
@@ -121,6 +124,7 @@ fn scrub_segment(
             damaged_ranges.push(at..records.position());
             continue;
         };
+
         match header.kind {
             RecordKind::Chunk if log.segments.is_offloaded(at, header.stored_len) => {
                 records.skip(&header);
@@ -130,15 +134,17 @@ fn scrub_segment(
                 check_chunk(log, &header.id, RecordLocation::from_header(&header), stats)?;
             }
             RecordKind::Meta => {
-                let is_intact = records
-                    .payload(&header)
-                    .is_ok_and(|payload| payload.is_some());
-                stats.damaged_records += u64::from(!is_intact);
+                let is_intact = matches!(records.payload(&header), Ok(Some(_)));
+                if !is_intact {
+                    stats.damaged_records += 1;
+                }
             }
             RecordKind::Chunk | RecordKind::Commit => {}
         }
+
         stats.bytes += u64::from(header.record_bytes());
         throttle(header.record_bytes().into());
+
         log.yield_lock();
         if !log.segments.contains_range(number, number) {
             // The segment was compacted meanwhile. Returning closes its file, which frees the

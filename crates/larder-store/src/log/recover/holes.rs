@@ -66,9 +66,9 @@ impl Engine {
             return Ok(());
         };
         Err(Error::corrupt(format!(
-            "the log is damaged ({holes}) and the index is missing the damaged records: nothing is \
-             deleted until they can be read at a restart, or you discard them with `larder admin rebuild \
-             --accept-loss`"
+            "the log is damaged ({holes}) and the index is missing the damaged records: \
+             nothing is deleted until they can be read at a restart, or you discard them with \
+             `larder admin rebuild --accept-loss`"
         )))
     }
 

@@ -26,10 +26,14 @@ pub(super) fn check(
     superblock: &Superblock,
     is_cache: bool,
 ) -> Result<Option<String>> {
-    let reject = |problem| match disk.base() {
-        Some(_) => Ok(Some(problem)),
-        None => Err(missing_segments_error(disk, problem, is_cache)),
+    let reject = |problem| {
+        if segments.is_overlay() {
+            Ok(Some(problem))
+        } else {
+            Err(missing_segments_error(disk, problem, is_cache))
+        }
     };
+
     let early_end = match describe_early_end(segments, superblock) {
         Err(error) if segments.is_overlay() => return Ok(Some(error.to_string())),
         described => described?,
@@ -43,6 +47,7 @@ pub(super) fn check(
         );
         return reject(problem);
     }
+
     let Some(problem) = segments.describe_missing() else {
         return Ok(None);
     };
@@ -82,15 +87,15 @@ pub(super) fn missing_segments_error(disk: &Disk, problem: String, is_cache: boo
         // cache has to start over.
         let log = segments::FOLDER;
         format!(
-            "delete {superblock} and {log} in {root} to start over from the server's data, losing any \
-             unsent local changes"
+            "delete {superblock} and {log} in {root} to start over from the server's data, \
+             losing any unsent local changes"
         )
     } else {
         format!("delete {root}/{superblock} to open what is left")
     };
     Error::corrupt(problem).with_hint(format!(
-        "put the missing segments back, for example from a backup, or mount their file system; if they \
-         are permanently lost, {fallback}"
+        "put the missing segments back, for example from a backup, or mount their file \
+         system; if they are permanently lost, {fallback}"
     ))
 }
 
@@ -102,15 +107,17 @@ fn end_of_records(segments: &Segments, last: u32, checkpoint: LogPosition) -> Re
     if last != checkpoint.segment() || end <= checkpoint {
         return Ok(end);
     }
+
     // As a quick test for padding, check the bytes just before the checkpoint. Only padding or a
     // chunk record can end in that many zeros, so scan the records only if they are all zero.
     let before = u64::from(checkpoint.offset()).saturating_sub(HEADER_BYTES as u64);
-    if !file
+    let ends_in_zeros = file
         .read_at(before, HEADER_BYTES)
-        .is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0))
-    {
+        .is_ok_and(|bytes| bytes.iter().all(|byte| *byte == 0));
+    if !ends_in_zeros {
         return Ok(end);
     }
+
     let mut records = RecordReader::open(segments, LogPosition::new(last, 0)..LogPosition::MAX)?;
     while records.position() < checkpoint {
         match records.header() {

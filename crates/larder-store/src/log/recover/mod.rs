@@ -53,14 +53,14 @@ pub(crate) fn recover(
     deps: &LogDeps,
     backup: Option<Arc<RemoteLog>>,
 ) -> Result<Engine> {
-    [segments::FOLDER, "staging"]
-        .into_iter()
-        .try_for_each(|folder| disk.create_folder(folder))?;
+    disk.create_folder(segments::FOLDER)?;
+    disk.create_folder("staging")?;
     let disk = Arc::new(disk);
     let codec = Codec::new(deps.key.as_ref());
     let (mut superblock, same_boot) = load_superblock(&disk, deps, &codec, settings.is_cache)?;
     let settings = settings.for_file_system(disk.free_bytes()?.1);
     let reserve = Reserve::open(disk.clone(), &settings)?;
+
     let format = Format {
         store_id: superblock.store_id,
     };
@@ -71,15 +71,18 @@ pub(crate) fn recover(
         superblock.has_segment_list,
         backup,
     )?);
+
     let opened = usable_index(&disk, &settings, &mut superblock)?;
     let checkpoint = superblock.checkpoint;
     let lost_segments = missing_segments::check(&disk, &segments, &superblock, settings.is_cache)?;
-    let same_boot = !after_failed_sync(&segments, checkpoint)? && same_boot;
+    let has_sync_failed = after_failed_sync(&segments, checkpoint)?;
+    let same_boot = same_boot && !has_sync_failed;
+
     let rebuilt = opened.is_none();
-    let quarantined = opened
-        .as_ref()
-        .is_some_and(|usable| usable.has_quarantined_chunks);
-    let index = opened.map_or_else(|| empty_index(&disk, &settings), |usable| Ok(usable.index))?;
+    let (index, quarantined) = match opened {
+        Some(usable) => (usable.index, usable.has_quarantined_chunks),
+        None => (empty_index(&disk, &settings)?, false),
+    };
     let from = if rebuilt {
         segments.first_record()
     } else {
@@ -92,6 +95,7 @@ pub(crate) fn recover(
             DamagePolicy::Truncate
         }
     };
+
     let mut builder = IndexBuilder::new(&index, quarantined);
     builder.spill_threshold_bytes = rebuilt.then_some(settings.memtable_bytes);
     let span = from..LogPosition::MAX;
@@ -105,6 +109,7 @@ pub(crate) fn recover(
     };
     let mut replayed = log.replay(policy_at, |found| builder.add(found))?;
     discard_torn_write(&segments, &mut replayed, checkpoint)?;
+
     let IndexBuilder {
         table,
         has_quarantined,
@@ -116,6 +121,7 @@ pub(crate) fn recover(
     };
     log_outcome(&replayed, rebuilt, from);
     let log_gaps = lost_segments.or(describe_missing_content(&replayed, &tables, &index)?);
+
     // A clean close covers only the writes before it. The flag may be stale, because startup cannot
     // clear it on a full disk.
     let closed_cleanly =
@@ -125,18 +131,16 @@ pub(crate) fn recover(
         let end = LogPosition::first_in(segments.numbers().last().map_or(1, |last| last + 1));
         end..end
     } else {
-        from.min(checkpoint)
-            ..truncate_lost_end(
-                &segments,
-                &replayed,
-                same_boot || closed_cleanly,
-                checkpoint,
-            )?
+        let nothing_lost = same_boot || closed_cleanly;
+        let end = truncate_lost_end(&segments, &replayed, nothing_lost, checkpoint)?;
+        from.min(checkpoint)..end
     };
+
     superblock.boot_id = boot_hash(&deps.boot_id);
     superblock.closed_cleanly = false;
     let version = write_superblock(&disk, &segments, &mut superblock, &replayed)?;
     segments.clear_failed_sync()?;
+
     let appender = Appender::open(segments.clone(), settings.segment_bytes, unsynced)?;
     let checkpoint = if rebuilt { LOG_START } else { checkpoint };
     let checkpointer = CheckpointerState {
@@ -212,6 +216,7 @@ fn write_superblock(
     let old_version = superblock.version;
     // If the superblock was lost, the log shows which format it had.
     superblock.version = old_version.max(replayed.version);
+
     let mut write = || {
         if superblock.generation == 0 && !segments.numbers().is_empty() {
             // Once the generation is above 0, startup refuses to open a store without segments, so
@@ -222,13 +227,13 @@ fn write_superblock(
         disk.replace(superblock::FILE_NAME, &superblock.encode())
     };
     match write() {
+        Ok(()) => Ok(superblock.version),
         Err(error) if error.kind().is_full() => {
             tracing::warn!(%error, "superblock not updated");
-            return Ok(old_version);
+            Ok(old_version)
         }
-        outcome => outcome?,
+        Err(error) => Err(error),
     }
-    Ok(superblock.version)
 }
 
 /// Returns the earliest position at which the log may legitimately end: at or after the checkpoint,
@@ -262,6 +267,7 @@ fn load_superblock(
         closed_cleanly: false,
         key_check: codec.key_check(),
     };
+
     let found = match disk.read(superblock::FILE_NAME) {
         Err(error) if disk.base().is_some() && error.kind() != ErrorKind::Denied => {
             Some(superblock::DecodedSuperblock::Damaged)
@@ -269,6 +275,7 @@ fn load_superblock(
         read => read?.map(|bytes| Superblock::decode(&bytes)),
     };
     let is_damaged = matches!(found, Some(superblock::DecodedSuperblock::Damaged));
+
     let (superblock, same_boot) = match found {
         // Without a boot id, there is no way to tell that this is the same boot, so assume that it
         // is not.
@@ -286,13 +293,11 @@ fn load_superblock(
                 let store = disk.base().unwrap_or(disk.root()).display();
                 tracing::warn!(%store, "superblock missing or damaged; rebuilding the index");
                 // If the superblock was deleted, missing segments are treated as permanently lost.
-                (
-                    Superblock {
-                        has_segment_list: is_damaged,
-                        ..new_superblock(format.store_id)
-                    },
-                    true,
-                )
+                let superblock = Superblock {
+                    has_segment_list: is_damaged,
+                    ..new_superblock(format.store_id)
+                };
+                (superblock, true)
             }
             None if disk.base().is_some() => {
                 return Err(Error::corrupt(
@@ -320,6 +325,7 @@ fn load_superblock(
             }
         },
     };
+
     check_key(&superblock, codec)?;
     Ok((superblock, same_boot))
 }
@@ -363,6 +369,7 @@ fn usable_index(
     if superblock.index == IndexState::Lost {
         return Ok(None);
     }
+
     let root = disk.path(index::FOLDER);
     // The newest index may belong to an unfinished rebuild.
     for folder in index::existing_indexes(&root) {
@@ -379,6 +386,7 @@ fn usable_index(
             Err(error) => return Err(error),
         }
     }
+
     superblock.index = IndexState::Lost;
     Ok(None)
 }
@@ -417,7 +425,10 @@ fn describe_missing_content(
     };
     let missing_content = holes::describe(&holes::unresolved(replayed.holes.clone(), has_key)?);
     if let Some(holes) = &missing_content {
-        tracing::error!(%holes, "index is missing damaged log records; garbage collection is disabled");
+        tracing::error!(
+            %holes,
+            "index is missing damaged log records; garbage collection is disabled"
+        );
     }
     Ok(missing_content)
 }
@@ -440,15 +451,15 @@ fn discard_torn_write(
     if segments.is_overlay() && replayed.last_unreadable.segment() == last {
         return Ok(());
     }
-    let end = LogPosition(LogPosition::new(last, 0).0 + segments.file(last)?.len()?)
-        .min(replayed.zeros_from);
-    let Some(torn) = replayed
+
+    let file_end = LogPosition(LogPosition::new(last, 0).0 + segments.file(last)?.len()?);
+    let end = file_end.min(replayed.zeros_from);
+    let torn = replayed
         .holes
-        .pop_if(|hole| hole.start >= checkpoint && hole.end >= end)
-    else {
-        return Ok(());
-    };
-    if replayed.last_unreadable >= torn.start {
+        .pop_if(|hole| hole.start >= checkpoint && hole.end >= end);
+    if let Some(torn) = torn
+        && replayed.last_unreadable >= torn.start
+    {
         return Err(Error::unavailable(format!(
             "cannot read the end of the log, starting at {}",
             torn.start
@@ -467,20 +478,21 @@ fn truncate_lost_end(
 ) -> Result<LogPosition> {
     let end = replayed.end.max(checkpoint);
     let last = segments.numbers().last().copied().unwrap_or(end.segment());
+
     // Keep the later segments if they contain damaged records, which may become readable again.
     // After a power loss, delete them regardless.
-    if !nothing_lost || replayed.holes.last().is_none_or(|hole| hole.end <= end) {
-        for number in segments
-            .numbers()
-            .into_iter()
-            .filter(|number| *number > end.segment())
-        {
-            segments.remove(number)?;
+    let has_later_damage = replayed.holes.last().is_some_and(|hole| hole.end > end);
+    if !nothing_lost || !has_later_damage {
+        for number in segments.numbers() {
+            if number > end.segment() {
+                segments.remove(number)?;
+            }
         }
     }
     if nothing_lost {
         return Ok(end);
     }
+
     if segments.numbers().contains(&end.segment()) {
         let file = segments.file(end.segment())?;
         file.truncate(end.offset().into())?;
@@ -488,6 +500,7 @@ fn truncate_lost_end(
     }
     // Sync before any new write, so that a second power loss cannot bring the removed data back.
     segments.sync_dir()?;
+
     // Continue with an unused segment number, so that change feed cursors past the truncation point
     // are recognized as invalid.
     Ok(LogPosition::first_in(last + MAX_LOST_SEGMENTS))

@@ -49,6 +49,7 @@ impl Engine {
         let mut superblock = self.superblock.lock();
         let end = self.appender.end();
         self.appender.wait_durable(end)?;
+
         let is_old_index_usable = !self.checkpointer.lock().index_lost;
         let mut next = *superblock;
         if !is_old_index_usable {
@@ -58,6 +59,7 @@ impl Engine {
         if !accept_loss {
             self.check_segments()?;
         }
+
         next.generation += 1;
         next.checkpoint = end;
         let new_index = self.create_index()?;
@@ -66,33 +68,34 @@ impl Engine {
         } else {
             DamagePolicy::SkipIfReadable
         };
-        let built = self
-            .fill_index(&new_index, self.segments.first_record()..end, damage_policy)
-            .and_then(|holes| {
-                let incomplete = holes::describe(&holes).filter(|_| !accept_loss);
-                match &incomplete {
-                    Some(holes) if is_old_index_usable => {
-                        // If the current index is incomplete too, report that instead, because a
-                        // scrub could not help.
-                        self.check_complete()?;
-                        return Err(damaged_log_error(holes));
-                    }
-                    Some(holes) => {
-                        tracing::error!(%holes, "index is missing damaged log records")
-                    }
-                    None => {}
+
+        let span = self.segments.first_record()..end;
+        let filled = self.fill_index(&new_index, span, damage_policy);
+        let built = filled.and_then(|holes| {
+            let incomplete = if accept_loss {
+                None
+            } else {
+                holes::describe(&holes)
+            };
+            match &incomplete {
+                Some(holes) if is_old_index_usable => {
+                    // If the current index is incomplete too, report that instead, because a scrub
+                    // could not help.
+                    self.check_complete()?;
+                    return Err(damaged_log_error(holes));
                 }
-                if incomplete.is_none() {
+                Some(holes) => {
+                    tracing::error!(%holes, "index is missing damaged log records");
+                    next.index = IndexState::Lost;
+                }
+                None => {
                     new_index.write(&Memtable::default(), Some(end))?;
+                    next.index = IndexState::Usable;
                 }
-                next.index = if incomplete.is_some() {
-                    IndexState::Lost
-                } else {
-                    IndexState::Usable
-                };
-                self.replace_superblock(&next)?;
-                Ok((holes, incomplete))
-            });
+            }
+            self.replace_superblock(&next)?;
+            Ok((holes, incomplete))
+        });
         let (holes, incomplete) = match built {
             Ok(built) => built,
             Err(error) => {
@@ -100,8 +103,10 @@ impl Engine {
                 return Err(error);
             }
         };
+
         *superblock = next;
         self.swap_index(new_index);
+
         let mut checkpointer = self.checkpointer.lock();
         checkpointer.attempts += 1;
         checkpointer.rebuild_requested = false;
@@ -118,8 +123,9 @@ impl Engine {
         let Some(problem) = self.segments.describe_missing() else {
             return Ok(());
         };
-        let hint = "put the missing segments back and restart the server or mount; if they are permanently lost, \
-             run `larder admin rebuild --accept-loss`, which keeps the data in the index";
+        let hint = "put the missing segments back and restart the server or mount; if they \
+                    are permanently lost, run `larder admin rebuild --accept-loss`, which \
+                    keeps the data in the index";
         Err(
             Error::corrupt(format!("{problem}, so a new index would be incomplete"))
                 .with_hint(hint),
@@ -195,7 +201,7 @@ impl Engine {
 
 fn damaged_log_error(holes: &str) -> Error {
     Error::corrupt(format!(
-        "the log is damaged ({holes}), but the index may still have the damaged records: run `larder \
-         admin scrub` to recover them"
+        "the log is damaged ({holes}), but the index may still have the damaged records: run \
+         `larder admin scrub` to recover them"
     ))
 }

@@ -110,6 +110,7 @@ impl LogRange<'_> {
             earliest_end,
             is_rebuild,
         } = self;
+
         let scan = Scan::start(segments, from..span_end, is_rebuild);
         let outcome = ReplayOutcome {
             end: from,
@@ -127,20 +128,23 @@ impl LogRange<'_> {
             earliest_end,
             is_salvage,
         };
+
         let wanted = from.segment()..=span_end.segment();
         let mut reached = from;
-        for number in segments
-            .numbers()
-            .into_iter()
-            .filter(|n| wanted.contains(n))
-        {
+        for number in segments.numbers() {
+            if !wanted.contains(&number) {
+                continue;
+            }
             let begin = LogPosition::first_in(number);
             if is_salvage && is_cut_short(segments, number, reached) {
                 replay.record_hole(reached..begin);
             }
+
             let has_ended = number > from.segment()
-                && ends_before(segments, number, reached, &policy_at)
-                    .or_else(|error| if is_salvage { Ok(false) } else { Err(error) })?;
+                && match ends_before(segments, number, reached, &policy_at) {
+                    Err(_) if is_salvage => false,
+                    checked => checked?,
+                };
             if has_ended {
                 if is_salvage {
                     replay.record_hole(begin..begin);
@@ -148,6 +152,7 @@ impl LogRange<'_> {
                 replay.outcome.damaged = true;
                 break;
             }
+
             let mut records = match RecordReader::open(segments, from.max(begin)..span_end) {
                 Err(error) if is_salvage => {
                     replay.handle_read_error(error, DamagePolicy::Skip, begin)?;
@@ -158,6 +163,7 @@ impl LogRange<'_> {
                 opened => opened?,
             };
             let is_last = replay.replay_segment(&mut records, &policy_at)?;
+
             // A segment without records is part of the log too: a backup may already end after its
             // header.
             if replay.outcome.end < begin
@@ -170,6 +176,7 @@ impl LogRange<'_> {
             }
             reached = records.position();
         }
+
         replay.scan.advance(span_end)?;
         Ok(replay.outcome)
     }
@@ -214,16 +221,20 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
     ) -> Result<bool> {
         // A batch never spans two segments.
         self.pending.clear();
+
         while !records.at_end() && records.position() < self.span_end {
             let at = records.position();
             self.scan.advance(at)?;
             let policy = policy_at(at);
             let mut header = self.skip_read_error(records.header(), policy, at)?;
+
+            // A chunk's payload is verified only where a write may have been torn: after a power
+            // loss, or in the last record of the log.
             let mut payload = Vec::new();
             if let Some(found) = &header
                 && (found.kind == RecordKind::Meta
                     || policy == DamagePolicy::Truncate
-                    || at >= self.earliest_end && records.only_zeros_follow(found.end()))
+                    || (at >= self.earliest_end && records.only_zeros_follow(found.end())))
             {
                 match self.skip_read_error(records.payload(found), policy, at)? {
                     Some(bytes) => payload = bytes,
@@ -237,6 +248,7 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
                     }
                 }
             }
+
             match header {
                 Some(header) => {
                     self.replay_record(header, payload)?;
@@ -284,7 +296,10 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
         policy: DamagePolicy,
         at: LogPosition,
     ) -> Result<Option<T>> {
-        result.or_else(|error| self.handle_read_error(error, policy, at).map(|()| None))
+        result.or_else(|error| {
+            self.handle_read_error(error, policy, at)?;
+            Ok(None)
+        })
     }
 
     /// Records an unreadable block so that it is skipped like other damage. Returns the error
@@ -318,15 +333,15 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
             RecordKind::Meta => self.pending.push((header, payload)),
             RecordKind::Commit => {
                 let parts = std::mem::take(&mut self.pending);
-                let crc = |crc, part: &(Header, Vec<u8>)| {
-                    crc32c::crc32c_append(crc, &part.0.payload_crc.to_le_bytes())
-                };
-                if parts.len() == header.raw_len as usize
-                    && parts.iter().fold(0, crc) == header.payload_crc
-                {
-                    parts
-                        .into_iter()
-                        .try_for_each(|(header, payload)| self.replay_meta(&header, payload))?;
+                let crc_of_crcs = parts.iter().fold(0, |crc, (part, _)| {
+                    crc32c::crc32c_append(crc, &part.payload_crc.to_le_bytes())
+                });
+
+                // A COMMIT record stores the number of META records in `raw_len`.
+                if parts.len() == header.raw_len as usize && crc_of_crcs == header.payload_crc {
+                    for (part, payload) in parts {
+                        self.replay_meta(&part, payload)?;
+                    }
                     self.outcome.batches += 1;
                 } else {
                     self.record_hole(header.position..header.end());

@@ -44,14 +44,13 @@ impl<'a> Scan<'a> {
             .iter()
             .map(|(_, range)| range.len().div_ceil(STEP_BYTES as usize))
             .sum();
-        stop::start_phase(
-            if is_rebuild {
-                "Rebuilding the index"
-            } else {
-                "Replaying the log"
-            },
-            steps,
-        );
+        let phase = if is_rebuild {
+            "Rebuilding the index"
+        } else {
+            "Replaying the log"
+        };
+        stop::start_phase(phase, steps);
+
         let remaining = ranges
             .into_iter()
             .flat_map(|(number, range)| split(range, STEP_BYTES).map(move |step| (number, step)));

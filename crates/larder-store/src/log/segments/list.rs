@@ -113,12 +113,10 @@ fn decode(bytes: &[u8], format: Format) -> Option<BTreeSet<u32>> {
         .strip_prefix(&MAGIC)?
         .strip_prefix(&format.store_id)?;
     let (numbers, rest) = numbers.as_chunks::<4>();
-    rest.is_empty().then(|| {
-        numbers
-            .iter()
-            .map(|number| u32::from_le_bytes(*number))
-            .collect()
-    })
+    if !rest.is_empty() {
+        return None;
+    }
+    Some(numbers.iter().copied().map(u32::from_le_bytes).collect())
 }
 
 /// Appends the right checksum to a list, and checks that it round-trips if accepted.

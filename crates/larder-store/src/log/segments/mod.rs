@@ -62,25 +62,23 @@ impl Segments {
             lengths: Mutex::default(),
             backup,
         };
+        let Some(backup) = &segments.backup else {
+            return Ok(segments);
+        };
+
         let mut missing = segments.missing();
-        if let Some(backup) = segments.backup.as_ref().filter(|_| !has_list) {
+        if !has_list {
             // Without a segment list, lost segments cannot be told apart from compacted ones.
             // Recreate every absent segment that is in the backup, as a restore would.
-            let local = backup.local();
-            missing.extend(
-                local
-                    .manifest
-                    .segments
-                    .keys()
-                    .filter(|number| !segments.contains_range(**number, **number)),
-            );
+            for number in backup.local().manifest.segments.keys() {
+                if !segments.contains_range(*number, *number) {
+                    missing.insert(*number);
+                }
+            }
         }
+
         for number in missing {
-            if let Some(backup) = segments
-                .backup
-                .as_ref()
-                .filter(|backup| backup.finished_len(number).is_some())
-            {
+            if backup.finished_len(number).is_some() {
                 backup.allow_holes()?;
                 segments.numbers.lock().insert(number);
                 segments.replace_with_hole(number)?;
@@ -258,9 +256,9 @@ impl Segments {
     /// Like [`Segments::file`], but also fetches the segment metadata if it has been offloaded.
     pub(crate) fn file_with_meta(&self, number: u32) -> Result<Arc<DiskFile>> {
         let file = self.file(number)?;
-        self.backup
-            .iter()
-            .try_for_each(|backup| backup.fetch_meta(number, &file))?;
+        if let Some(backup) = &self.backup {
+            backup.fetch_meta(number, &file)?;
+        }
         Ok(file)
     }
 
@@ -384,52 +382,51 @@ impl Segments {
         verify: impl Fn(Vec<u8>) -> Result<T>,
     ) -> Result<T> {
         self.touch(start.segment());
-        let error = match self.read_exact(start, len as usize).and_then(&verify) {
+        let read_from_disk = || self.read_exact(start, len as usize).and_then(&verify);
+        let error = match read_from_disk() {
             Ok(found) => return Ok(found),
             Err(error) => error,
         };
+
         // If the segment was compacted away, skip the backup. The caller will find the record at
         // its new location.
-        let backup = self
-            .backup
-            .as_ref()
-            .filter(|_| self.contains_range(start.segment(), start.segment()));
-        let Some(backup) = backup else {
-            return Err(error);
+        let backup = match &self.backup {
+            Some(backup) if self.contains_range(start.segment(), start.segment()) => backup,
+            _ => return Err(error),
         };
-        let is_evicted = self.is_meta_missing(start.segment()) || self.has_hole(start, len);
+
+        let is_offloaded = self.is_meta_missing(start.segment()) || self.has_hole(start, len);
         // Another reader may have filled the hole meanwhile. That is not damage.
-        if !is_evicted && let Ok(found) = self.read_exact(start, len as usize).and_then(&verify) {
+        if !is_offloaded && let Ok(found) = read_from_disk() {
             return Ok(found);
         }
+
         let write_back = |at: LogPosition, bytes: &[u8]| {
             backup.write_back(&*self.file(at.segment())?, at, bytes)
         };
-        if is_evicted
-            && backup.fetch_region(start, len, write_back)?
-            && let Ok(found) = self.read_exact(start, len as usize).and_then(&verify)
-        {
-            backup.count_fetched(start, true);
-            return Ok(found);
+        if is_offloaded {
+            let has_region = backup.fetch_region(start, len, write_back)?;
+            if has_region && let Ok(found) = read_from_disk() {
+                backup.count_fetched(start, true);
+                return Ok(found);
+            }
         }
+
         let bytes = match backup.read(start, len) {
             // The metadata object has a second copy of everything except large payloads.
             Err(lost)
                 if lost.kind() == ErrorKind::Corrupt && self.is_meta_missing(start.segment()) =>
             {
                 backup.salvage_meta(start.segment(), &*self.file(start.segment())?)?;
-                return self
-                    .read_exact(start, len as usize)
-                    .and_then(&verify)
-                    .map_err(|_| lost);
+                return read_from_disk().map_err(|_| lost);
             }
             read => read?.ok_or(error)?,
         };
         let found = verify(bytes.clone())?;
-        backup.count_fetched(start, is_evicted);
-        if (!is_evicted || backup.has_space(len.into()))
-            && let Err(error) = write_back(start, &bytes)
-        {
+        backup.count_fetched(start, is_offloaded);
+
+        let should_keep = !is_offloaded || backup.has_space(len.into());
+        if should_keep && let Err(error) = write_back(start, &bytes) {
             tracing::debug!(%error, "fetched record not written back");
         }
         Ok(found)
@@ -512,14 +509,19 @@ impl Segments {
             .backup
             .as_ref()
             .and_then(|backup| backup.finished_len(number));
-        let Some(len) = len.filter(|_| self.contains_range(number, number)) else {
+        let Some(len) = len else {
             return Ok(());
         };
+        if !self.contains_range(number, number) {
+            return Ok(());
+        }
+
         let temp_name = format!("{FOLDER}/hole");
         let file = self.disk.create(&temp_name)?;
         file.truncate(len.into())?;
         file.sync()?;
         self.disk.rename(&temp_name, &name(number))?;
+
         let file = Arc::new(self.disk.open(&name(number))?);
         self.keep_open(number, &file);
         self.open.lock().insert(number, file);
@@ -533,7 +535,9 @@ impl Segments {
     }
 
     fn touch(&self, number: u32) {
-        self.backup.iter().for_each(|backup| backup.touch(number));
+        if let Some(backup) = &self.backup {
+            backup.touch(number);
+        }
     }
 
     /// Returns the record at `position`, a header and `len` bytes of payload, if all of it is in
@@ -561,7 +565,9 @@ impl Segments {
         if open.len() >= MAX_OPEN_FILES {
             // Any victim will do: reopening a file takes microseconds.
             let victim = open.keys().copied().find(|n| *n != number);
-            victim.and_then(|victim| open.remove(&victim));
+            if let Some(victim) = victim {
+                open.remove(&victim);
+            }
         }
         // Keep an existing entry, so that a reader that opened the file before it was replaced
         // cannot reinstate the old file.
