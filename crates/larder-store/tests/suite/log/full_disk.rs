@@ -1,6 +1,6 @@
 //! Tests on a real file system that fills up: a 24 MiB tmpfs.
 
-use super::fixture::{SMALL, log_deps, noise, put, set, value};
+use super::fixture::{SMALL, files, log_deps, noise, put, set, value};
 use larder_core::{
     ChunkId, ErrorKind, ManifestRoot, Name, NodeContent, NodeId, NodeKind, OpId, ProjectNumber,
     Timestamp,
@@ -13,6 +13,7 @@ use larder_store::{
     ProjectKv,
 };
 use larder_testkit::skip;
+use parking_lot::{Mutex, MutexGuard};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::{Arc, mpsc};
@@ -33,12 +34,20 @@ fn open(folder: &Path) -> Arc<LogStore> {
     LogStore::open(folder, WITH_RESERVE, &log_deps()).expect("the store opens")
 }
 
-/// A mounted tmpfs, which is unmounted on drop.
-pub struct SmallDisk(tempfile::TempDir);
+/// Any test that starts a program must hold this lock. Until it calls exec(2), a child process has
+/// copies of all open files, including those of other tests, so deleting them frees no space.
+pub static SPAWN_LOCK: Mutex<()> = Mutex::new(());
+
+/// A mounted tmpfs, which is unmounted on drop. While it exists, no other test starts a program.
+pub struct SmallDisk {
+    folder: tempfile::TempDir,
+    _spawn_guard: MutexGuard<'static, ()>,
+}
 
 impl SmallDisk {
     /// Mounts a tmpfs. If that is not allowed, reports the test as skipped and returns `None`.
     pub fn mount() -> Option<Self> {
+        let spawn_guard = SPAWN_LOCK.lock();
         let folder = tempfile::tempdir().expect("the temporary folder is created");
         let mut mount = Command::new("mount");
         mount
@@ -52,17 +61,23 @@ impl SmallDisk {
             ));
             return None;
         }
-        Some(SmallDisk(folder))
+        Some(SmallDisk {
+            folder,
+            _spawn_guard: spawn_guard,
+        })
     }
 
     pub fn store(&self) -> PathBuf {
-        self.0.path().join("store")
+        self.folder.path().join("store")
     }
 }
 
 impl Drop for SmallDisk {
     fn drop(&mut self) {
-        let unmounted = Command::new("umount").arg("-l").arg(self.0.path()).status();
+        let unmounted = Command::new("umount")
+            .arg("-l")
+            .arg(self.folder.path())
+            .status();
         println!("unmounted: {unmounted:?}");
     }
 }
@@ -156,7 +171,7 @@ fn open_with_large_segments(
         LogStore::open(&disk.store(), LARGE_SEGMENTS, &log_deps()).expect("the store opens");
     (0..chunks).for_each(|i| _ = put(&store, &body(i)));
     store.checkpoint().expect("the index is written");
-    (store, ballast(disk.0.path(), free_bytes))
+    (store, ballast(disk.folder.path(), free_bytes))
 }
 
 /// Returns a store with 50 chunks and values on a completely full disk, the ballast file, and the
@@ -170,7 +185,7 @@ fn on_full_disk(disk: &SmallDisk) -> (Arc<LogStore>, PathBuf, u64) {
     // Take a checkpoint now, so that none starts in the background while the free space is being
     // measured and filled.
     store.checkpoint().expect("the index is written");
-    let ballast = ballast(disk.0.path(), 0);
+    let ballast = ballast(disk.folder.path(), 0);
     let rejected = (0..2000u64).find_map(|i| {
         let edits = vec![(format!("nlate{i:04}").into_bytes(), Some(noise(i, 900)))];
         store
@@ -445,7 +460,7 @@ fn only_permanent_deletions_may_use_the_space_reserved_for_a_collection() {
         })
         .expect("the file is deleted");
         store.checkpoint().expect("the index is written");
-        ballast(disk.0.path(), 0);
+        ballast(disk.folder.path(), 0);
         let rejected = (3..20_000).find_map(|size_bytes| commit(replace(edited, size_bytes)).err());
         assert_eq!(
             rejected.expect("the disk is full").kind(),
@@ -553,6 +568,33 @@ fn dead_space_in_fuller_segments_is_freed_on_a_full_disk() {
     let kept = || (0..chunks_that_fit).filter(|i| i % 5 != 0);
     evict(&store, 87, kept());
     put(&store, &body(chunks_that_fit));
+    assert_files_intact(&store, kept());
+}
+
+#[test]
+#[ignore = "needs root; tests/run runs it"]
+fn compacted_segments_free_their_space_once_they_are_closed() {
+    let Some(disk) = SmallDisk::mount() else {
+        return;
+    };
+    let store = open(&disk.store());
+    let chunks_that_fit = fill(&store, 0);
+    let kept = || (0..chunks_that_fit).filter(|i| i % 5 != 0);
+    let next = body(chunks_that_fit);
+
+    // Keep the segments open, as a backup program or a child process might.
+    let open_segments: Vec<_> = files(&disk.store().join("segments"))
+        .iter()
+        .map(|path| std::fs::File::open(path).expect("the segment is opened"))
+        .collect();
+    assert!(evict(&store, 87, kept()).segments > 0);
+    let rejected = store
+        .put(&store.lease(), &ChunkId::from_body(&next), &next)
+        .expect_err("the deleted segments still take up space");
+    assert_eq!(rejected.kind(), ErrorKind::NoSpace);
+
+    drop(open_segments);
+    put(&store, &next);
     assert_files_intact(&store, kept());
 }
 

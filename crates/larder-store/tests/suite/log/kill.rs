@@ -2,6 +2,7 @@
 //! acknowledged must survive.
 
 use super::fixture::*;
+use super::full_disk::SPAWN_LOCK;
 use larder_core::ChunkId;
 use larder_store::ChunkStore;
 use larder_store::kv::{Kv, WriteBatch};
@@ -85,6 +86,7 @@ fn newest(store: &Arc<LogStore>) -> Option<u64> {
 /// acknowledged.
 fn run_and_kill(folder: &Path, next: u64, commits: u64) -> Option<u64> {
     let exe = std::env::current_exe().expect("the test binary has a path");
+    let spawn_guard = SPAWN_LOCK.lock();
     let mut child = Command::new(exe)
         .args([
             "--exact",
@@ -95,6 +97,8 @@ fn run_and_kill(folder: &Path, next: u64, commits: u64) -> Option<u64> {
         .stdout(Stdio::piped())
         .spawn()
         .expect("the child starts");
+    drop(spawn_guard);
+
     let mut lines = BufReader::new(child.stdout.take().expect("the output is piped")).lines();
     let mut last = None;
     let mut acknowledged = 0;
