@@ -47,6 +47,9 @@ fn full_disk_rejects_writes_and_recovers() {
             "{rejected:?}"
         );
         outcomes.push((stored.is_ok(), applied.is_ok()));
+        if i % 100 == 50 {
+            store.checkpoint().expect("the index is written");
+        }
     }
     assert!(outcomes.iter().any(|k| !k.0));
     let check = |store: &Arc<LogStore>| {

@@ -44,6 +44,8 @@ pub fn open(folder: &Path) -> Arc<LogStore> {
     LogStore::open(folder, SMALL, &log_deps()).expect("the store opens")
 }
 
+/// Opens a store for fault injection. It takes no checkpoints in the background, because they
+/// could consume a fault that is meant for the test's next call.
 pub fn open_with_trace(folder: &Path) -> (Arc<LogStore>, Arc<IoTrace>) {
     let trace = Arc::new(IoTrace::default());
     let deps = LogDeps {
@@ -51,7 +53,7 @@ pub fn open_with_trace(folder: &Path) -> (Arc<LogStore>, Arc<IoTrace>) {
         ..log_deps()
     };
     (
-        LogStore::open(folder, SMALL, &deps).expect("the store opens"),
+        LogStore::open(folder, MANUAL_CHECKPOINTS, &deps).expect("the store opens"),
         trace,
     )
 }
