@@ -9,7 +9,8 @@ use larder_store::catalog::{NewNode, NewRecord, RecordTable};
 use larder_store::kv::{Kv, WriteBatch};
 use larder_store::kv_catalog::{OUTBOX_PREFIX, Transactional};
 use larder_store::log::LogStore;
-use larder_store::{Catalog, ChunkStore, Commit, Durability, KvCatalog, Op, PutOutcome};
+use larder_store::{Catalog, ChunkStore, Commit, Durability, KvCatalog, Lease, Op, PutOutcome};
+use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -399,6 +400,16 @@ fn segment_with_an_unreadable_chunk_is_compacted_once() {
     assert!((0..50).all(|i| value(&store, &format!("nkey{i:03}")) == Some(noise(i, 500))));
 }
 
+fn write_and_read_back(store: &Arc<LogStore>, lease: &Lease, numbers: Range<u64>) {
+    for i in numbers {
+        let body = body(i);
+        let id = ChunkId::from_body(&body);
+        store.put(lease, &id, &body).expect("the chunk is stored");
+        assert_eq!(store.get(&id).expect("the chunk is leased"), body);
+        set(store, &format!("nkey{}", i % 100), Some(&body[..100]));
+    }
+}
+
 #[test]
 fn maintenance_does_not_disturb_readers_and_writers() {
     let folder = tempfile::tempdir().expect("the temporary folder is created");
@@ -432,30 +443,25 @@ fn maintenance_does_not_disturb_readers_and_writers() {
                 }
             });
         }
-        scope.spawn(|| {
-            let lease = store.lease();
-            let mut i = 1000;
-            while !done.load(Ordering::Relaxed) || i < 1100 {
-                store
-                    .put(&lease, &ChunkId::from_body(&body(i)), &body(i))
-                    .expect("the content is stored");
-                assert_eq!(
-                    store
-                        .get(&ChunkId::from_body(&body(i)))
-                        .expect("the chunk is kept"),
-                    body(i)
-                );
-                set(&store, &format!("nkey{}", i % 100), Some(&body(i)[..100]));
-                i += 1;
-            }
-        });
+
+        // The writer stores a fixed amount alongside each task. If it ran freely, a slow task would
+        // leave more data for the next one, without bound.
+        let lease = store.lease();
+        let mut written = 1000..1000;
+        let mut while_writing = |task: &dyn Fn()| {
+            written = written.end..written.end + 50;
+            std::thread::scope(|scope| {
+                scope.spawn(|| write_and_read_back(&store, &lease, written.clone()));
+                task();
+            });
+        };
         for round in 0..4 {
-            collect(&store, &ids);
-            store.scrub(&mut |_| ()).expect("the store can be scrubbed");
+            while_writing(&|| _ = collect(&store, &ids));
+            while_writing(&|| _ = store.scrub(&mut |_| ()).expect("the store can be scrubbed"));
             if round % 2 == 1 {
-                store.rebuild().expect("the index is rebuilt");
+                while_writing(&|| store.rebuild().expect("the index is rebuilt"));
             }
-            store.checkpoint().expect("the index is written");
+            while_writing(&|| store.checkpoint().expect("the index is written"));
         }
         done.store(true, Ordering::Relaxed);
     });
