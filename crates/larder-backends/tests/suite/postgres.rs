@@ -21,6 +21,11 @@ const TIMES: LeaseTimes = LeaseTimes {
     take_over_after: Duration::from_secs(1),
     give_up_after: Duration::from_secs(120),
 };
+/// A lease that is not renewed in the background while a test runs.
+const WITHOUT_RENEWALS: LeaseTimes = LeaseTimes {
+    renew_interval: Duration::from_secs(600),
+    ..TIMES
+};
 /// A query that returns true if a commit is waiting for the standby.
 const COMMIT_WAITS: &str = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
 
@@ -79,7 +84,15 @@ fn take_over(candidate: &mut Candidate) -> PrimaryLease {
 /// Returns a primary whose rows start at 100. A successor with the same instance lock can take over
 /// immediately.
 fn first_primary(url: &str) -> PrimaryLease {
-    let lease = take_over(&mut candidate(url, identity("a")));
+    first_primary_with(url, TIMES)
+}
+
+fn first_primary_with(url: &str, times: LeaseTimes) -> PrimaryLease {
+    let identity = ServerIdentity {
+        times,
+        ..identity("a")
+    };
+    let lease = take_over(&mut candidate(url, identity));
     lease.reset(100).expect("the tail is reset");
     lease
 }
@@ -110,7 +123,8 @@ fn error_kind<T>(outcome: Result<T>) -> Option<ErrorKind> {
 #[ignore = "needs PostgreSQL; tests/run runs it"]
 fn next_primary_gets_the_rows_and_fences_its_predecessor() {
     let Some(server) = postgres() else { return };
-    let former = first_primary(&server.url());
+    // A renewal between the successor's poll and its takeover would prevent the takeover.
+    let former = first_primary_with(&server.url(), WITHOUT_RENEWALS);
     let other_drive = first_primary(&format!("{}?name=other", server.url()));
     // Enough data that reading or deleting it takes more than one statement.
     let stored: Vec<TailRow> = (0..8).map(|n| row(100 + n * (3 << 20), 3 << 20)).collect();
@@ -284,19 +298,7 @@ fn a_cancelled_commit_counts_only_once_the_standby_has_it() {
     let mut standby = primary.start_standby(Machine::default());
     primary.set("synchronous_commit", "off");
     // Delay lease renewal, so that the commit that waits is the row and not a renewal.
-    let times = LeaseTimes {
-        renew_interval: Duration::from_secs(600),
-        ..TIMES
-    };
-    let url = primary.url_with(&standby);
-    let lease = take_over(&mut candidate(
-        &url,
-        ServerIdentity {
-            times,
-            ..identity("a")
-        },
-    ));
-    lease.reset(100).expect("the tail is reset");
+    let lease = first_primary_with(&primary.url_with(&standby), WITHOUT_RENEWALS);
     standby.kill();
     let stored = lease.append(row(100, 9));
     for action in ["cancel", "terminate"] {
