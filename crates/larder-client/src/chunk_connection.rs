@@ -154,11 +154,15 @@ impl ChunkConnections {
         on_chunk: ChunkCallback<'_>,
     ) -> Result<()> {
         let idle = self.0.lock().pop();
-        let mut chunk_connection = idle.map_or_else(ChunkConnection::new, Ok)?;
+        let mut chunk_connection = match idle {
+            Some(idle) => idle,
+            None => ChunkConnection::new()?,
+        };
         let reusable = IdleSockets {
             socket: chunk_connection.socket.take(),
             idle: self,
         };
+
         let work = async {
             let response = tokio::select! {
                 response = connection.fetch(reusable, path, wanted, on_chunk) => response?,
@@ -172,8 +176,14 @@ impl ChunkConnections {
             .runtime
             .as_ref()
             .expect("a connection has a runtime until it is dropped");
-        let result = runtime.block_on(connection.unless_shut_down(work));
-        let result = result.map(|socket| chunk_connection.socket = socket);
+        let result = match runtime.block_on(connection.unless_shut_down(work)) {
+            Ok(socket) => {
+                chunk_connection.socket = socket;
+                Ok(())
+            }
+            Err(error) => Err(error),
+        };
+
         self.release(chunk_connection);
         result
     }
@@ -223,6 +233,7 @@ impl ApiClient {
         let request = self.encode_chunk_request(&uri, &authorization, &body)?;
         self.pacer(Flow::Up, wanted).charge(request.len()).await;
         let (socket, head) = self.send_chunk_request(reusable, &uri, &request).await?;
+
         let body = Body::new(&head, socket).map_err(|e| self.server.unreachable(e))?;
         let pacer = self.pacer(Flow::Down(Some(wanted.file)), wanted);
         let timeout = ResponseTimeout::for_chunks(self.chunk_timeouts);
@@ -234,6 +245,7 @@ impl ApiClient {
             timeout,
             is_persistent,
         };
+
         if !head.status.is_success() || !has_media_type(&head.headers, BINARY) {
             let problem = if has_media_type(&head.headers, PROBLEM_JSON) {
                 response.text().await.ok()
@@ -245,27 +257,27 @@ impl ApiClient {
                 .rejection(&head, problem.as_deref(), &authorization));
         }
         self.record_received();
+
+        let max_length = match wanted.slices {
+            Some(_) => MAX_CHUNK_BYTES + DeterministicCipher::OVERHEAD_BYTES,
+            None => MAX_CHUNK_BYTES,
+        };
         for at in 0..frames {
             if let Some(chunks) = wanted.file_chunks {
                 // Each chunk counts against the limits of its own file.
                 response.pacer = self.pacer(Flow::Down(Some(chunks[at].node)), wanted);
             }
+
             let header = response.read_exact(FrameHeader::BYTES).await?;
             let header =
                 FrameHeader::decode(header[..].try_into().expect("a whole header was read"));
             let length = header.payload_bytes();
-            if length
-                > MAX_CHUNK_BYTES
-                    + wanted
-                        .slices
-                        .map_or(0, |_| DeterministicCipher::OVERHEAD_BYTES)
-            {
+            if length > max_length {
                 return Err(self.server.invalid_response("a chunk that is too long"));
             }
-            on_chunk(
-                at,
-                unpack_frame(header, Bytes::from(response.read_exact(length).await?)),
-            )?;
+
+            let payload = Bytes::from(response.read_exact(length).await?);
+            on_chunk(at, unpack_frame(header, payload))?;
         }
         Ok(response)
     }
@@ -323,13 +335,11 @@ impl ApiClient {
                 }
             }
         }
+
         let mut socket = self.open(uri).await?;
-        let head = tokio::time::timeout(
-            self.chunk_timeouts.response_timeout,
-            exchange(&mut socket, request),
-        )
-        .await;
-        let head = head
+        let timeout = self.chunk_timeouts.response_timeout;
+        let head = tokio::time::timeout(timeout, exchange(&mut socket, request))
+            .await
             .map_err(|_| self.server.timed_out())?
             .map_err(|e| self.server.unreachable(e))?;
         Ok((socket, head))

@@ -309,7 +309,9 @@ impl ApiClient {
         let mut mode = self.network_mode.subscribe();
         tokio::select! {
             biased;
-            _ = shutdown.wait_for(|shutdown| *shutdown) => Err(Error::unavailable("this mount is shutting down")),
+            _ = shutdown.wait_for(|shutdown| *shutdown) => {
+                Err(Error::unavailable("this mount is shutting down"))
+            }
             _ = mode.wait_for(|mode| *mode == NetworkMode::Offline) => Err(offline_error()),
             result = work => result,
         }
@@ -363,6 +365,7 @@ impl ApiClient {
         if let Some(rejection) = self.network_mode.borrow().rejection(options.is_background) {
             return Err(rejection);
         }
+
         let (body, upload_progress) = PacedBody::new(
             body,
             !options.is_background,
@@ -370,13 +373,14 @@ impl ApiClient {
         );
         let authorization = self.server.authorization();
         let request = Request::builder().method(method).uri(self.server.url(path));
-        let request = self.server.add_credentials(request, &authorization);
-        let request = headers.iter().fold(request, |request, (name, value)| {
-            request.header(name, *value)
-        });
+        let mut request = self.server.add_credentials(request, &authorization);
+        for (name, value) in headers {
+            request = request.header(name, *value);
+        }
         let request = request
             .body(RequestBody::new(body))
             .map_err(|e| self.server.invalid_url(e))?;
+
         let mut response = self.http.send(request);
         let mut last_progress = 0;
         let timeout = options
@@ -393,6 +397,7 @@ impl ApiClient {
                 }
             }
         };
+
         let pacer = ResponsePacer {
             limiter: self.rate_limiter.stream(Flow::Down(None)),
             urgency: None,
@@ -421,6 +426,7 @@ impl ApiClient {
             .headers
             .get(header::CONTENT_ENCODING)
             .is_some_and(|coding| coding == ZSTD);
+
         if head.status.is_success() && has_media_type(&head.headers, media_type) {
             self.record_received();
             let timeout = if options.is_long_lived {
@@ -435,6 +441,7 @@ impl ApiClient {
                 is_compressed,
             });
         }
+
         let response = ResponseStream {
             body,
             pacer,

@@ -106,12 +106,14 @@ impl HostSession<'_> {
             urgency: None,
         };
         let mut reported_pause = None;
+
         loop {
             let pause = (self.pause)();
             if pause.is_some() {
                 // The server aborts its calls when it learns of the pause.
                 calls.lock().clear();
             }
+
             let mut state = WireHostState::new(pause);
             (self.add_updates)(&mut state);
             if reported_pause != pause || state.neighborhood.is_some() || state.summary.is_some() {
@@ -119,6 +121,7 @@ impl HostSession<'_> {
                 let text = serde_json::to_string(&state).expect("plain values serialize to JSON");
                 socket.send(connection, text).await?;
             }
+
             let Some(message) = self.next_reply(calls) else {
                 // Recheck the state on either a wakeup or a timeout.
                 let _ = tokio::time::timeout(STATE_CHECK_INTERVAL, self.wake.notified()).await;
@@ -127,6 +130,7 @@ impl HostSession<'_> {
             let length = message.len() - ChunkReply::HEADER_BYTES;
             socket.send(connection, message).await?;
             pacer.charge(length).await;
+
             // Let the reader run, because messages that have arrived may cancel some of the queued
             // calls.
             tokio::task::yield_now().await;
@@ -143,6 +147,7 @@ impl HostSession<'_> {
             is_compressed: false,
             body: Bytes::new(),
         };
+
         // The chunk is read into the message, so that it need not be copied there.
         let mut message = reply.encode();
         (self.read_chunk)(call.node, &call.ids[*sent], &mut message);
@@ -154,6 +159,7 @@ impl HostSession<'_> {
             }
             .encode();
         }
+
         *sent += 1;
         if *sent == call.ids.len() {
             calls.pop_front();

@@ -52,28 +52,32 @@ impl ApiClient {
         let Ok(mut job) = JobState::deserialize(&response) else {
             return Ok(response);
         };
+
         let job_path = format!("/api/jobs/{}", encoded(&job.id));
         let status = loop {
             if let Some(status) = job.status {
                 break StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
             }
-            let (step, total) = (job.phase.unwrap_or_default(), job.total.unwrap_or(0));
-            if !wait(TaskProgress {
-                step,
+            let progress = TaskProgress {
+                step: job.phase.unwrap_or_default(),
                 done: job.done,
-                total,
+                total: job.total.unwrap_or(0),
                 bytes: false,
-            }) {
+            };
+            let should_continue = wait(progress);
+            if !should_continue {
                 self.json::<Value>(Method::POST, &format!("{job_path}/cancel"), Vec::new())?;
             }
             job = self.json(Method::GET, &job_path, Vec::new())?;
         };
+
         // If this fails, the server discards the job after a minute.
         let _ = self.json::<Value>(Method::DELETE, &job_path, Vec::new());
         let response = job.response.unwrap_or_default();
         if status.is_success() {
             return Ok(response);
         }
+
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = status;
         Err(self.server.rejection(

@@ -55,16 +55,21 @@ impl KnownHosts {
         let Some(mut last) = self.last.try_lock_for(lock_timeout) else {
             return Vec::new();
         };
+
         let cached = last.as_ref().filter(|cached| cached.url == url);
-        if let Some(cached) = cached.filter(|cached| cached.fetched_at.elapsed() < CACHE_TTL) {
+        if let Some(cached) = cached
+            && cached.fetched_at.elapsed() < CACHE_TTL
+        {
             return cached.names.clone();
         }
+
         let response = query_hosts(connection, &url);
         self.is_unresponsive
             .store(response.is_none(), Ordering::Relaxed);
         let Some(names) = response else {
             return cached.map_or_else(Vec::new, |cached| cached.names.clone());
         };
+
         *last = Some(CachedResponse {
             url,
             names: names.clone(),
@@ -98,17 +103,14 @@ fn query_hosts(connection: &ApiClient, url: &str) -> Option<Vec<String>> {
         let result = tokio::time::timeout(QUERY_TIMEOUT, query).await;
         result.unwrap_or_else(|_| Err(connection.server.timed_out()))
     };
-    let file: Value =
-        serde_json::from_slice(&connection.block_on(query_with_timeout).ok()?).ok()?;
+    let body = connection.block_on(query_with_timeout).ok()?;
+
+    let file: Value = serde_json::from_slice(&body).ok()?;
     let names = file["held_by"]
         .as_array()?
         .iter()
-        .filter_map(|device| device["name"].as_str());
-    // A device that was removed has no name.
-    Some(
-        names
-            .filter(|name| !name.is_empty())
-            .map(str::to_owned)
-            .collect(),
-    )
+        .filter_map(|device| device["name"].as_str())
+        // A device that was removed has no name.
+        .filter(|name| !name.is_empty());
+    Some(names.map(str::to_owned).collect())
 }

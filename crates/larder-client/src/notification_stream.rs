@@ -51,6 +51,7 @@ impl NotificationStream {
             is_long_lived: true,
             ..CallOptions::default()
         };
+
         let mut head = None;
         if !use_sse {
             match Socket::open(connection, path, &[], MAX_MESSAGE_BYTES).await? {
@@ -61,23 +62,20 @@ impl NotificationStream {
                         has_received: false,
                     });
                 }
-                Err(rejection) => {
-                    head = Some(rejection).filter(|rejection| {
-                        !NO_WEBSOCKET_STATUSES.contains(&rejection.response.status())
-                    })
-                }
+                Err(rejection) if NO_WEBSOCKET_STATUSES.contains(&rejection.response.status()) => {}
+                Err(rejection) => head = Some(rejection),
             }
         }
+
         let head = match head {
             Some(head) => head,
             None => {
-                connection
-                    .send_raw(ApiRequest {
-                        path,
-                        options,
-                        ..ApiRequest::default()
-                    })
-                    .await?
+                let request = ApiRequest {
+                    path,
+                    options,
+                    ..ApiRequest::default()
+                };
+                connection.send_raw(request).await?
             }
         };
         let response = Box::new(connection.expect_type(head, EVENT_STREAM, options).await?);
@@ -189,6 +187,7 @@ impl EventParser {
     fn end_line(&mut self) {
         let line = std::mem::take(&mut self.line);
         let line = line.strip_suffix(b"\r").unwrap_or(&line);
+
         if let Some(name) = line.strip_prefix(b"event:") {
             self.name = name.trim_ascii().to_vec();
         } else if let Some(data) = line.strip_prefix(b"data:") {
@@ -196,14 +195,14 @@ impl EventParser {
         } else if line.is_empty() {
             let name = std::mem::take(&mut self.name);
             let Some(data) = self.data.take() else { return };
-            let rules = data.parse().ok().filter(|_| name == b"rules");
-            let report = data.parse().ok().filter(|_| name == b"report");
-            let notifications = (rules.is_none() && report.is_none()).then_some(data);
-            self.parsed.push_back(WireNotification {
-                notifications,
-                rules,
-                report,
-            });
+
+            let mut notification = WireNotification::default();
+            match (&name[..], data.parse()) {
+                (b"rules", Ok(version)) => notification.rules = Some(version),
+                (b"report", Ok(number)) => notification.report = Some(number),
+                _ => notification.notifications = Some(data),
+            }
+            self.parsed.push_back(notification);
         }
     }
 }

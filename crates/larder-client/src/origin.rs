@@ -149,6 +149,7 @@ impl HttpOrigin {
             self.project,
             String::from_utf8_lossy(&encoded)
         );
+
         let etag = format!("\"{etag}\"");
         let headers = [(header::IF_MATCH, etag.as_str())];
         let options = CallOptions {
@@ -156,6 +157,7 @@ impl HttpOrigin {
             deadline: self.deadline,
             ..CallOptions::default()
         };
+
         let client = &self.connection;
         client.block_on(async {
             let request = ApiRequest {
@@ -167,9 +169,8 @@ impl HttpOrigin {
             let head = client.send_raw(request).await?;
             let is_png = has_media_type(head.response.headers(), "image/png");
             let media_type = if is_png { "image/png" } else { "image/jpeg" };
-            client
-                .collect(client.expect_type(head, media_type, options).await?)
-                .await
+            let response = client.expect_type(head, media_type, options).await?;
+            client.collect(response).await
         })
     }
 
@@ -219,11 +220,40 @@ impl HttpOrigin {
         self.connection.server.invalid_response(description)
     }
 
+    /// Waits for the next notification on `stream`. If one arrives, keeps the stream for the next
+    /// call.
+    async fn next_outcome(
+        &self,
+        mut stream: NotificationStream,
+        timeout: Duration,
+    ) -> Result<WaitOutcome> {
+        let receive = stream.receive(&self.connection, &self.report_requests);
+        match tokio::time::timeout(timeout, receive).await {
+            Err(_) => Ok(WaitOutcome::default()),
+            Ok(Ok(outcome)) => {
+                *self.notification_stream.lock() = Some(stream);
+                Ok(outcome)
+            }
+            Ok(Err(error)) => {
+                // If nothing ever arrived, a proxy may be blocking this transport, so try the other
+                // one next.
+                if stream.is_silent() {
+                    self.use_sse.fetch_not(Ordering::Relaxed);
+                }
+                Err(error)
+            }
+        }
+    }
+
     /// Decodes and validates the page of a listing that follows the name `after`.
     fn decode_page(&self, page: &WirePage, after: Option<&Name>) -> Result<FolderPage> {
-        let entry = |entry: &WireEntry| Ok((parse_name(&entry.name)?, entry.node.decode()?));
-        let entries = page.entries.iter().map(entry).collect::<Result<Vec<_>>>()?;
-        let is_sorted = entries.is_sorted_by(|a: &(Name, _), b: &(Name, _)| a.0 < b.0);
+        let mut entries = Vec::with_capacity(page.entries.len());
+        for WireEntry { name, node, .. } in &page.entries {
+            entries.push((parse_name(name)?, node.decode()?));
+        }
+
+        let is_sorted = entries.is_sorted_by(|(a, _), (b, _)| a < b);
+
         let starts_after_cursor =
             after.is_none_or(|after| entries.first().is_none_or(|(first, _)| first > after));
         if !is_sorted || !starts_after_cursor || (page.more && entries.is_empty()) {
@@ -232,10 +262,11 @@ impl HttpOrigin {
                 .server
                 .invalid_response("an unsorted listing"));
         }
-        let next = entries
-            .last()
-            .filter(|_| page.more)
-            .map(|(name, _)| name.clone());
+
+        let next = match entries.last() {
+            Some((name, _)) if page.more => Some(name.clone()),
+            _ => None,
+        };
         Ok(FolderPage { entries, next })
     }
 
@@ -340,30 +371,14 @@ impl Origin for HttpOrigin {
     }
 
     fn slices(&self, slices: &WantedSlices<'_>, on_chunk: ChunkCallback<'_>) -> Result<()> {
-        let WantedSlices {
-            node: file,
-            missing: ids,
-            cancel,
-            ..
-        } = *slices;
-        let wanted = ChunkFetch::new(file, ids, cancel);
-        let Self {
-            peers,
-            connection: server,
-            chunk_connections: connections,
-            ..
-        } = self;
-        FocusedSync::new(
-            PeerFetch {
-                peers,
-                server,
-                connections,
-                path: "",
-                wanted,
-            },
-            slices,
-        )
-        .run(on_chunk)
+        let call = PeerFetch {
+            peers: &self.peers,
+            server: &self.connection,
+            connections: &self.chunk_connections,
+            path: "",
+            wanted: ChunkFetch::new(slices.node, slices.missing, slices.cancel),
+        };
+        FocusedSync::new(call, slices).run(on_chunk)
     }
 
     fn file_chunks(
@@ -472,42 +487,23 @@ impl Origin for HttpOrigin {
             .notification_stream
             .lock()
             .take()
-            .filter(|notification_stream| notification_stream.is_reusable_for(rules_version));
-        let next_outcome =
-            async |mut notification_stream: NotificationStream| match tokio::time::timeout(
-                timeout,
-                notification_stream.receive(&self.connection, &self.report_requests),
-            )
-            .await
-            {
-                Err(_) => Ok(WaitOutcome::default()),
-                Ok(Ok(outcome)) => {
-                    *self.notification_stream.lock() = Some(notification_stream);
-                    Ok(outcome)
-                }
-                Ok(Err(error)) => {
-                    // If nothing ever arrived, a proxy may be blocking this transport, so try the
-                    // other one next.
-                    self.use_sse
-                        .fetch_xor(notification_stream.is_silent(), Ordering::Relaxed);
-                    Err(error)
-                }
-            };
+            .filter(|stream| stream.is_reusable_for(rules_version));
+
         let listen = async {
             // The server closes streams that are idle for a long time. That does not mean it is
             // unreachable, so open a new stream.
-            if let Some(notification_stream) = open_stream
-                && let Ok(outcome) = next_outcome(notification_stream).await
+            if let Some(stream) = open_stream
+                && let Ok(outcome) = self.next_outcome(stream, timeout).await
             {
                 return Ok(outcome);
             }
+
             let after = encode_cursor(after);
             let path = self.path(&format!("/news?after={after}&rules={rules_version}"));
             let use_sse = self.use_sse.load(Ordering::Relaxed);
-            next_outcome(
-                NotificationStream::open(&self.connection, &path, rules_version, use_sse).await?,
-            )
-            .await
+            let stream =
+                NotificationStream::open(&self.connection, &path, rules_version, use_sse).await?;
+            self.next_outcome(stream, timeout).await
         };
         self.connection.block_on(listen)
     }

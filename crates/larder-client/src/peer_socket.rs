@@ -82,17 +82,19 @@ impl SocketTask {
         let mut retry = Retry::new(MAX_RECONNECT_DELAY);
         let connection = self.origin.connection();
         let peers = self.origin.peers();
+
         loop {
             let start = Instant::now();
             let result = connection.unless_shut_down(self.serve()).await;
             if start.elapsed() > MAX_RECONNECT_DELAY {
                 retry.succeeded();
             }
+
             let mut reconnect_delay = retry.next_delay((self.jitter)());
             if let Err(error) = result {
                 tracing::debug!(%error, "lost the peer discovery connection");
-                reconnect_delay = reconnect_delay
-                    .max(error.retry_after().unwrap_or_default().min(REJECTED_DELAY));
+                let requested_delay = error.retry_after().unwrap_or_default().min(REJECTED_DELAY);
+                reconnect_delay = reconnect_delay.max(requested_delay);
                 if matches!(
                     error.kind(),
                     ErrorKind::Denied | ErrorKind::NotFound | ErrorKind::Unsupported
@@ -100,13 +102,12 @@ impl SocketTask {
                     // This device has lost access, the server does not support peers, or a proxy
                     // does not support WebSockets.
                     peers.update(connection, WirePeers::default());
-                    reconnect_delay = if retry.failures() > 1 {
-                        REJECTED_DELAY
-                    } else {
-                        reconnect_delay
-                    };
+                    if retry.failures() > 1 {
+                        reconnect_delay = REJECTED_DELAY;
+                    }
                 }
             }
+
             peers.disconnect();
             tokio::time::sleep(reconnect_delay).await;
         }
@@ -121,9 +122,9 @@ impl SocketTask {
             origin: &self.origin,
             path: "/peers",
             read_chunk: &mut |file, id: &ChunkId, buffer| {
-                served_chunks
-                    .iter()
-                    .for_each(|served_chunks| served_chunks.find(file, id, buffer))
+                if let Some(served_chunks) = served_chunks {
+                    served_chunks.find(file, id, buffer);
+                }
             },
             pause: &|| served_chunks.and_then(ServedChunks::pause),
             add_updates: &mut |state| {
@@ -137,6 +138,7 @@ impl SocketTask {
             },
             wake: &peers.wake,
         };
+
         tokio::select! {
             result = session.run() => result,
             never = self.relist_loop() => match never {},

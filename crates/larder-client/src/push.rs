@@ -90,10 +90,12 @@ impl HttpOrigin {
             entries.len() <= MAX_PUSH_ENTRIES,
             "the request exceeds the protocol limit"
         );
+
         let (body, included) = encode_push_body(entries, sources);
         let pushed: WirePushResponse = self
             .connection()
             .post_json_in_background(&self.path("/commits"), body)?;
+
         let is_consistent = match pushed.rejected {
             Some(_) => pushed.done < included,
             None => pushed.done == included,
@@ -101,6 +103,7 @@ impl HttpOrigin {
         if !is_consistent {
             return Err(self.invalid_response("a wrong number of entries"));
         }
+
         let rejected = pushed.rejected.map(rejected).transpose()?;
         let changes = pushed
             .changes
@@ -163,6 +166,7 @@ fn encode_push_body(entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> (Vec
         .collect();
     let sources = serde_json::to_string(&sources).expect("plain values always serialize");
     let mut body = format!(r#"{{"held":{held},"sources":{sources},"entries":["#).into_bytes();
+
     let mut included = 0;
     for entry in entries {
         let entry = serde_json::to_vec(&WireOutboxEntry::new(entry))
@@ -177,6 +181,7 @@ fn encode_push_body(entries: &[OutboxEntry], sources: Option<&[NodeId]>) -> (Vec
         body.extend_from_slice(&entry);
         included += 1;
     }
+
     body.extend_from_slice(b"]}");
     (body, included)
 }

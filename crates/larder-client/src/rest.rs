@@ -105,23 +105,25 @@ impl ApiClient {
                 options,
             };
             let head = self.send_raw(request).await?;
-            let set_cookie = head
+
+            let cookie = head
                 .response
                 .headers()
                 .get(header::SET_COOKIE)
-                .and_then(|set_cookie| set_cookie.to_str().ok());
-            let cookie = set_cookie
+                .and_then(|set_cookie| set_cookie.to_str().ok())
                 .and_then(|set_cookie| set_cookie.split(';').next())
                 .map(str::to_owned);
+
             let response = self.expect_type(head, JSON, options).await?;
-            let response: Value =
-                serde_json::from_slice(&self.collect(response).await?).unwrap_or_default();
-            let session = cookie.zip(response["csrf_token"].as_str());
-            let session = session.map(|(cookie, token)| Session {
+            let body = self.collect(response).await?;
+            let response: Value = serde_json::from_slice(&body).unwrap_or_default();
+            let (Some(cookie), Some(token)) = (cookie, response["csrf_token"].as_str()) else {
+                return Err(self.server.invalid_response("no session"));
+            };
+            Ok(Session {
                 cookie,
                 csrf_token: token.to_owned(),
-            });
-            session.ok_or_else(|| self.server.invalid_response("no session"))
+            })
         })
     }
 }

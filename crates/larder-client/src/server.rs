@@ -91,6 +91,7 @@ impl RemoteServer {
             ),
             Credentials::Guest => (String::new(), format!("{base_url} rejected this guest")),
         };
+
         let foreign_error_kind = match credentials {
             Credentials::Token(_) | Credentials::Guest => ErrorKind::Unavailable,
             Credentials::Password(..) | Credentials::Session(_) | Credentials::Browser => {
@@ -101,6 +102,7 @@ impl RemoteServer {
             Credentials::Session(session) => Some((*session).clone()),
             _ => None,
         };
+
         let authorization = RwLock::new(authorization);
         Self {
             base_url,
@@ -174,13 +176,13 @@ impl RemoteServer {
         {
             return self.requires_tls();
         }
-        let value = head
-            .headers
-            .get(header::RETRY_AFTER)
-            .and_then(|value| value.to_str().ok());
+
         // Only the seconds form of `Retry-After` is supported. The date form would need a clock
         // that agrees with the server's.
-        let retry_after = value
+        let retry_after = head
+            .headers
+            .get(header::RETRY_AFTER)
+            .and_then(|value| value.to_str().ok())
             .and_then(|seconds| seconds.trim().parse().ok())
             .map(Duration::from_secs);
         let problem = problem.and_then(|bytes| serde_json::from_slice::<WireProblem>(bytes).ok());
@@ -189,6 +191,7 @@ impl RemoteServer {
                 .foreign_response(head.status)
                 .with_retry_after(retry_after);
         };
+
         let code = ErrorCode::from_name(&problem.code);
         let kind = match head.status {
             StatusCode::UNAUTHORIZED => {
@@ -198,9 +201,9 @@ impl RemoteServer {
                 }
                 // A device ignores the server's hint, because our own message already advises
                 // logging in again.
-                return match problem.hint.filter(|_| self.token_source.is_none()) {
-                    Some(hint) => rejected.with_hint(hint),
-                    None => rejected,
+                return match problem.hint {
+                    Some(hint) if self.token_source.is_none() => rejected.with_hint(hint),
+                    _ => rejected,
                 };
             }
             StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE => {
@@ -208,21 +211,20 @@ impl RemoteServer {
             }
             _ => ErrorKind::from_name(&problem.kind).unwrap_or(ErrorKind::Unavailable),
         };
+
         let mut error = Error::new(kind, format!("{}: {}", self.base_url, problem.detail))
             .with_code(code.unwrap_or(kind.into()))
             .with_retry_after(retry_after);
         if let Some(params) = problem.params {
             error = error.with_params(params);
         }
-        let error = if problem.elsewhere {
-            error.hosted_elsewhere()
-        } else {
-            error
-        };
-        match problem.hint {
-            Some(hint) => error.with_hint(hint),
-            None => error,
+        if problem.elsewhere {
+            error = error.hosted_elsewhere();
         }
+        if let Some(hint) = problem.hint {
+            error = error.with_hint(hint);
+        }
+        error
     }
 
     /// Returns the error for rejected credentials. If a new token is available, the error is
@@ -307,8 +309,9 @@ impl RemoteServer {
         let base_url = &self.base_url;
         let hash = hex::encode(&certificate.fingerprint);
         let hint = format!(
-            "if `larder status` on the server's machine shows the same fingerprint, run `larder login \
-             --fingerprint sha256:{hash} {base_url}`; otherwise a different server is responding"
+            "if `larder status` on the server's machine shows the same fingerprint, run `larder \
+             login --fingerprint sha256:{hash} {base_url}`; otherwise a different server is \
+             responding"
         );
         let message = format!("{base_url}: certificate is not trusted");
         Error::denied(message)

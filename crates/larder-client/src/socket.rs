@@ -56,16 +56,16 @@ impl Socket {
             (header::SEC_WEBSOCKET_KEY, key.as_str()),
         ];
         let headers = [&upgrade[..], headers].concat();
-        let head = client
-            .send_raw(ApiRequest {
-                path,
-                headers: &headers,
-                ..ApiRequest::default()
-            })
-            .await?;
+        let request = ApiRequest {
+            path,
+            headers: &headers,
+            ..ApiRequest::default()
+        };
+        let head = client.send_raw(request).await?;
         if head.response.status() != StatusCode::SWITCHING_PROTOCOLS {
             return Ok(Err(head));
         }
+
         let accept = head
             .response
             .headers()
@@ -76,6 +76,7 @@ impl Socket {
                 .server
                 .invalid_response("a WebSocket response with a wrong key"));
         }
+
         let upgraded = larder_http::client::upgrade(head.response)
             .await
             .map_err(|error| client.server.unreachable(error))?;
@@ -85,6 +86,7 @@ impl Socket {
             .read_buffer_size(READ_BUFFER_BYTES);
         let stream = Stream::from_raw_socket(upgraded, Role::Client, Some(config)).await;
         client.record_received();
+
         let (sink, stream) = stream.split();
         let reader = SocketReader {
             stream,

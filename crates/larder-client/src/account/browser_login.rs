@@ -62,13 +62,11 @@ pub fn register_in_browser(
     );
     let flow: LoginFlow = connection.post(BEGIN_PATH, &headers, form.into_bytes())?;
     show_url(&flow.login);
+
     let deadline = Instant::now() + LOGIN_TIMEOUT;
     while Instant::now() < deadline {
-        match connection.post(
-            POLL_PATH,
-            &headers,
-            format!("token={}", encoded(&flow.poll.token)).into_bytes(),
-        ) {
+        let form = format!("token={}", encoded(&flow.poll.token));
+        match connection.post(POLL_PATH, &headers, form.into_bytes()) {
             // Until the user approves, the response is not a regular API response, which shows up
             // as one of these errors.
             Err(error) if matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::Invalid) => {
@@ -77,6 +75,7 @@ pub fn register_in_browser(
             result => return result,
         }
     }
+
     Err(
         Error::unavailable("timed out waiting for the browser login")
             .with_hint("run the command again"),

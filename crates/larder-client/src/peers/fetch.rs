@@ -58,16 +58,18 @@ impl PeerFetch<'_> {
         if offers.is_empty() {
             return self.fetch_from_server(&self.wanted, on_chunk);
         }
+
         let mut chunks = WantedChunks::new(self.wanted.ids.len());
-        offers
-            .iter()
-            .for_each(|(peer, offer)| chunks.offer(peer.id, &|at| offer[at]));
+        for (peer, offer) in &offers {
+            chunks.offer(peer.id, &|at| offer[at]);
+        }
         let mut call = CallProgress {
             chunks,
             absent: Vec::new(),
             server_error: None,
             on_chunk,
         };
+
         loop {
             let part = self
                 .peers
@@ -75,6 +77,7 @@ impl PeerFetch<'_> {
                 .lock()
                 .next_part(self.peers.now(), &mut call.chunks);
             let Some(part) = part else { break };
+
             let ids: Vec<ChunkId> = part.chunks.iter().map(|at| self.wanted.ids[*at]).collect();
             let wanted = ChunkFetch {
                 ids: &ids,
@@ -84,6 +87,7 @@ impl PeerFetch<'_> {
                 Some((peer, _)) => self.fetch_part_from_peer(&mut call, peer, &part, &wanted),
                 None => self.fetch_part_from_server(&mut call, &part, &wanted),
             };
+
             let outcome = *result.as_ref().unwrap_or(&PartOutcome::Abandoned);
             self.peers.sources.lock().record_outcome(
                 self.peers.now(),
@@ -93,17 +97,18 @@ impl PeerFetch<'_> {
             );
             result?;
         }
-        let CallProgress {
-            chunks,
-            absent,
-            server_error,
-            on_chunk,
-        } = call;
-        absent
-            .into_iter()
-            .filter(|at| chunks.is_missing(*at))
-            .try_for_each(|at| on_chunk(at, None))?;
-        match server_error.filter(|_| (0..self.wanted.ids.len()).any(|at| chunks.is_missing(at))) {
+
+        for at in call.absent {
+            if call.chunks.is_missing(at) {
+                (call.on_chunk)(at, None)?;
+            }
+        }
+
+        let is_complete = (0..self.wanted.ids.len()).all(|at| !call.chunks.is_missing(at));
+        if is_complete {
+            return Ok(());
+        }
+        match call.server_error {
             // Report the error as affecting only this content. Otherwise all requests would back
             // off because of the server, including those for chunks that peers have.
             Some(error) if !self.peers.is_connected() && error.retry_after().is_none() => {
@@ -151,29 +156,31 @@ impl PeerFetch<'_> {
         let mut notifications = self.peers.updates.subscribe();
         loop {
             let mut peers = self.peers.current();
-            peers
-                .iter()
-                .for_each(|peer| peer.refresh(&self.peers.updates));
+            for peer in &peers {
+                peer.refresh(&self.peers.updates);
+            }
             peers.retain(|peer| {
-                !self
-                    .peers
-                    .sources
-                    .lock()
-                    .is_backing_off(self.peers.now(), peer.id)
+                let sources = self.peers.sources.lock();
+                !sources.is_backing_off(self.peers.now(), peer.id)
             });
+
             // Compute the deadline before reading the offers, so that a Bloom filter that arrives
             // in between is not missed.
             let deadline = self
                 .wait_deadline(&peers)
                 .filter(|deadline| *deadline > Instant::now());
-            let offers = peers
-                .into_iter()
-                .filter_map(|peer| peer.offer(file, ids).map(|offer| (peer, offer)));
-            let offers: Vec<(Arc<Peer>, Vec<bool>)> = offers.collect();
+            let mut offers = Vec::new();
+            for peer in peers {
+                if let Some(offer) = peer.offer(file, ids) {
+                    offers.push((peer, offer));
+                }
+            }
+
             let covers_all = (0..ids.len()).all(|at| offers.iter().any(|(_, offer)| offer[at]));
-            let Some(deadline) =
-                deadline.filter(|_| !covers_all && !self.wanted.cancel.is_cancelled())
-            else {
+            if covers_all || self.wanted.cancel.is_cancelled() {
+                return Ok(offers);
+            }
+            let Some(deadline) = deadline else {
                 return Ok(offers);
             };
             self.server.block_on(async {
@@ -243,6 +250,7 @@ impl PeerFetch<'_> {
             self.record_arrival(call, part, at);
             (call.on_chunk)(part.chunks[at], body).inspect_err(|_| callback_failed = true)
         });
+
         match response {
             Ok(()) => Ok(PartOutcome::Complete),
             Err(error)
@@ -274,7 +282,8 @@ impl PeerFetch<'_> {
     ) -> Result<PartOutcome> {
         let started_at = Instant::now();
         let timeout = part.timeout.unwrap_or_default();
-        let [mut callback_failed, mut is_corrupt] = [false; 2];
+        let mut callback_failed = false;
+        let mut is_corrupt = false;
         let response = peer.fetch(wanted, timeout, &mut |at, body| {
             let Some(body) = body else { return Ok(()) };
             is_corrupt = ChunkId::from_body(&body) != wanted.ids[at];
@@ -284,24 +293,26 @@ impl PeerFetch<'_> {
             if is_corrupt {
                 return Err(Error::corrupt("the device sent the wrong chunk"));
             }
+
             peer.stats
                 .received_bytes
                 .fetch_add(body.len() as u64, Ordering::Relaxed);
             self.record_arrival(call, part, at);
             (call.on_chunk)(part.chunks[at], Some(body)).inspect_err(|_| callback_failed = true)
         });
+
         match response {
             Ok(()) => Ok(PartOutcome::Complete),
             Err(error) if callback_failed => Err(error),
-            Err(error) => self.classify_failure(
-                peer,
-                FailedPart {
+            Err(error) => {
+                let failed = FailedPart {
                     part,
                     started_at,
                     is_corrupt,
                     error,
-                },
-            ),
+                };
+                self.classify_failure(peer, failed)
+            }
         }
     }
 

@@ -39,9 +39,9 @@ impl<'a> FocusedSync<'a> {
     pub(crate) fn run(mut self, on_chunk: ChunkCallback<'_>) -> Result<()> {
         let peers = self.call.peers;
         let offers = self.call.offers()?;
-        offers
-            .iter()
-            .for_each(|(peer, offer)| self.chunks.offer(peer.id, &|at| offer[at]));
+        for (peer, offer) in &offers {
+            self.chunks.offer(peer.id, &|at| offer[at]);
+        }
         for _ in 0..FocusRound::MAX_ROUNDS {
             let part = peers
                 .sources
@@ -75,6 +75,7 @@ impl<'a> FocusedSync<'a> {
             cipher,
             chunks,
         } = self;
+
         let missing = wanted
             .missing
             .iter()
@@ -88,6 +89,7 @@ impl<'a> FocusedSync<'a> {
             (wanted.random)(&mut salt);
             salt
         });
+
         let count = focus_round.visible_missing;
         let filter = &focus_round.filter.to_bytes();
         let body = SliceRequest {
@@ -103,49 +105,51 @@ impl<'a> FocusedSync<'a> {
             slices: Some((&body, count + 1)),
             ..call.wanted
         };
-        let [mut callback_failed, mut is_corrupt, mut knows_file] = [false; 3];
-        let result = peer.fetch(
-            &request,
-            part.timeout.unwrap_or_default(),
-            &mut |frame, encrypted| {
-                let Some(encrypted) = encrypted else {
-                    return Ok(());
-                };
-                knows_file = true;
-                let decrypted = if frame == count {
-                    response.finish(&encrypted)
-                } else {
-                    response.accept_slice(encrypted.into())
-                };
-                is_corrupt = decrypted.is_err();
-                let Some((at, slice)) = decrypted? else {
-                    return Ok(());
-                };
-                peer.stats
-                    .received_bytes
-                    .fetch_add(slice.len() as u64, Ordering::Relaxed);
-                call.peers
-                    .sources
-                    .lock()
-                    .record_arrival(call.peers.now(), chunks, part, at);
-                on_chunk(at, Some(slice)).inspect_err(|_| callback_failed = true)
-            },
-        );
+
+        let mut callback_failed = false;
+        let mut is_corrupt = false;
+        let mut knows_file = false;
+        let timeout = part.timeout.unwrap_or_default();
+        let result = peer.fetch(&request, timeout, &mut |frame, encrypted| {
+            let Some(encrypted) = encrypted else {
+                return Ok(());
+            };
+            knows_file = true;
+            let decrypted = if frame == count {
+                response.finish(&encrypted)
+            } else {
+                response.accept_slice(encrypted.into())
+            };
+            is_corrupt = decrypted.is_err();
+            let Some((at, slice)) = decrypted? else {
+                return Ok(());
+            };
+
+            peer.stats
+                .received_bytes
+                .fetch_add(slice.len() as u64, Ordering::Relaxed);
+            call.peers
+                .sources
+                .lock()
+                .record_arrival(call.peers.now(), chunks, part, at);
+            on_chunk(at, Some(slice)).inspect_err(|_| callback_failed = true)
+        });
+
         match result {
             Ok(()) if knows_file => Ok(focus_round.outcome(part, wanted.missing)),
             // The peer does not know this file. It has these chunks from another file, so they have
             // to be requested by ID instead.
             Ok(()) => Ok(PartOutcome::Complete),
             Err(error) if callback_failed => Err(error),
-            Err(error) => call.classify_failure(
-                peer,
-                FailedPart {
+            Err(error) => {
+                let failed = FailedPart {
                     part,
                     started_at,
                     is_corrupt,
                     error,
-                },
-            ),
+                };
+                call.classify_failure(peer, failed)
+            }
         }
     }
 }

@@ -279,10 +279,8 @@ impl Peers {
     /// periodically otherwise.
     pub(crate) fn confirm(&self, has_changed: bool) {
         let mut list = self.list.lock();
-        if let Some((_, clock)) = self
-            .storage
-            .get()
-            .filter(|_| has_changed || list.is_connected)
+        if let Some((_, clock)) = self.storage.get()
+            && (has_changed || list.is_connected)
         {
             list.confirmed_at = clock.now();
         }
@@ -290,6 +288,7 @@ impl Peers {
         let is_save_due = !list.entries.is_empty()
             && (list.confirmed_at.secs() - list.saved_at.secs()).abs() >= SAVE_INTERVAL_S;
         drop(list);
+
         self.updates.send_replace(());
         if has_changed || is_save_due {
             self.save();
@@ -313,9 +312,11 @@ impl Peers {
         if !server.rate_limiter.apply_server_limits(limits) {
             peers.clear();
         }
+
         let mut list = self.list.lock();
         let is_same = list.to_wire() == peers && list.limits == limits;
         list.limits = limits;
+
         let old = std::mem::take(&mut list.entries);
         for peer in peers {
             let kept = old.iter().find(|existing| existing.info == peer).cloned();
@@ -328,10 +329,13 @@ impl Peers {
             entry.invalidate_filter();
             list.entries.push(entry);
         }
-        let removed = old
-            .iter()
-            .filter(|old| !list.entries.iter().any(|new| Arc::ptr_eq(new, old)));
-        removed.for_each(|removed| removed.abort_requests());
+
+        for peer in &old {
+            let is_kept = list.entries.iter().any(|new| Arc::ptr_eq(new, peer));
+            if !is_kept {
+                peer.abort_requests();
+            }
+        }
         is_same
     }
 

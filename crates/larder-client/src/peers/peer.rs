@@ -67,24 +67,19 @@ struct PeerState {
 impl Peer {
     /// Creates a peer. `earlier` is another entry for the same device, whose counters are reused.
     pub(super) fn new(server: &ApiClient, info: WirePeer, earlier: Option<&Arc<Self>>) -> Self {
-        let fingerprint = info
-            .listener
-            .as_ref()
-            .map_or("", |listener| &listener.fingerprint);
-        let hash: Option<[u8; 32]> =
-            hex::decode(fingerprint).and_then(|bytes| bytes.try_into().ok());
-        let addresses = info
-            .listener
-            .iter()
-            .flat_map(|listener| &listener.addresses);
-        let clients = addresses.filter_map(|address| {
-            Some((
-                *address,
-                server
-                    .for_peer(&format!("https://{address}"), hash?, &info.pass)
-                    .ok()?,
-            ))
-        });
+        let mut clients = Vec::new();
+        if let Some(listener) = &info.listener
+            && let Some(fingerprint) = hex::decode(&listener.fingerprint)
+            && let Ok(hash) = <[u8; 32]>::try_from(fingerprint)
+        {
+            for address in &listener.addresses {
+                let url = format!("https://{address}");
+                if let Ok(client) = server.for_peer(&url, hash, &info.pass) {
+                    clients.push((*address, client));
+                }
+            }
+        }
+
         let now = Instant::now();
         let retry = Retry::new(MAX_RETRY_DELAY);
         let state = PeerState {
@@ -95,9 +90,10 @@ impl Peer {
             retry,
             last_used_at: now,
         };
+
         Self {
             id: SourceId::for_device(&info.device),
-            clients: clients.collect(),
+            clients,
             connections: ChunkConnections::default(),
             state: Mutex::new(state),
             removed: Cancel::new(),
@@ -248,14 +244,12 @@ async fn fetch_filter(
     cached: Option<&(Arc<BloomFilter>, String)>,
 ) -> Option<(Arc<BloomFilter>, String)> {
     let path = format!("/summary/{}", cached.map_or("", |(_, salt)| salt));
-    let response = client
-        .send_raw(ApiRequest {
-            path: &path,
-            ..ApiRequest::default()
-        })
-        .await
-        .ok()?
-        .response;
+    let request = ApiRequest {
+        path: &path,
+        ..ApiRequest::default()
+    };
+    let response = client.send_raw(request).await.ok()?.response;
+
     match response.status() {
         StatusCode::NO_CONTENT => cached.cloned(),
         StatusCode::OK => {
@@ -264,10 +258,9 @@ async fn fetch_filter(
                 .read_to_end(BloomFilter::MAX_BYTES as u64)
                 .await
                 .ok()?;
-            Some((
-                Arc::new(BloomFilter::from_bytes(&bytes)?),
-                hex::encode(bytes.get(..SALT_BYTES)?),
-            ))
+            let filter = BloomFilter::from_bytes(&bytes)?;
+            let salt = hex::encode(bytes.get(..SALT_BYTES)?);
+            Some((Arc::new(filter), salt))
         }
         _ => None,
     }

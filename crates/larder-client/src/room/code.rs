@@ -67,25 +67,29 @@ impl FromStr for RoomCode {
         let text = text.to_ascii_lowercase();
         let text = text.trim_start_matches(|character: char| !character.is_alphanumeric());
         let (room_id, rest) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-        let typed = rest
+        let typed: Vec<&str> = rest
             .split(|character: char| !character.is_alphanumeric())
-            .filter(|word| !word.is_empty());
-        let typed: Vec<&str> = typed.collect();
+            .filter(|word| !word.is_empty())
+            .collect();
         if !(1..=MAX_DIGITS).contains(&room_id.len())
             || ![SHORT_CODE_WORDS, LONG_CODE_WORDS].contains(&typed.len())
         {
             return Err(Error::invalid("this is not a valid room code").with_hint(hint));
         }
+
         let mut words = Vec::new();
         for typed in typed {
             let is_long = typed.len() >= DISTINCT_CHARS;
             let word = WORDS
                 .lines()
                 .find(|word| *word == typed || (is_long && word.starts_with(typed)));
-            words.push(word.ok_or_else(|| {
-                Error::invalid(format!("{typed:?} is not a valid code word"))
-                    .with_hint("check its spelling")
-            })?);
+            let Some(word) = word else {
+                return Err(
+                    Error::invalid(format!("{typed:?} is not a valid code word"))
+                        .with_hint("check its spelling"),
+                );
+            };
+            words.push(word);
         }
         Ok(Self {
             room_id: room_id.to_owned(),
@@ -178,6 +182,7 @@ pub(super) fn digest(key: &[u8; 32], offer_id: &str, statement: Statement<'_>) -
         }
     };
     let flag = |is_set| if is_set { "1" } else { "0" };
+
     match statement {
         Statement::Offer {
             name,

@@ -52,17 +52,19 @@ impl Contents {
                 "it has more than {MAX_ROOM_FOLDERS} folders"
             )));
         }
+
         let mut paths: Vec<String> = Vec::new();
         for RoomFile { path, size, .. } in &files {
-            let names = path
-                .strip_suffix('/')
-                .filter(|_| *size == 0)
-                .unwrap_or(path);
+            let names = match path.strip_suffix('/') {
+                Some(folder) if *size == 0 => folder,
+                _ => path,
+            };
             for name in names.split('/') {
                 Name::new(name).map_err(|error| error.context(format!("the path {path:?}")))?;
             }
             paths.push(format!("{names}/"));
         }
+
         paths.sort_unstable();
         if let Some(pair) = paths.windows(2).find(|pair| pair[1].starts_with(&pair[0])) {
             return Err(Error::invalid(format!(
@@ -70,17 +72,17 @@ impl Contents {
                 pair[0].trim_end_matches('/')
             )));
         }
+
         if files.is_empty() {
             files.push(RoomFile {
                 size: size_bytes,
                 ..RoomFile::default()
             });
         }
-        let layout = Layout::new(files.iter().map(|file| file.size));
-        let layout = layout
-            .filter(|layout| layout.size_bytes() == size_bytes && files.len() <= MAX_ROOM_FILES);
-        let layout = layout
+        let layout = Layout::new(files.iter().map(|file| file.size))
+            .filter(|layout| layout.size_bytes() == size_bytes && files.len() <= MAX_ROOM_FILES)
             .ok_or_else(|| Error::invalid("the file sizes do not add up to its total size"))?;
+
         Ok(Self {
             name,
             files,
@@ -235,6 +237,7 @@ impl Incoming {
         if start != self.position() {
             return Ok(());
         }
+
         for span in self.contents.layout.spans(start, bytes.len()) {
             let entry = &self.contents.files[span.file];
             let path = self.path(entry);
@@ -244,9 +247,11 @@ impl Incoming {
                 File::options().write(true).open(&path)
             };
             let file = file.map_err(|e| path_error(&path, e))?;
+
             let end = span.offset + span.bytes.len() as u64;
             file.write_all_at(&bytes[span.bytes], span.offset)
                 .map_err(|e| path_error(&path, e))?;
+
             if end / WRITE_BEHIND_BYTES > span.offset / WRITE_BEHIND_BYTES {
                 let from = span.offset / WRITE_BEHIND_BYTES * WRITE_BEHIND_BYTES;
                 // This is only a hint, so ignore errors.
@@ -261,6 +266,7 @@ impl Incoming {
                 set_time(&file, entry);
             }
         }
+
         self.hasher.update(bytes);
         Ok(())
     }
@@ -278,6 +284,7 @@ impl Incoming {
             created.map_err(|e| path_error(&path, e))?;
         }
         self.sync()?;
+
         for number in 1..=MAX_NAME_ATTEMPTS {
             let name = &self.contents.name;
             let name = if number == 1 {

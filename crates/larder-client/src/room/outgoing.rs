@@ -85,26 +85,31 @@ impl OutgoingFiles {
             listing.add(path, if paths.len() == 1 { "" } else { &name }, &metadata)?;
             names.push(name);
         }
+
         let Listing {
             mut files,
             sources,
             skipped,
         } = listing;
-        let Some((first, others)) = names.split_first().filter(|_| !files.is_empty()) else {
-            return Err(Error::invalid(
-                "there is nothing to send: the folder has no files",
-            ));
+        let (first, others) = match names.split_first() {
+            Some(names) if !files.is_empty() => names,
+            _ => {
+                return Err(Error::invalid(
+                    "there is nothing to send: the folder has no files",
+                ));
+            }
         };
+
         let name = match others.len() {
             0 => first.clone(),
             more => Name::truncated(&format!("{first} and {more} more"))?
                 .to_string_lossy()
                 .into_owned(),
         };
-        let layout = Layout::new(files.iter().map(|file| file.size));
-        let layout =
-            layout.ok_or_else(|| Error::new(ErrorKind::TooLarge, "the files are too large"))?;
+        let layout = Layout::new(files.iter().map(|file| file.size))
+            .ok_or_else(|| Error::new(ErrorKind::TooLarge, "the files are too large"))?;
         let single_file = files.pop_if(|file| file.path.is_empty());
+
         Ok(Self {
             name,
             files,
@@ -144,27 +149,27 @@ impl OutgoingFiles {
             let file = File::options()
                 .read(true)
                 .custom_flags(OFlags::NONBLOCK.bits() as i32)
-                .open(path);
-            let file = file.map_err(|e| path_error(path, e))?;
+                .open(path)
+                .map_err(|e| path_error(path, e))?;
+
             let read = file.read_exact_at(&mut buffer[span.bytes], span.offset);
             // Check after the read, because a write updates the timestamps before the data.
-            if change_token(&file.metadata().map_err(|e| path_error(path, e))?) != *listed_token {
+            let metadata = file.metadata().map_err(|e| path_error(path, e))?;
+            if change_token(&metadata) != *listed_token {
                 let message = format!("{} changed while it was being sent", path.display());
                 return Err(Error::conflict(message)
                     .with_hint("send it again when no application is writing to it"));
             }
             read.map_err(|e| path_error(path, e))?;
         }
+
+        // Hash the bytes that directly follow those hashed so far, if the buffer has any.
         let mut hasher = self.hasher.lock();
-        let already_hashed = hasher
-            .count()
-            .checked_sub(start)
-            .and_then(|already_hashed| usize::try_from(already_hashed).ok());
-        hasher.update(
-            already_hashed
-                .and_then(|already_hashed| buffer.get(already_hashed..))
-                .unwrap_or_default(),
-        );
+        if let Some(already_hashed) = hasher.count().checked_sub(start)
+            && already_hashed < buffer.len() as u64
+        {
+            hasher.update(&buffer[already_hashed as usize..]);
+        }
         Ok(())
     }
 
@@ -210,51 +215,49 @@ impl Listing {
                 modified_ms: Some(modified_ms),
                 executable: metadata.mode() & 0o100 != 0,
             };
-            return self.push(
-                file,
-                Source {
-                    path: path.to_owned(),
-                    change_token: change_token(metadata),
-                },
-            );
+            let source = Source {
+                path: path.to_owned(),
+                change_token: change_token(metadata),
+            };
+            return self.push(file, source);
         }
+
         let folder = if relative_path.is_empty() {
             String::new()
         } else {
             format!("{relative_path}/")
         };
-        let entries =
-            std::fs::read_dir(path).and_then(Iterator::collect::<std::io::Result<Vec<_>>>);
-        let mut entries = entries.map_err(|e| path_error(path, e))?;
+        let mut entries = std::fs::read_dir(path)
+            .and_then(Iterator::collect::<std::io::Result<Vec<_>>>)
+            .map_err(|e| path_error(path, e))?;
         entries.sort_by_cached_key(std::fs::DirEntry::file_name);
+
         let before = self.files.len();
         for entry in entries {
             let metadata = entry.metadata().map_err(|e| path_error(&entry.path(), e))?;
-            match entry
-                .file_name()
-                .to_str()
-                .filter(|_| metadata.is_file() || metadata.is_dir())
-            {
-                Some(name) => self.add(&entry.path(), &format!("{folder}{name}"), &metadata)?,
-                None => self.skipped.push(entry.path()),
+            match entry.file_name().to_str() {
+                Some(name) if metadata.is_file() || metadata.is_dir() => {
+                    self.add(&entry.path(), &format!("{folder}{name}"), &metadata)?
+                }
+                _ => self.skipped.push(entry.path()),
             }
         }
+
         if self.files.len() > before || folder.is_empty() {
             return Ok(());
         }
+
+        // An empty folder needs an entry of its own, because no file's path mentions it.
         let source = Source {
             path: path.to_owned(),
             change_token: ChangeToken::default(),
         };
-        let modified_ms = Some(metadata.mtime().saturating_mul(1000));
-        self.push(
-            RoomFile {
-                path: folder,
-                modified_ms,
-                ..RoomFile::default()
-            },
-            source,
-        )
+        let empty_folder = RoomFile {
+            path: folder,
+            modified_ms: Some(metadata.mtime().saturating_mul(1000)),
+            ..RoomFile::default()
+        };
+        self.push(empty_folder, source)
     }
 
     fn push(&mut self, file: RoomFile, source: Source) -> Result<()> {

@@ -204,32 +204,32 @@ impl<'a> RoomClient<'a> {
     /// `Denied` for a wrong code; `Unavailable` if the server is unreachable at the start, if it
     /// later stays unreachable for ten minutes, or if the client is shut down; errors from `work`.
     pub(super) async fn run_with_retries(&self, work: Work<'_>) -> Result<()> {
-        self.client
-            .unless_shut_down(async {
-                loop {
-                    let Err(error) = self.run_session(work).await else {
-                        return Ok(());
-                    };
-                    // Disk errors can have a transient kind too, but must not be retried.
-                    if !error.is_transient() || error.errno().is_some() {
-                        return Err(error);
-                    }
-                    let TransferDeps { tick, jitter, .. } = self.settings.deps;
-                    let transfer = tick();
-                    let retry_at = self.deadline.borrow_mut().record_failure(
-                        transfer,
-                        error.retry_after(),
-                        jitter(),
-                    );
-                    let Some(retry_at) = retry_at else {
-                        return Err(error);
-                    };
-                    self.show_progress(format!("Waiting: {error}"), 0, 0);
-                    self.client.drop_idle();
-                    tokio::time::sleep(retry_at.since(transfer)).await;
+        let retrying = async {
+            loop {
+                let Err(error) = self.run_session(work).await else {
+                    return Ok(());
+                };
+                // Disk errors can have a transient kind too, but must not be retried.
+                if !error.is_transient() || error.errno().is_some() {
+                    return Err(error);
                 }
-            })
-            .await
+
+                let TransferDeps { tick, jitter, .. } = self.settings.deps;
+                let now = tick();
+                let retry_at =
+                    self.deadline
+                        .borrow_mut()
+                        .record_failure(now, error.retry_after(), jitter());
+                let Some(retry_at) = retry_at else {
+                    return Err(error);
+                };
+
+                self.show_progress(format!("Waiting: {error}"), 0, 0);
+                self.client.drop_idle();
+                tokio::time::sleep(retry_at.since(now)).await;
+            }
+        };
+        self.client.unless_shut_down(retrying).await
     }
 
     /// Records progress, which resets the retry backoff and deadline.
@@ -243,11 +243,16 @@ impl<'a> RoomClient<'a> {
             .open_socket()
             .await
             .map_err(|error| self.stale_as_transient(error))?;
+
         let (request_sender, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
-        while !self.process_message(&mut socket, &request_sender).await? {}
+        let mut has_room_state = false;
+        while !has_room_state {
+            has_room_state = self.process_message(&mut socket, &request_sender).await?;
+        }
         if !self.has_joined.replace(true) {
             self.record_progress();
         }
+
         let start = Instant::now();
         tokio::select! {
             // Poll the work first, because the room's last message may complete it.
@@ -283,14 +288,12 @@ impl<'a> RoomClient<'a> {
         if self.creates_room {
             // If another user has created the room, joining still succeeds as long as the code
             // matches.
-            self.create_room().await.or_else(|error| {
-                if is_room_number_taken(&error) {
-                    Ok(())
-                } else {
-                    Err(error)
-                }
-            })?;
+            match self.create_room().await {
+                Err(error) if is_room_number_taken(&error) => {}
+                created => created?,
+            }
         }
+
         let join = RoomJoin {
             proof: self.keys.proof.clone(),
             name: self.settings.name.to_owned(),
@@ -313,6 +316,7 @@ impl<'a> RoomClient<'a> {
             }
             _ => error,
         })?;
+
         self.token.replace(token);
         Ok(())
     }
@@ -352,6 +356,7 @@ impl<'a> RoomClient<'a> {
             }
             Received::Heartbeat | Received::Binary(_) => return Ok(false),
         };
+
         match serde_json::from_str(&text).unwrap_or(RoomMessage::Unknown) {
             RoomMessage::RoomState(RoomEntry {
                 participant_id,
@@ -460,11 +465,9 @@ impl<'a> RoomClient<'a> {
     }
 
     async fn send(&self, method: Method, path: &str, body: Vec<u8>) -> Result<bytes::Bytes> {
-        self.response_body(
-            self.send_raw(method, path, &[(header::CONTENT_TYPE, JSON)], body)
-                .await?,
-        )
-        .await
+        let headers = [(header::CONTENT_TYPE, JSON)];
+        let head = self.send_raw(method, path, &headers, body).await?;
+        self.response_body(head).await
     }
 
     /// Returns the JSON body of a successful response.
@@ -472,13 +475,9 @@ impl<'a> RoomClient<'a> {
         if head.response.status() == StatusCode::NO_CONTENT {
             return Ok("null".into());
         }
-        self.client
-            .collect(
-                self.client
-                    .expect_type(head, JSON, CallOptions::default())
-                    .await?,
-            )
-            .await
+        let options = CallOptions::default();
+        let response = self.client.expect_type(head, JSON, options).await?;
+        self.client.collect(response).await
     }
 
     /// Calls an endpoint relative to the room's path.
@@ -515,10 +514,10 @@ impl<'a> RoomClient<'a> {
         .map(drop)
     }
 
-    pub(super) fn show_progress(&self, step: String, result: u64, total: u64) {
+    pub(super) fn show_progress(&self, step: String, done: u64, total: u64) {
         (self.settings.deps.report)(&TaskProgress {
             step,
-            done: result,
+            done,
             total,
             bytes: true,
         });

@@ -89,6 +89,7 @@ pub fn receive(
         received_bytes: Cell::new(0),
         hash_mismatches: Cell::new(0),
     };
+
     run(Box::pin(async {
         let mut has_stored = false;
         loop {
@@ -100,6 +101,7 @@ pub fn receive(
                     return Err(with_space_hint(error));
                 }
             }
+
             let Some(next) = receiver.choose_offer(&receiver.room.view.borrow()) else {
                 return if has_stored {
                     Ok(())
@@ -186,6 +188,7 @@ impl Receiver<'_> {
         let Some(transfer) = self.accepted.borrow().clone() else {
             return Ok(false);
         };
+
         let path = self
             .staged
             .borrow()
@@ -198,13 +201,10 @@ impl Receiver<'_> {
             received_bytes,
         };
         (self.room.settings.notify)(stored);
-        if self
-            .room
-            .client
-            .unless_shut_down(self.send_receipt(&transfer))
-            .await
-            .is_err()
-        {
+
+        let receipt = self.send_receipt(&transfer);
+        let sent = self.room.client.unless_shut_down(receipt).await;
+        if sent.is_err() {
             // The files are already safe. A lost receipt only leaves the sender waiting
             // unnecessarily.
             let _ = timeout(
@@ -214,6 +214,7 @@ impl Receiver<'_> {
             )
             .await;
         }
+
         self.finished_offers
             .borrow_mut()
             .insert(id_prefix(&transfer).to_owned());
@@ -227,6 +228,7 @@ impl Receiver<'_> {
         let Consent::Ask(ask) = self.options.consent else {
             return Ok(true);
         };
+
         let earlier = self.question.borrow().clone();
         if let Some((content_id, answer)) = earlier {
             // Wait even if the question was about another offer, so that answers cannot be mixed
@@ -236,6 +238,7 @@ impl Receiver<'_> {
                 return Ok(is_wanted);
             }
         }
+
         {
             let view = self.room.view.borrow();
             let sender_id = &offer.entry.sender_id;
@@ -251,6 +254,7 @@ impl Receiver<'_> {
                 offer: &offer.entry,
             });
         }
+
         let (reply, answer) = oneshot::channel();
         // The thread is detached, so that an interrupted command does not wait for the answer.
         let thread = std::thread::Builder::new().name("larder-question".to_owned());
@@ -281,30 +285,30 @@ impl Receiver<'_> {
     async fn work(&self, is_stored: bool) -> Result<()> {
         loop {
             // The sender may have canceled the transfer while we were disconnected.
-            if let Some(last) = self.accepted.borrow().as_ref() {
-                self.room
-                    .view
-                    .borrow()
-                    .transfer(&last.transfer_id)
-                    .map_or(Ok(()), check_not_failed)?;
+            if let Some(last) = self.accepted.borrow().as_ref()
+                && let Some(transfer) = self.room.view.borrow().transfer(&last.transfer_id)
+            {
+                check_not_failed(transfer)?;
             }
+
             self.room
                 .show_progress("Waiting for the sender".to_owned(), 0, 0);
-            let offer = self
-                .verify_offer(self.room.wait_for(|view| self.choose_offer(view)).await)
-                .await?;
+            let entry = self.room.wait_for(|view| self.choose_offer(view)).await;
+            let offer = self.verify_offer(entry).await?;
+
             if is_stored {
                 let is_same = self
                     .staged
                     .borrow()
                     .as_ref()
                     .is_some_and(|stored| stored.content_id == offer.content_id);
-                return if is_same {
-                    self.send_receipt(&self.accept(&offer).await?).await
-                } else {
-                    Ok(())
-                };
+                if is_same {
+                    let transfer = self.accept(&offer).await?;
+                    self.send_receipt(&transfer).await?;
+                }
+                return Ok(());
             }
+
             if !self.is_wanted(&offer).await? {
                 self.finished_offers
                     .borrow_mut()
@@ -312,6 +316,7 @@ impl Receiver<'_> {
                 self.accepted.take();
                 return Ok(());
             }
+
             // Checking existing data may take minutes, so do it before accepting. If the disk is
             // full, accept anyway so that the sender is told.
             let staged = match self.prepare(&offer).await {
@@ -320,6 +325,7 @@ impl Receiver<'_> {
             };
             let transfer = self.accept(&offer).await?;
             let staged = staged?;
+
             tokio::select! {
                 biased;
                 stored = self.store(&offer, &transfer, &staged) => return stored,
@@ -369,16 +375,11 @@ impl Receiver<'_> {
     async fn verify_offer(&self, entry: RoomTransfer) -> Result<Offer> {
         let mut files = Vec::new();
         if entry.file_count > 0 {
-            let listed = self
-                .room
-                .call(
-                    Method::GET,
-                    &transfer_path(&entry.transfer_id, "/files"),
-                    Vec::new(),
-                )
-                .await;
+            let path = transfer_path(&entry.transfer_id, "/files");
+            let listed = self.room.call(Method::GET, &path, Vec::new()).await;
             RoomFiles { files } = listed.map_err(|error| self.room.stale_as_transient(error))?;
         }
+
         let description = Statement::Offer {
             name: &entry.filename,
             size_bytes: entry.file_size,
@@ -399,14 +400,15 @@ impl Receiver<'_> {
                 .keys
                 .verify(&entry.offer_id, statement, attributes.signature.as_deref())
         });
+
         let is_authentic = is_signed && are_attributes_signed;
         if !is_authentic && !self.room.settings.is_plain {
             let message = format!(
                 "the offer of {:?} is not signed with the code",
                 entry.filename
             );
-            let hint = "the server may have modified it; if the sender's application does not sign offers, add \
-                 --plain";
+            let hint = "the server may have modified it; if the sender's application does not sign \
+                        offers, add --plain";
             return Err(Error::denied(message).with_hint(hint));
         }
         if !(1..=MAX_ROOM_PART_BYTES).contains(&entry.chunk_size.into()) {
@@ -414,6 +416,7 @@ impl Receiver<'_> {
                 "the offer has an invalid chunk size".to_owned(),
             ));
         }
+
         // Unsigned offers use the full ID, so that data from an earlier offer is never reused.
         // Without a signed hash, we could not detect that parts from two offers do not match.
         let id = if is_signed {
@@ -433,14 +436,14 @@ impl Receiver<'_> {
 
     /// Returns the staging area for an offer, including any data received earlier.
     async fn prepare(&self, offer: &Offer) -> Result<StagedContent> {
-        if let Some(staged) = self
-            .staged
-            .take()
-            .filter(|staged| staged.content_id == offer.content_id)
+        if let Some(staged) = self.staged.borrow().as_ref()
+            && staged.content_id == offer.content_id
         {
-            self.staged.replace(Some(staged.clone()));
-            return Ok(staged);
+            return Ok(staged.clone());
         }
+        // Release the staging folder of any other offer.
+        self.staged.take();
+
         let RoomTransfer {
             filename,
             file_size,
@@ -451,18 +454,20 @@ impl Receiver<'_> {
         for file in &mut files {
             file.executable &= self.options.allows_executables;
         }
-        let contents = Contents::new(filename, *file_size, files);
-        let mut contents = contents.map_err(|error| error.context("the offer is rejected"))?;
+        let mut contents = Contents::new(filename, *file_size, files)
+            .map_err(|error| error.context("the offer is rejected"))?;
         if let Some(attributes) = attributes {
             let is_executable = attributes.executable && self.options.allows_executables;
             contents.set_attributes(attributes.modified_ms, is_executable);
         }
+
         let mut incoming = Incoming::open(self.options.dir, contents, &offer.content_id)?;
         if !offer.is_signed {
             // Leftover data may be corrupt after a power failure, and there is no signed hash to
             // detect that.
             incoming.clear()?;
         }
+
         let parts = offer.entry.part_layout();
         let kept = incoming.reusable_parts(parts)?;
         let incoming = Arc::new(Mutex::new(incoming));
@@ -481,6 +486,7 @@ impl Receiver<'_> {
             .await?;
         }
         incoming.lock().check_space()?;
+
         let staged = StagedContent {
             content_id: offer.content_id.clone(),
             incoming,
@@ -495,28 +501,19 @@ impl Receiver<'_> {
         let entry = &offer.entry;
         let mut transfer_id = entry.transfer_id.clone();
         if !entry.accepted {
-            let signature = Some(
-                self.room
-                    .keys
-                    .sign(&entry.offer_id, Statement::Accept { is_encrypted: true }),
-            );
+            let statement = Statement::Accept { is_encrypted: true };
             let accept = RoomAccept {
                 sealed: true,
-                signature,
+                signature: Some(self.room.keys.sign(&entry.offer_id, statement)),
                 verifies: true,
                 ..RoomAccept::default()
             };
-            let accepted = self
-                .room
-                .call(
-                    Method::POST,
-                    &transfer_path(&transfer_id, "/accept"),
-                    json(&accept),
-                )
-                .await;
+            let path = transfer_path(&transfer_id, "/accept");
+            let accepted = self.room.call(Method::POST, &path, json(&accept)).await;
             RoomTransfer { transfer_id, .. } =
                 accepted.map_err(|error| self.room.stale_as_transient(error))?;
         }
+
         let sealed = entry.offer_sealed;
         let announced = self.room.wait_for_transfer(&transfer_id).await?;
         let transfer = RoomTransfer {
@@ -530,6 +527,7 @@ impl Receiver<'_> {
                 "the transfer's encryption differs from the sender's offer".to_owned(),
             ));
         }
+
         if before.is_none() {
             let other = &self.room.view.borrow().participant_name(&entry.sender_id);
             (self.room.settings.notify)(RoomEvent::Accepted {
@@ -554,6 +552,7 @@ impl Receiver<'_> {
             let is_intact = self
                 .is_expected_hash(offer, &transfer.transfer_id, &hash)
                 .await;
+
             let StagedContent {
                 incoming,
                 published,
@@ -563,7 +562,8 @@ impl Receiver<'_> {
                 let mut incoming = incoming.lock();
                 if published.lock().is_none() {
                     if !is_intact {
-                        return incoming.clear().map(|()| false);
+                        incoming.clear()?;
+                        return Ok(false);
                     }
                     *published.lock() = Some(incoming.publish()?);
                 }
@@ -572,6 +572,7 @@ impl Receiver<'_> {
             if is_stored.await? {
                 return Ok(());
             }
+
             self.hash_mismatches.set(self.hash_mismatches.get() + 1);
             if self.hash_mismatches.get() >= MAX_ATTEMPTS {
                 return Err(corrupt_content_error(transfer));
@@ -610,15 +611,10 @@ impl Receiver<'_> {
             if position == transfer.file_size {
                 return Ok(());
             }
+
             let started_at = Instant::now();
-            match self
-                .fetch_from(
-                    transfer,
-                    incoming,
-                    position / transfer.part_layout().plaintext_bytes(),
-                )
-                .await
-            {
+            let first = position / transfer.part_layout().plaintext_bytes();
+            match self.fetch_from(transfer, incoming, first).await {
                 Ok(None) => {}
                 Ok(Some(part)) => {
                     failed_attempts.retain(|earlier| *earlier == part);
@@ -656,6 +652,7 @@ impl Receiver<'_> {
             range if range.is_empty() => 0,
             range => (range.end - range.start + parts.overhead_bytes()) as usize,
         };
+
         let mut content = self
             .open_content(&transfer.transfer_id, first * parts.wire_bytes())
             .await?;
@@ -665,18 +662,20 @@ impl Receiver<'_> {
             let context = part_context(&transfer.offer_id, number * parts.chunks_per_part());
             let keys = self.room.keys.clone();
             let incoming = incoming.clone();
+
             let storing = run_blocking(move || {
                 let plain = if parts.encrypted {
                     keys.cipher.decrypt(&context, &mut part)
                 } else {
                     Some(&part[..])
                 };
-                plain.map_or(Ok(false), |plain| {
-                    incoming.lock().write(range.start, plain).map(|()| true)
-                })
+                let Some(plain) = plain else { return Ok(false) };
+                incoming.lock().write(range.start, plain)?;
+                Ok(true)
             });
             self.received_bytes
                 .set(self.received_bytes.get() + (range.end - range.start));
+
             let mut next = pin!(maybe_done(content.next(length(number + 1))));
             let mut storing = pin!(storing);
             // An error in this part takes precedence over a connection error.
@@ -687,6 +686,7 @@ impl Receiver<'_> {
             if !is_stored? {
                 return Ok(Some(number));
             }
+
             self.room.record_progress();
             next.as_mut().await;
             part = next.take_output().expect("it was awaited")?;
@@ -711,27 +711,22 @@ impl Receiver<'_> {
                 "the server sent the whole content instead of the requested range".to_owned(),
             ));
         }
+
         // The content can have any media type.
         let media_type = head
             .response
             .headers()
             .get(header::CONTENT_TYPE)
-            .and_then(|media_type| media_type.to_str().ok());
-        let media_type = media_type
+            .and_then(|media_type| media_type.to_str().ok())
             .and_then(|media_type| media_type.split(';').next())
             .unwrap_or_default()
             .trim()
             .to_owned();
-        let response = client
-            .expect_type(
-                head,
-                &media_type,
-                CallOptions {
-                    is_long_lived: true,
-                    ..CallOptions::default()
-                },
-            )
-            .await;
+        let options = CallOptions {
+            is_long_lived: true,
+            ..CallOptions::default()
+        };
+        let response = client.expect_type(head, &media_type, options).await;
         Ok(ContentStream {
             client,
             response: response.map_err(|error| self.room.stale_as_transient(error))?,
@@ -801,11 +796,9 @@ impl ContentStream<'_> {
                 self.buffered =
                     more.ok_or_else(|| self.client.server.unreachable("the content ended early"))?;
             }
-            part.extend_from_slice(
-                &self
-                    .buffered
-                    .split_to(self.buffered.len().min(length - part.len())),
-            );
+            let available = self.buffered.len().min(length - part.len());
+            let bytes = self.buffered.split_to(available);
+            part.extend_from_slice(&bytes);
         }
         Ok(part)
     }

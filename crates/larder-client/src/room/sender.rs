@@ -67,16 +67,17 @@ pub fn send(
 ) -> Result<()> {
     let id_prefix = content.identity().to_hex()[..ID_PREFIX_DIGITS].to_owned();
     let purpose = [id_prefix.as_bytes(), &[settings.is_plain.into()]].concat();
+
     run(Box::pin(async {
         let mut room = match &options.code {
             Some(code) => RoomClient::new(client, settings, code.clone(), &purpose)?,
             None => {
-                client
-                    .unless_shut_down(new_room(client, settings, &purpose, options.has_long_code))
-                    .await?
+                let creating = new_room(client, settings, &purpose, options.has_long_code);
+                client.unless_shut_down(creating).await?
             }
         };
         room.creates_room = options.can_create_room;
+
         let sender = Sender {
             room,
             content: Arc::new(content),
@@ -89,6 +90,7 @@ pub fn send(
             is_announced: Cell::new(false),
             read_bytes: Cell::new(0),
         };
+
         let outcome = sender
             .room
             .run_with_retries(&|requests| sender.work(requests).boxed_local())
@@ -190,11 +192,14 @@ impl Sender<'_> {
     /// Adopts the offers made by an earlier run of the same command that was killed. Deliveries
     /// that the earlier run completed do not count as deliveries of this run.
     fn adopt_earlier_offers(&self) {
+        if self.is_announced.get() {
+            return;
+        }
+
         let view = self.room.view.borrow();
         let earlier = view.transfers.iter().filter(|transfer| {
             transfer.sender_id == view.own_id
                 && transfer.offer_id.starts_with(&self.id_prefix)
-                && !self.is_announced.get()
                 && self.room.keys.verify(
                     &transfer.offer_id,
                     self.statement(),
@@ -233,15 +238,15 @@ impl Sender<'_> {
             for transfer in &own_transfers {
                 self.handle_update(transfer).await?;
             }
+
             let running = own_transfers
                 .iter()
                 .find(|transfer| self.is_running(transfer));
-            if !self.completed_receivers.borrow().is_empty()
-                && !self.options.keep_open
-                && running.is_none()
-            {
+            let is_delivered = !self.completed_receivers.borrow().is_empty();
+            if is_delivered && !self.options.keep_open && running.is_none() {
                 return Ok(());
             }
+
             let Some(offer) = own_transfers
                 .iter()
                 .find(|offer| offer.receiver_id.is_none() && !has_failed(offer))
@@ -255,6 +260,7 @@ impl Sender<'_> {
                     offer,
                 });
             }
+
             match running.or_else(|| own_transfers.iter().find(|transfer| self.is_open(transfer))) {
                 Some(transfer) => self.room.show_transfer(&self.room.view.borrow(), transfer),
                 None => self
@@ -277,6 +283,7 @@ impl Sender<'_> {
         {
             return Ok(());
         }
+
         let mut random = [0; ID_PREFIX_DIGITS / 2];
         (self.room.settings.random)(&mut random);
         let id = format!("{}{}", self.id_prefix, hex::encode(&random));
@@ -301,6 +308,7 @@ impl Sender<'_> {
             signature: Some(self.room.keys.sign(id, self.statement())),
             ..RoomOffer::default()
         };
+
         match self
             .room
             .call(Method::POST, "/file-transfer/offer", json(&offer))
@@ -322,12 +330,14 @@ impl Sender<'_> {
             return Ok(());
         };
         let had_failed = self.reported_finished.borrow_mut().remove(id);
-        if had_failed.is_some_and(|had_failed| !had_failed || has_failed(transfer)) {
+        let has_restarted = had_failed == Some(true) && !has_failed(transfer);
+        if had_failed.is_some() && !has_restarted {
             self.reported_finished
                 .borrow_mut()
                 .insert(id.clone(), has_failed(transfer));
             return Ok(());
         }
+
         let other = &self.room.view.borrow().participant_name(receiver);
         let notify = self.room.settings.notify;
         if transfer.error_code == Some(ErrorCode::NoActivity) {
@@ -368,6 +378,7 @@ impl Sender<'_> {
                 is_verified: transfer.accept_sealed,
             });
         }
+
         self.reported_finished
             .borrow_mut()
             .insert(id.clone(), has_failed(transfer));
@@ -433,33 +444,33 @@ impl Sender<'_> {
         let parts = stream::poll_fn(|context| requests.poll_recv(context))
             .then(|request| self.read_part(request));
         parts
-            .try_for_each_concurrent(MAX_PARTS_IN_FLIGHT, async |part| {
-                let Some(OutgoingPart { path, body, digest }) = part else {
-                    return Ok(());
-                };
-                let mut headers = vec![(header::CONTENT_TYPE, "application/octet-stream")];
-                headers.extend(digest.as_deref().map(|digest| (CONTENT_DIGEST, digest)));
-                match self
-                    .room
-                    .response_body(
-                        self.room
-                            .send_raw(Method::PUT, &path, &headers, body)
-                            .await?,
-                    )
-                    .await
-                {
-                    Ok(_) => self.room.record_progress(),
-                    // The part arrived corrupted. The server requests it again or fails the
-                    // transfer.
-                    Err(error) if error.code() == ErrorCode::PartDamaged => {}
-                    // The part is no longer needed.
-                    Err(error)
-                        if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {}
-                    Err(error) => return Err(self.room.stale_as_transient(error)),
-                }
-                Ok(())
+            .try_for_each_concurrent(MAX_PARTS_IN_FLIGHT, async |part| match part {
+                Some(part) => self.upload_part(part).await,
+                None => Ok(()),
             })
             .await
+    }
+
+    async fn upload_part(&self, part: OutgoingPart) -> Result<()> {
+        let OutgoingPart { path, body, digest } = part;
+        let mut headers = vec![(header::CONTENT_TYPE, "application/octet-stream")];
+        if let Some(digest) = &digest {
+            headers.push((CONTENT_DIGEST, digest));
+        }
+
+        let head = self
+            .room
+            .send_raw(Method::PUT, &path, &headers, body)
+            .await?;
+        match self.room.response_body(head).await {
+            Ok(_) => self.room.record_progress(),
+            // The part arrived corrupted. The server requests it again or fails the transfer.
+            Err(error) if error.code() == ErrorCode::PartDamaged => {}
+            // The part is no longer needed.
+            Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::NotFound) => {}
+            Err(error) => return Err(self.room.stale_as_transient(error)),
+        }
+        Ok(())
     }
 
     /// Reads a part, or returns `None` if the server is not entitled to it.
@@ -471,6 +482,7 @@ impl Sender<'_> {
         let Some(transfer) = self.room.view.borrow().transfer(&transfer_id).cloned() else {
             return Ok(None);
         };
+
         let encrypted = transfer.sealed;
         let parts = RoomPieces {
             file_size: self.content.size_bytes(),
@@ -486,6 +498,7 @@ impl Sender<'_> {
         {
             return Ok(None);
         }
+
         let content = self.content.clone();
         let keys = self.room.keys.clone();
         let random = self.room.settings.random;
@@ -495,14 +508,17 @@ impl Sender<'_> {
             let (salt, rest) =
                 body.split_at_mut(if encrypted { PartCipher::SALT_BYTES } else { 0 });
             content.read(range.start, &mut rest[..length])?;
-            if encrypted {
-                random(salt);
-                keys.cipher
-                    .encrypt(&part_context(&transfer.offer_id, first_chunk), &mut body);
+            if !encrypted {
+                return Ok((Some(content_digest(&body)), body));
             }
-            Ok(((!encrypted).then(|| content_digest(&body)), body))
+
+            random(salt);
+            let context = part_context(&transfer.offer_id, first_chunk);
+            keys.cipher.encrypt(&context, &mut body);
+            Ok((None, body))
         });
         let (digest, body) = read.await?;
+
         self.read_bytes.set(self.read_bytes.get().max(range.end));
         // Wakes `publish_hash`.
         self.room
@@ -526,26 +542,28 @@ impl Sender<'_> {
             let is_awaited = own_transfers
                 .iter()
                 .any(|transfer| transfer.status == RoomStatus::Completed && self.is_open(transfer));
-            while content.hashed_bytes()
-                < if is_awaited {
+            loop {
+                let wanted_bytes = if is_awaited {
                     content.size_bytes()
                 } else {
                     self.read_bytes.get()
+                };
+                if content.hashed_bytes() >= wanted_bytes {
+                    break;
                 }
-            {
                 let content = content.clone();
                 run_blocking(move || content.hash_more()).await?;
             }
+
             if let Some(hash) = content.hash() {
-                for RoomTransfer { offer_id, .. } in own_transfers
-                    .into_iter()
-                    .filter(|transfer| !has_failed(transfer))
-                {
-                    if published.insert(offer_id.clone()) {
-                        self.send_hash(offer_id, &hash).await?;
+                for transfer in own_transfers {
+                    if !has_failed(&transfer) && !published.contains(&transfer.offer_id) {
+                        published.insert(transfer.offer_id.clone());
+                        self.send_hash(transfer.offer_id, &hash).await?;
                     }
                 }
             }
+
             changes
                 .changed()
                 .await
@@ -578,11 +596,12 @@ impl Sender<'_> {
             None | Some(ErrorKind::Unavailable) => None,
             Some(_) => Some("the sender cannot continue"),
         };
-        for transfer in own_transfers
-            .iter()
-            .rev()
-            .filter(|transfer| !has_failed(transfer) && !self.is_delivered(transfer))
-        {
+
+        for transfer in own_transfers.iter().rev() {
+            if has_failed(transfer) || self.is_delivered(transfer) {
+                continue;
+            }
+
             let id = &transfer.transfer_id;
             // Canceling does not affect a completed transfer, so its receiver would keep waiting
             // for the hash.
@@ -598,21 +617,21 @@ impl Sender<'_> {
                 _ => self.room.delete(&transfer_path(id, "")).await,
             };
         }
+
         // Delete the room, because a user may only have ten rooms, and an empty room lingers for
         // ten minutes. Keep it if another participant has not finished, because a browser may still
         // be downloading.
         let is_used = {
             let view = self.room.view.borrow();
-            let mut others = view
-                .participants
+            let finished: Vec<&String> = own_transfers
                 .iter()
-                .map(|other| Some(&other.participant_id));
-            let delivered: Vec<_> = own_transfers
-                .iter()
-                .filter(|delivered| delivered.verified)
-                .map(|delivered| delivered.receiver_id.as_ref())
+                .filter(|transfer| transfer.verified)
+                .filter_map(|transfer| transfer.receiver_id.as_ref())
                 .collect();
-            others.any(|id| id != Some(&view.own_id) && !delivered.contains(&id))
+            view.participants
+                .iter()
+                .map(|other| &other.participant_id)
+                .any(|id| *id != view.own_id && !finished.contains(&id))
         };
         if self.options.code.is_none() && !is_used {
             let _ = self.room.delete("").await;

@@ -92,8 +92,12 @@ impl DeviceFolders {
         if allowed_list.contains(&entry) == is_allowed {
             return Ok(());
         }
+
         allowed_list.retain(|allowed| *allowed != entry);
-        allowed_list.extend(is_allowed.then_some(entry));
+        if is_allowed {
+            allowed_list.push(entry);
+        }
+
         std::fs::create_dir_all(&self.config_dir)
             .map_err(|e| Error::io(self.config_dir.display().to_string(), e))?;
         save_json(

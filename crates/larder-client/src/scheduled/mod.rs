@@ -155,6 +155,7 @@ impl DeviceSchedules {
             running.run = run;
             return;
         }
+
         match self.spawn_sync(&run.schedule) {
             Ok(process) => self.running.push(RunningSync {
                 run,
@@ -162,20 +163,15 @@ impl DeviceSchedules {
                 reported_at: Instant::now(),
             }),
             Err(error) => {
-                let hint = error
-                    .hint()
-                    .map(|hint| format!(": {hint}"))
-                    .unwrap_or_default();
-                let error = Some(format!("{error}{hint}"));
-                self.report(
-                    &run,
-                    true,
-                    RunOutcome {
-                        error,
-                        ..RunOutcome::default()
-                    },
-                    false,
-                );
+                let message = match error.hint() {
+                    Some(hint) => format!("{error}: {hint}"),
+                    None => error.to_string(),
+                };
+                let outcome = RunOutcome {
+                    error: Some(message),
+                    ..RunOutcome::default()
+                };
+                self.report(&run, true, outcome, false);
             }
         }
     }
@@ -255,6 +251,7 @@ impl DeviceSchedules {
             error,
             retry: may_retry,
         };
+
         match self.connection.report_run(&schedule.schedule_id, &report) {
             Ok(_) => true,
             // If the server is unreachable, the run continues.
@@ -270,9 +267,9 @@ impl DeviceSchedules {
     /// # Errors
     /// The error from the last poll, if that poll failed.
     pub fn stop(mut self) -> Result<()> {
-        self.running
-            .iter()
-            .for_each(|running| running.process.request_stop());
+        for running in &self.running {
+            running.process.request_stop();
+        }
         for RunningSync { run, process, .. } in std::mem::take(&mut self.running) {
             process.stop_and_wait();
             // Watching a folder never finishes on its own, so stopping it is not an error.

@@ -63,6 +63,7 @@ impl SyncProcess {
         let io_error = |e| Error::io("starting `larder sync`", e);
         let (reader, stdout_writer) = std::io::pipe().map_err(io_error)?;
         let stderr_writer = stdout_writer.try_clone().map_err(io_error)?;
+
         // This link points to the running binary, even if an upgrade has replaced the file.
         let mut command = Command::new("/proc/self/exe");
         command
@@ -73,6 +74,7 @@ impl SyncProcess {
             .stdin(Stdio::null())
             .stdout(stdout_writer)
             .stderr(stderr_writer);
+
         // If this process is killed, nothing else would stop a child that is watching a folder.
         let exit_with_parent =
             || set_parent_process_death_signal(Some(Signal::TERM)).map_err(Into::into);
@@ -82,16 +84,20 @@ impl SyncProcess {
         // The command holds copies of the pipe's write end, which would prevent the reader from
         // seeing EOF.
         drop(command);
+
         let (sender, lines) = sync_channel(MAX_BUFFERED_LINES);
         let forward_output = move |_: &SyncChild| {
-            let mut lines = BufReader::new(reader)
-                .split(b'\n')
-                .map_while(std::io::Result::ok);
             // This stops when the process exits or the receiver is dropped.
-            let _ = lines.try_for_each(|line| sender.send(line));
+            for line in BufReader::new(reader).split(b'\n') {
+                let Ok(line) = line else { break };
+                if sender.send(line).is_err() {
+                    break;
+                }
+            }
         };
         let process = Arc::new(SyncChild(Mutex::new(process)));
         let reader_thread = Worker::spawn("larder-output", &process, forward_output)?;
+
         Ok(Self {
             process,
             lines,
@@ -113,6 +119,7 @@ impl SyncProcess {
         while let Ok(line) = self.lines.try_recv() {
             self.handle_line(&line);
         }
+
         let status = self.process.0.lock().try_wait();
         let status = match status {
             Ok(None) => return None,
@@ -128,17 +135,20 @@ impl SyncProcess {
                 });
             }
         };
+
         // Wait for the reader thread to deliver the remaining output.
         while let Ok(line) = self.lines.recv() {
             self.handle_line(&line);
         }
         let RunOutcome { counts, error } = std::mem::take(&mut self.outcome);
         let error = error.or_else(|| self.waiting_reason.take());
-        let error = error.or_else(|| Some(format!("`larder sync` exited with {status}")));
-        let outcome = RunOutcome {
-            counts,
-            error: error.filter(|_| !status.success()),
+        let error = if status.success() {
+            None
+        } else {
+            error.or_else(|| Some(format!("`larder sync` exited with {status}")))
         };
+        let outcome = RunOutcome { counts, error };
+
         // No exit code means that a signal killed the process, for example during a shutdown.
         Some(SyncExit {
             outcome,
@@ -153,7 +163,10 @@ impl SyncProcess {
                 merge_output(&mut self.outcome, &response);
             }
             Err(_) => {
-                tracing::debug!(line = %String::from_utf8_lossy(line), "output of a scheduled sync");
+                tracing::debug!(
+                    line = %String::from_utf8_lossy(line),
+                    "output of a scheduled sync"
+                );
             }
         }
     }
@@ -189,18 +202,16 @@ fn merge_output(outcome: &mut RunOutcome, response: &Value) {
             .map(str::to_owned)
             .or_else(|| first_failure(&response["failed"]));
         for field in ["failed", "waiting"] {
-            counts.insert(
-                field.to_owned(),
-                response[field]
-                    .as_object()
-                    .map_or(0, |paths| paths.len() as u64),
-            );
+            let count = response[field].as_object().map_or(0, |paths| paths.len());
+            counts.insert(field.to_owned(), count as u64);
         }
     }
+
     if response["message"].is_string() {
         let parts = [&response["message"], &response["hint"]].map(text);
         outcome.error = Some(parts.join(": ").trim_end_matches(": ").to_owned());
     }
+
     for (name, amount) in counts {
         let sum = outcome.counts.entry(name).or_default();
         *sum = sum.saturating_add(amount);
