@@ -85,7 +85,10 @@ impl BackupCommand {
             Self::Drill => BackupRequest::Drill,
             Self::Offload => BackupRequest::Offload,
             Self::Prune { force } => BackupRequest::Prune { force },
-            Self::Reclaim { yes } => confirm_reclaim(yes).map(|()| BackupRequest::Reclaim)?,
+            Self::Reclaim { yes } => {
+                confirm_reclaim(yes)?;
+                BackupRequest::Reclaim
+            }
             Self::Stop {
                 yes,
                 force,
@@ -99,6 +102,7 @@ impl BackupCommand {
         };
         let response =
             progress::send_request(&context.store()?, ControlRequest::Backup { request })?;
+
         let show_change = |text: fn(BackupChangeResponse) -> String| context.show(&response, text);
         match self {
             Self::Status | Self::Run | Self::Reclaim { .. } => {
@@ -119,14 +123,15 @@ impl BackupCommand {
             }),
             Self::Stop { .. } => show_change(format_stopped),
         }?;
+
         match self {
             Self::Status if !decode::<BackupResponse>(&response)?.is_healthy() => {
                 Ok(ExitCode::FAILURE)
             }
             Self::Run if decode::<BackupResponse>(&response)?.is_damaged() => Ok(ExitCode::FAILURE),
             Self::Verify { .. } if !decode::<VerifyResponse>(&response)?.is_intact() => {
-                let hint = "upload the damaged files again, or put the objects back and run `larder admin \
-                     scrub`; then verify again";
+                let hint = "upload the damaged files again, or put the objects back and run \
+                            `larder admin scrub`; then verify again";
                 Err(Error::corrupt("the backup is damaged").with_hint(hint))
             }
             Self::Stop { .. }
@@ -158,12 +163,13 @@ fn confirm_reclaim(is_confirmed: bool) -> Result<()> {
 /// lose, so it skips the prompt.
 fn confirm_stop(context: &CliContext, no_download: bool) -> Result<()> {
     let store = context.store()?;
-    let backup: BackupResponse = decode(&progress::send_request(
-        &store,
-        ControlRequest::Backup {
-            request: BackupRequest::Status,
-        },
-    )?)?;
+    let request = BackupRequest::Status;
+    let response = progress::send_request(&store, ControlRequest::Backup { request })?;
+    let backup: BackupResponse = decode(&response)?;
+    if backup.role == Role::View {
+        return Ok(());
+    }
+
     let consequence = format!(
         "the drive in {} would no longer have a backup",
         store.data.display()
@@ -173,11 +179,8 @@ fn confirm_stop(context: &CliContext, no_download: bool) -> Result<()> {
     } else {
         "Download everything"
     };
-    if backup.role == Role::View
-        || prompt::confirm(&format!(
-            "{action} and stop backing up? Afterward, {consequence}. [y/N] "
-        ))?
-    {
+    let question = format!("{action} and stop backing up? Afterward, {consequence}. [y/N] ");
+    if prompt::confirm(&question)? {
         return Ok(());
     }
     Err(Error::invalid(consequence).with_hint("pass `--yes` to stop backing up"))
@@ -190,13 +193,8 @@ pub fn report_restore(
     restored: &RestoreReport,
     is_salvaged: bool,
 ) -> Result<()> {
-    let age = duration(
-        Clock::system()
-            .now()
-            .secs()
-            .saturating_sub(restored.as_of.secs())
-            .max(0) as u64,
-    );
+    let now = Clock::system().now();
+    let age = duration(now.secs().saturating_sub(restored.as_of.secs()).max(0) as u64);
     eprintln!(
         "Restored the drive as of {} ({age} ago)",
         to_local(&rfc3339(restored.as_of))
@@ -207,6 +205,7 @@ pub fn report_restore(
     if !is_salvaged {
         return Ok(());
     }
+
     let mut fields = Fields::default();
     fields.add_each("Lost", &restored.lost);
     let damage =
@@ -220,7 +219,8 @@ pub fn report_restore(
         if scrubbed.lost > 0 {
             fields.add(
                 "Next",
-                "some changes to files and folders are lost: run `larder admin rebuild --accept-loss`",
+                "some changes to files and folders are lost: run \
+                 `larder admin rebuild --accept-loss`",
             );
         }
     }
@@ -235,9 +235,9 @@ pub fn summary(backup: &BackupResponse) -> String {
         Role::Replaced => {
             let host = backup.replaced_by.as_deref().unwrap_or_default();
             return format!(
-                "{host} has taken over this drive. This server is no longer backed up, and its last \
-                 {unsent} of changes exist only here. Save any files that you need and stop it, or run \
-                 `larder backup reclaim` if the other server was only a test"
+                "{host} has taken over this drive. This server is no longer backed up, and its \
+                 last {unsent} of changes exist only here. Save any files that you need and stop \
+                 it, or run `larder backup reclaim` if the other server was only a test"
             );
         }
         Role::View => {
@@ -268,13 +268,14 @@ pub fn summary(backup: &BackupResponse) -> String {
         }
         Role::Primary => format!("{} behind: {unsent} not uploaded", duration(backup.lag_s)),
     };
+
     if backup.is_fetching {
         state.push_str("; some files are not back on this disk yet, so keep the backup connected");
     }
-    backup
-        .error
-        .iter()
-        .fold(state, |state, error| format!("{state}: {error}"))
+    if let Some(error) = &backup.error {
+        state += &format!(": {error}");
+    }
+    state
 }
 
 /// Summarizes the backup's size and cost in one line.
@@ -298,39 +299,38 @@ fn format_status(backup: &BackupResponse) -> String {
     if backup.role == Role::View {
         return fields.to_string();
     }
+
+    let interval = duration(backup.interval_s);
     fields.add(
         "Interval",
-        format!(
-            "changes are uploaded within {}",
-            duration(backup.interval_s)
-        ),
+        format!("changes are uploaded within {interval}"),
     );
+    let label = match as_directory(&backup.url) {
+        Some(_) => "Size",
+        None => "Bucket",
+    };
+    let current = size(backup.current_bytes);
+    let kept = size(backup.kept_bytes);
     fields.add(
-        if as_directory(&backup.url).is_some() {
-            "Size"
-        } else {
-            "Bucket"
-        },
-        format!(
-            "{}, plus {} for older restore points",
-            size(backup.current_bytes),
-            size(backup.kept_bytes)
-        ),
+        label,
+        format!("{current}, plus {kept} for older restore points"),
     );
     fields.add("Disk", size(backup.local_bytes));
     fields.add_each("Oldest", backup.oldest.as_deref().map(to_local));
-    if let Some((storage_usd, requests_usd)) = backup.storage_usd.zip(backup.requests_usd) {
+
+    if let (Some(storage_usd), Some(requests_usd)) = (backup.storage_usd, backup.requests_usd) {
         let costs = [
             format!(
                 "${storage_usd:.2} a month for storage, plus up to ${requests_usd:.2} for requests"
             ),
             format!(
-                "at Amazon's list prices: ${USD_PER_GIB_MONTH} per GiB, ${USD_PER_THOUSAND_PUTS} per 1,000 \
-                 requests"
+                "at Amazon's list prices: ${USD_PER_GIB_MONTH} per GiB, ${USD_PER_THOUSAND_PUTS} \
+                 per 1,000 requests"
             ),
         ];
         fields.add_each("Cost", costs);
     }
+
     fields.add(
         "Key",
         format!(
@@ -352,14 +352,10 @@ fn format_verify(response: VerifyResponse, is_quick: bool) -> String {
         0 => fields.add("Result", "the backup is intact"),
         damaged => fields.add("Result", format!("{} damaged", count(damaged, "object"))),
     }
-    fields.add(
-        "Checked",
-        format!(
-            "{} in {}",
-            size(response.checked_bytes),
-            count(response.objects, "object")
-        ),
-    );
+
+    let checked = size(response.checked_bytes);
+    let objects = count(response.objects, "object");
+    fields.add("Checked", format!("{checked} in {objects}"));
     if response.repaired > 0 {
         fields.add(
             "Repaired",
@@ -374,35 +370,26 @@ fn format_verify(response: VerifyResponse, is_quick: bool) -> String {
 fn format_drill(response: DrillResponse) -> String {
     let seconds = |ms: u64| format!("{:.1} s", ms as f64 / 1000.0);
     let mut fields = Fields::default();
-    fields.add(
-        "Result",
-        format!(
-            "the drive can be restored as of {}",
-            to_local(&response.as_of)
-        ),
-    );
+    let as_of = to_local(&response.as_of);
+    fields.add("Result", format!("the drive can be restored as of {as_of}"));
+
+    let opened = seconds(response.opened_ms);
+    let received = size(response.received_bytes);
     fields.add(
         "Opened",
-        format!(
-            "in {}, after downloading {}",
-            seconds(response.opened_ms),
-            size(response.received_bytes)
-        ),
+        format!("in {opened}, after downloading {received}"),
     );
+
     let projects = count(response.projects, "project");
     let nodes = number(response.nodes.saturating_sub(response.projects));
     fields.add(
         "Counted",
         format!("{nodes} files and folders in {projects}, including deleted ones"),
     );
-    fields.add(
-        "Read",
-        format!(
-            "{} from {}",
-            size(response.read_bytes),
-            count(response.read_files, "file")
-        ),
-    );
+
+    let read = size(response.read_bytes);
+    let files = count(response.read_files, "file");
+    fields.add("Read", format!("{read} from {files}"));
     fields.add("Took", seconds(response.took_ms));
     fields.to_string()
 }

@@ -197,13 +197,13 @@ impl CliContext {
     /// Improves a `NotFound` error for a PATH argument outside any mount, if the path exists
     /// locally or there is no drive.
     pub fn explain(&self, error: Error) -> Error {
-        let Some(path) = self
-            .unmounted_path
-            .get()
-            .filter(|_| error.kind() == ErrorKind::NotFound)
-        else {
+        if error.kind() != ErrorKind::NotFound {
+            return error;
+        }
+        let Some(path) = self.unmounted_path.get() else {
             return error;
         };
+
         let message = format!("{} is not in a Larder mount", path.display());
         // On a device without its own drive, the original error would suggest creating one.
         if self.options.data.is_none() && self.store().is_ok_and(|store| !is_set_up(&store.data)) {

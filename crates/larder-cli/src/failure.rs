@@ -70,7 +70,11 @@ fn text(error: &Error) -> String {
 /// Returns the fields `kind`, `code`, `message` and, if present, `hint`. See
 /// crates/larder-device-proto/PROTOCOL.md.
 fn error_json(error: &Error) -> Value {
-    let mut error_json = json!({ "kind": error.kind().as_str(), "code": error.code(), "message": error.to_string() });
+    let mut error_json = json!({
+        "kind": error.kind().as_str(),
+        "code": error.code(),
+        "message": error.to_string(),
+    });
     if let Some(hint) = error.hint() {
         error_json["hint"] = hint.into();
     }

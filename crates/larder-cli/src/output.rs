@@ -120,6 +120,14 @@ pub fn number(number: u64) -> String {
     groups.join(",")
 }
 
+/// Formats an optional part of a sentence: `prefix` followed by `value`, or nothing.
+pub fn prefixed(prefix: &str, value: Option<impl Display>) -> String {
+    match value {
+        Some(value) => format!("{prefix}{value}"),
+        None => String::new(),
+    }
+}
+
 /// Formats a number with its noun, such as `1 file` or `1,204 files`.
 pub fn count(amount: u64, noun: &str) -> String {
     format!(

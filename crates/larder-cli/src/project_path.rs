@@ -34,14 +34,16 @@ impl ProjectPath {
     /// from [`DriveTarget::resolve`].
     pub fn parse(argument: &str) -> Result<Self> {
         let is_local = is_local_path(argument);
-        let target = DriveTarget::resolve(Path::new(argument));
-        let target = if is_local { Some(target?) } else { target.ok() };
-        if let Some((data, target)) =
-            target.and_then(|target| Some((target.source.clone()?, target)))
+        let target = match DriveTarget::resolve(Path::new(argument)) {
+            Err(error) if is_local => return Err(error),
+            target => target.ok(),
+        };
+
+        if let Some(target) = target
+            && let Some(data) = target.source.clone()
         {
-            let path = String::from_utf8(target.bytes());
-            let path =
-                path.map_err(|_| Error::invalid(format!("{argument}: its name is not UTF-8")))?;
+            let path = String::from_utf8(target.bytes())
+                .map_err(|_| Error::invalid(format!("{argument}: its name is not UTF-8")))?;
             let (source, project) = match ProjectUrl::read(&data)? {
                 Some(url) => (
                     ProjectSource::Server(url.server.clone()),
@@ -55,6 +57,7 @@ impl ProjectPath {
                 path,
             });
         }
+
         if is_local {
             let message = format!("{argument} is not in a Larder mount");
             return Err(Error::invalid(message)
@@ -66,6 +69,7 @@ impl ProjectPath {
             );
             return Err(Error::invalid(message).with_hint("for another server, add --server URL"));
         }
+
         let (project, path) = argument.split_once('/').unwrap_or((argument, ""));
         Ok(Self {
             source: None,

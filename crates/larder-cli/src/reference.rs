@@ -116,12 +116,10 @@ fn write_settings(page: &mut String) -> fmt::Result {
     let larder = definitions();
     let mut sections: Vec<(&str, Vec<&Arg>)> = vec![("General", Vec::new())];
     for setting in settings(&larder) {
-        let heading = if setting.is_global_set() {
-            None
-        } else {
-            setting.get_help_heading()
+        let heading = match setting.get_help_heading() {
+            Some(heading) if !setting.is_global_set() => heading,
+            _ => "General",
         };
-        let heading = heading.unwrap_or("General");
         match sections
             .iter_mut()
             .find(|(existing, _)| *existing == heading)
@@ -130,6 +128,7 @@ fn write_settings(page: &mut String) -> fmt::Result {
             None => sections.push((heading, vec![setting])),
         }
     }
+
     for (heading, section) in sections {
         writeln!(
             page,

@@ -49,9 +49,12 @@ impl DriveTarget {
     /// Same as [`DriveTarget::resolve`].
     pub fn find(argument: &Path) -> Result<Self> {
         let target = Self::resolve(argument)?;
+        if target.source.is_some() {
+            return Ok(target);
+        }
+
         let mut names = argument.components();
-        let Some(Component::Normal(project)) = names.next().filter(|_| target.source.is_none())
-        else {
+        let Some(Component::Normal(project)) = names.next() else {
             return Ok(target);
         };
         let mounted = mount_table::list()?
@@ -60,6 +63,7 @@ impl DriveTarget {
         let Some(mount) = mounted else {
             return Ok(target);
         };
+
         let path = DrivePath::parse(names.as_path().as_os_str().as_bytes())?;
         Ok(Self {
             source: Some(mount.source),
@@ -68,11 +72,11 @@ impl DriveTarget {
     }
 
     fn in_mounts(mounts: &[MountEntry], argument: &Path, absolute: &Path) -> Result<Self> {
-        let inside = |mount: &&MountEntry| absolute.starts_with(&mount.dir);
         let nearest = mounts
             .iter()
-            .filter(inside)
+            .filter(|mount| absolute.starts_with(&mount.dir))
             .max_by_key(|mount| mount.dir.as_os_str().len());
+
         let (source, relative_path) = match nearest {
             Some(mount) if !mount.is_trusted() => {
                 let dir = mount.dir.display();
@@ -91,11 +95,13 @@ impl DriveTarget {
                 .any(|part| matches!(part, Component::CurDir | Component::ParentDir)) =>
             {
                 let message = format!("{} is not in a Larder mount", absolute.display());
-                let hint = "give a path inside a mount, or a path from the root of the drive, such as /photos";
+                let hint = "give a path inside a mount, or a path from the root of the drive, such \
+                            as /photos";
                 return Err(Error::invalid(message).with_hint(hint));
             }
             None => (None, argument),
         };
+
         Ok(Self {
             source,
             path: DrivePath::parse(relative_path.as_os_str().as_bytes())?,
@@ -386,7 +392,8 @@ pub fn last_server(url: Option<&str>, as_json: bool) -> Result<RegisteredServer>
         [last, _, ..] if url.is_none() => {
             if !as_json {
                 eprintln!(
-                    "larder: using {last}, your most recent login; choose another server with --server"
+                    "larder: using {last}, your most recent login; choose another server with \
+                     --server"
                 );
             }
             RegisteredServer::load(last)

@@ -216,15 +216,14 @@ impl ServerOption {
 /// being served, and this machine is also logged in to a server.
 fn warn_if_ambiguous(context: &CliContext, store: &StoreSettings) {
     let is_chosen = context.options.data.is_some() || context.options.json;
-    if let Some(last) = RegisteredServer::registered_urls()
-        .first()
-        .filter(|_| !is_chosen)
+    if !is_chosen
+        && let Some(last) = RegisteredServer::registered_urls().first()
         && client::is_running(store).is_ok_and(|is_served| !is_served)
     {
         let data = store.data.display();
         eprintln!(
-            "larder: using the drive in {data}, which has no running server; to use your last login \
-             instead, pass `--server {last}`"
+            "larder: using the drive in {data}, which has no running server; to use your last \
+             login instead, pass `--server {last}`"
         );
     }
 }
@@ -393,6 +392,7 @@ impl ApiServer {
             }
             ServerLocation::Remote(server) => server,
         };
+
         if !self.always_use_session && !call.needs_password() {
             return server.call(&call, None);
         }
@@ -420,20 +420,15 @@ impl ApiServer {
     ) -> Result<Value> {
         let server = match &self.location {
             ServerLocation::Local(store) => {
-                return client::execute(
-                    store,
-                    ControlRequest::Rest {
-                        call,
-                        user: self.user.clone(),
-                    },
-                    report,
-                );
+                let user = self.user.clone();
+                return client::execute(store, ControlRequest::Rest { call, user }, report);
             }
             ServerLocation::History(store, path) => {
                 return client::request_history(store, path, call);
             }
             ServerLocation::Remote(server) => server,
         };
+
         let mut signals = if is_cancelable {
             Some(BlockingSignals::listen()?)
         } else {
@@ -493,18 +488,16 @@ impl ApiServer {
             items: Vec::new(),
             next_cursor: after,
         };
+
         loop {
             let limit = PAGE_SIZE.min(max - combined.items.len());
-            let cursor = combined
-                .next_cursor
-                .map(|cursor| format!("&cursor={}", encoded(&cursor)))
-                .unwrap_or_default();
-            let page = self.request(
-                "GET",
-                &format!("{path}{separator}limit={limit}{cursor}"),
-                None,
-            )?;
+            let mut url = format!("{path}{separator}limit={limit}");
+            if let Some(cursor) = &combined.next_cursor {
+                url += &format!("&cursor={}", encoded(cursor));
+            }
+            let page = self.request("GET", &url, None)?;
             let ListPage::<T> { items, next_cursor } = client::decode(&page)?;
+
             combined.items.extend(items.into_iter().take(limit));
             combined.next_cursor = next_cursor;
             if combined.next_cursor.is_none() || combined.items.len() == max {
@@ -554,26 +547,27 @@ impl ApiServer {
                 Error::invalid(message).with_hint("list projects with `larder project list`")
             );
         }
+
         match self.request("GET", &format!("/api/projects/{}", encoded(project)), None) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                let mut matches: Vec<Project> = self.list("/api/projects")?;
-                matches.extend(self.list::<Project>("/api/projects?deleted=true")?);
-                matches.retain(|other| other.name == project);
-                match &matches[..] {
-                    [] => {
-                        let message = format!("project {project} does not exist");
-                        Err(Error::not_found(message)
-                            .with_hint("list your projects with `larder project list`"))
-                    }
-                    [only] => Ok(only.id.clone()),
-                    several => {
-                        let message = format!("{} projects are named {project}", several.len());
-                        Err(Error::invalid(message)
-                            .with_hint("use the ID shown by `larder project list`"))
-                    }
-                }
+            Ok(_) => return Ok(project.to_owned()),
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+
+        let mut matches: Vec<Project> = self.list("/api/projects")?;
+        matches.extend(self.list::<Project>("/api/projects?deleted=true")?);
+        matches.retain(|other| other.name == project);
+        match &matches[..] {
+            [] => {
+                let message = format!("project {project} does not exist");
+                Err(Error::not_found(message)
+                    .with_hint("list your projects with `larder project list`"))
             }
-            found => found.map(|_| project.to_owned()),
+            [only] => Ok(only.id.clone()),
+            several => {
+                let message = format!("{} projects are named {project}", several.len());
+                Err(Error::invalid(message).with_hint("use the ID shown by `larder project list`"))
+            }
         }
     }
 }

@@ -53,6 +53,7 @@ impl AuditArgs {
             limit,
             after,
         } = self;
+
         let since = since
             .map(|since| time::parse(&since, Clock::system().now()))
             .transpose()?;
@@ -60,24 +61,27 @@ impl AuditArgs {
         let project = project
             .map(|project| server.resolve_project(&project))
             .transpose()?;
+
         let filters = [
             ("actor", user),
             ("project", project),
             ("since", since.map(rfc3339)),
             ("cursor", after),
         ];
-        let given = filters
-            .into_iter()
-            .filter_map(|(name, value)| Some((name, value?)));
-        let query: String = given
-            .map(|(name, value)| format!("&{name}={}", encoded(&value)))
-            .collect();
+        let mut query = String::new();
+        for (name, value) in filters {
+            if let Some(value) = value {
+                query += &format!("&{name}={}", encoded(&value));
+            }
+        }
+
         let page = server.request("GET", &format!("/api/audit?limit={limit}{query}"), None)?;
         let ListPage {
             items: mut events,
             next_cursor,
         } = client::decode::<ListPage<ApiObject<Event>>>(&page)?;
         add_project_names(&server, &mut events)?;
+
         let response = json!({ "events": events, "next": next_cursor });
         context.show(&response, |_: Value| {
             format_events(&events, next_cursor.as_deref())
@@ -115,52 +119,55 @@ fn format_events(events: &[ApiObject<Event>], next: Option<&str>) -> String {
     if events.is_empty() {
         return "No events\n".to_owned();
     }
+
     let mut table = Table::new(["Time", "By", "From", "Event", "About"]);
     for api_event in events {
-        let Event {
-            time,
-            actor,
-            address,
-            event,
-            reason,
-            settings,
-            purged_at,
-            result,
-            others,
-            ..
-        } = &api_event.entry;
-        let address = address.map_or_else(|| "-".to_owned(), |address| address.to_string());
-        let subject = subject(api_event);
-        let mut details = settings.clone();
-        details.extend(reason.clone());
-        details.extend(
-            purged_at
-                .as_ref()
-                .map(|at| format!("can be undone until {}", to_local(at))),
-        );
-        // A run that had nothing to do has an empty summary.
-        details.extend(
-            result
-                .as_ref()
-                .map(format_run_summary)
-                .filter(|result| !result.is_empty()),
-        );
-        details.extend((*others > 0).then(|| format!("and {} more", number(*others))));
-        let subject_cell = if details.is_empty() {
-            subject
-        } else {
-            format!("{subject} ({})", details.join(", "))
+        let event = &api_event.entry;
+        let address = match event.address {
+            Some(address) => address.to_string(),
+            None => "-".to_owned(),
         };
+        let mut about = subject(api_event);
+        let details = details(event);
+        if !details.is_empty() {
+            about += &format!(" ({})", details.join(", "));
+        }
+
         table.add([
-            to_local(time),
-            actor.clone(),
+            to_local(&event.time),
+            event.actor.clone(),
             address,
-            event.clone(),
-            subject_cell,
+            event.event.clone(),
+            about,
         ]);
     }
-    let more = next.map(|next| format!("\nFor more events, use --after {next}\n"));
-    format!("{table}{}", more.unwrap_or_default())
+
+    match next {
+        Some(next) => format!("{table}\nFor more events, use --after {next}\n"),
+        None => table.to_string(),
+    }
+}
+
+/// Returns the remarks that follow the subject of an event.
+fn details(event: &Event) -> Vec<String> {
+    let mut details = event.settings.clone();
+    if let Some(reason) = &event.reason {
+        details.push(reason.clone());
+    }
+    if let Some(at) = &event.purged_at {
+        details.push(format!("can be undone until {}", to_local(at)));
+    }
+    if let Some(result) = &event.result {
+        // A run that had nothing to do has an empty summary.
+        let summary = format_run_summary(result);
+        if !summary.is_empty() {
+            details.push(summary);
+        }
+    }
+    if event.others > 0 {
+        details.push(format!("and {} more", number(event.others)));
+    }
+    details
 }
 
 /// Returns the subject of an event, including its project.
@@ -171,11 +178,15 @@ fn subject(api_event: &ApiObject<Event>) -> String {
         object,
         ..
     } = &api_event.entry;
-    // Accounts belong to the server rather than a project, even though owners of `home` can see
-    // their events.
-    let Some(project) = project.as_ref().filter(|_| !event.starts_with("user-")) else {
+    let Some(project) = project else {
         return object.clone();
     };
+    // Accounts belong to the server rather than a project, even though owners of `home` can see
+    // their events.
+    if event.starts_with("user-") {
+        return object.clone();
+    }
+
     let name = api_event.added_field("project_name").unwrap_or(project);
     if project == object {
         name.to_owned()
@@ -233,7 +244,8 @@ mod tests {
             "Time     By          From  Event            About\n\
              now      (operator)  -     user-added       anna\n\
              now      anna        -     member-set       ben in photos\n\
-             earlier  anna        ::1   project-changed  photos (quota, name, can be undone until then)\n\
+             earlier  anna        ::1   project-changed  photos (quota, name, can be undone until \
+             then)\n\
              earlier  (server)    -     project-purged   p1\n\n\
              For more events, use --after 67\n"
         );

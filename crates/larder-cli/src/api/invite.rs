@@ -78,9 +78,13 @@ impl InviteArgs {
         };
         let server = server.find(context)?;
         let invites_path = |project: Option<String>| -> Result<String> {
-            let project = project.map_or_else(|| server.only_project(), Ok)?;
+            let project = match project {
+                Some(project) => project,
+                None => server.only_project()?,
+            };
             Ok(format!("{}/invites", server.project_api_path(&project)?))
         };
+
         match command {
             InviteCommand::Create {
                 project,
@@ -99,30 +103,21 @@ impl InviteArgs {
                 context.show_entry(&created, |invite| format_created(&invite, note))?;
             }
             InviteCommand::List { project } => {
-                context.show_entries(
-                    &Value::Array(server.list(&invites_path(project)?)?),
-                    format_invites,
-                )?;
+                let invites = server.list(&invites_path(project)?)?;
+                context.show_entries(&Value::Array(invites), format_invites)?;
             }
             InviteCommand::Revoke { project, id } => {
-                server.request(
-                    "DELETE",
-                    &format!("{}/{}", invites_path(Some(project))?, encoded(&id)),
-                    None,
-                )?;
+                let path = format!("{}/{}", invites_path(Some(project))?, encoded(&id));
+                server.request("DELETE", &path, None)?;
                 context.print(&format!("Revoked {id}"), &json!({ "id": id }));
             }
             InviteCommand::Accept { link } => {
                 let path = format!("/api/invites/{}/accept", encoded(split_link(&link).1));
                 let joined = server.request("POST", &path, None)?;
-                context.show_entry(
-                    &joined,
-                    |Membership {
-                         user, name, role, ..
-                     }| {
-                        format!("{user} is now {} of {name}\n", role.name())
-                    },
-                )?;
+                context.show_entry(&joined, |joined: Membership| {
+                    let role = joined.role.name();
+                    format!("{} is now {role} of {}\n", joined.user, joined.name)
+                })?;
             }
         }
         Ok(ExitCode::SUCCESS)
@@ -212,8 +207,11 @@ mod tests {
         }));
         assert_eq!(
             format_created(&created, None),
-            "Link     https://HOST:PORT/invite/SECRET (shown only once)\nRole     viewer\nUses     1,000\n\
-             Expires  soon\nID       0123\n"
+            "Link     https://HOST:PORT/invite/SECRET (shown only once)\n\
+             Role     viewer\n\
+             Uses     1,000\n\
+             Expires  soon\n\
+             ID       0123\n"
         );
         assert_eq!(
             format_invites(&[created.invite]),

@@ -67,6 +67,7 @@ impl MemberCommand {
         let members_path = |project: &str| -> Result<String> {
             Ok(format!("{}/members", server.project_api_path(project)?))
         };
+
         match self {
             MemberCommand::Add {
                 project,
@@ -81,10 +82,8 @@ impl MemberCommand {
                 context.show(&added, |_: Value| format!("Added {user} to {project}\n"))?;
             }
             MemberCommand::List { project } => {
-                context.show_entries(
-                    &Value::Array(server.list(&members_path(&project)?)?),
-                    format_members,
-                )?;
+                let members = server.list(&members_path(&project)?)?;
+                context.show_entries(&Value::Array(members), format_members)?;
             }
             MemberCommand::Change {
                 project,
@@ -103,19 +102,17 @@ impl MemberCommand {
                 // The DELETE request is idempotent and succeeds for non-members too, so check
                 // first.
                 let members: Vec<Member> = server.list(&members_path)?;
-                if !members
+                let is_member = members
                     .iter()
-                    .any(|member| member.user.to_lowercase() == user.to_lowercase())
-                {
+                    .any(|member| member.user.to_lowercase() == user.to_lowercase());
+                if !is_member {
                     return Err(Error::not_found(format!(
                         "{user} is not a member of {project}"
                     )));
                 }
-                server.request(
-                    "DELETE",
-                    &format!("{members_path}/{}", encoded(&user)),
-                    None,
-                )?;
+
+                let path = format!("{members_path}/{}", encoded(&user));
+                server.request("DELETE", &path, None)?;
                 context.print(
                     &format!("Removed {user} from {project}"),
                     &json!({ "user": user }),

@@ -37,6 +37,7 @@ impl MoveGuard {
                 format!("a published folder (if you no longer publish it, delete {data})"),
             ));
         }
+
         let own = [
             paths::config_directory(),
             paths::devices_data(),
@@ -80,12 +81,12 @@ fn configured_files(context: &CliContext) -> Vec<PathBuf> {
         paths::user_config(),
         Some(SYSTEM_CONFIG_FILE.into()),
     ];
+
     let mut files = Vec::new();
-    for text in configs
-        .into_iter()
-        .flatten()
-        .filter_map(|path| fs::read_to_string(path).ok())
-    {
+    for config in configs.into_iter().flatten() {
+        let Ok(text) = fs::read_to_string(config) else {
+            continue;
+        };
         let settings: toml::Table = toml::from_str(&text).unwrap_or_default();
         for key in [
             "tls-cert",
@@ -94,12 +95,9 @@ fn configured_files(context: &CliContext) -> Vec<PathBuf> {
             "backup-key",
             "oidc-client-secret",
         ] {
-            files.extend(
-                settings
-                    .get(key)
-                    .and_then(toml::Value::as_str)
-                    .map(PathBuf::from),
-            );
+            if let Some(file) = settings.get(key).and_then(toml::Value::as_str) {
+                files.push(PathBuf::from(file));
+            }
         }
     }
     files
@@ -134,10 +132,12 @@ fn recognize(path: &Path) -> Option<&'static str> {
         let text = fs::read_to_string(path).ok()?;
         let is_key = text.trim().len() == KEY_DIGITS
             && text.trim().bytes().all(|byte| byte.is_ascii_hexdigit());
-        return is_key
-            .then_some("possibly an encryption key")
-            .or_else(|| text.lines().find_map(recognize_pem));
+        if is_key {
+            return Some("possibly an encryption key");
+        }
+        return text.lines().find_map(recognize_pem);
     }
+
     if !metadata.is_dir() {
         return None;
     }

@@ -74,9 +74,11 @@ fn format_access(changed: &ChangedPassword) -> String {
             ]);
         }
         text += &format!(
-            "These can still log in without the password; use --revoke-devices to revoke them:\n{table}"
+            "These can still log in without the password; use --revoke-devices to revoke them:\n\
+             {table}"
         );
     }
+
     if changed.share_links > 0 {
         let links = count(changed.share_links as u64, "share link");
         text += &format!("You still have {links}; check with `larder share list`\n");

@@ -13,8 +13,9 @@ use serde_json::{Value, json};
 use std::process::ExitCode;
 
 /// Tells an owner what `--member-peers` reveals.
-const MEMBER_PEERS_NOTE: &str = "Members' devices download from each other. Any member on the same network \
-    can find out which files the others have opened, and the names and addresses of their devices.\n";
+const MEMBER_PEERS_NOTE: &str = "Members' devices download from each other. Any member on the same \
+                                 network can find out which files the others have opened, and the \
+                                 names and addresses of their devices.\n";
 
 /// Manage projects and their members
 #[derive(Args, Debug)]
@@ -105,22 +106,24 @@ impl ProjectArgs {
                 quota,
                 keep_days,
             } => {
-                let quota = quota.as_deref().map(parse_quota).transpose()?.flatten();
+                let quota = match quota {
+                    Some(text) => parse_quota(&text)?,
+                    None => None,
+                };
                 // Only admins can set a quota.
                 let server = if quota.is_some() {
                     server.with_password()
                 } else {
                     server
                 };
+
                 let body = json!(NewProject {
                     name,
                     quota,
                     history_days: keep_days
                 });
-                let added =
-                    server
-                        .on_behalf_of(owner)?
-                        .request("POST", "/api/projects", Some(body))?;
+                let server = server.on_behalf_of(owner)?;
+                let added = server.request("POST", "/api/projects", Some(body))?;
                 context.show_entry(&added, |project| format_projects(&[project]))?;
             }
             ProjectCommand::List { deleted } => {
@@ -147,10 +150,10 @@ impl ProjectArgs {
                     member_peers,
                     if_version: None
                 });
-                context.show_entry(
-                    &server.request("PATCH", &server.project_api_path(&project)?, Some(change))?,
-                    format_changed,
-                )?;
+
+                let path = server.project_api_path(&project)?;
+                let changed = server.request("PATCH", &path, Some(change))?;
+                context.show_entry(&changed, format_changed)?;
             }
             ProjectCommand::Transfer { project, user } => {
                 let path = format!("{}/owner", server.project_api_path(&project)?);
@@ -170,11 +173,8 @@ impl ProjectArgs {
                 })?;
             }
             ProjectCommand::Restore { project } => {
-                let restored = server.request(
-                    "POST",
-                    &format!("{}/restore", server.project_api_path(&project)?),
-                    None,
-                )?;
+                let path = format!("{}/restore", server.project_api_path(&project)?);
+                let restored = server.request("POST", &path, None)?;
                 context.show_entry(&restored, |project| format_projects(&[project]))?;
             }
             ProjectCommand::Member(command) => return command.run(context, &server),
@@ -230,28 +230,17 @@ fn format_projects(projects: &[Project]) -> String {
     if projects.is_empty() {
         return "No projects\n".to_owned();
     }
+
     let mut table = Table::new(["Name", "Role", "Members", "Used", "Quota", "Paid by", "ID"]);
-    for Project {
-        id,
-        name,
-        role,
-        payer,
-        quota: quota_bytes,
-        used,
-        members,
-        ..
-    } in projects
-    {
-        let payer = payer.clone().unwrap_or_else(|| "-".to_owned());
-        let [members, used] = [output::number(*members), output::size(*used)];
+    for project in projects {
         table.add([
-            name.clone(),
-            super::role(*role),
-            members,
-            used,
-            format_quota(*quota_bytes),
-            payer,
-            id.clone(),
+            project.name.clone(),
+            super::role(project.role),
+            output::number(project.members),
+            output::size(project.used),
+            format_quota(project.quota),
+            project.payer.clone().unwrap_or_else(|| "-".to_owned()),
+            project.id.clone(),
         ]);
     }
     table.to_string()

@@ -43,6 +43,7 @@ impl SearchArgs {
         if limit == 0 {
             return Err(Error::invalid("--limit: expected 1 or more"));
         }
+
         let project_path = ProjectPath::parse(&project)?;
         let server = server.find_for(context, &project_path)?;
         let path = format!(
@@ -54,6 +55,7 @@ impl SearchArgs {
             server.list_up_to(&path, limit.saturating_add(1))?;
         let has_more = files.len() > limit;
         files.truncate(limit);
+
         let found = json!({ "files": files, "more": has_more });
         context.show(&found, |_: Value| format_results(&files, has_more))?;
         Ok(ExitCode::SUCCESS)
@@ -64,28 +66,17 @@ fn format_results(files: &[ApiObject<FileEntry>], has_more: bool) -> String {
     if files.is_empty() {
         return "No matching files or folders\n".to_owned();
     }
+
     let mut table = Table::new(["Path", "Size", "Changed"]);
-    for FileEntry {
-        path,
-        kind,
-        size: size_bytes,
-        modified_at,
-        ..
-    } in files.iter().map(|file| &file.entry)
-    {
-        let is_folder = *kind == FileType::Folder;
-        let path = if is_folder {
-            format!("{path}/")
+    for file in files.iter().map(|file| &file.entry) {
+        let modified = to_local(&file.modified_at);
+        if file.kind == FileType::Folder {
+            table.add([format!("{}/", file.path), "-".to_owned(), modified]);
         } else {
-            path.clone()
-        };
-        let size = if is_folder {
-            "-".to_owned()
-        } else {
-            size(*size_bytes)
-        };
-        table.add([path, size, to_local(modified_at)]);
+            table.add([file.path.clone(), size(file.size), modified]);
+        }
     }
+
     let more = if has_more {
         "\nThere are more results: use --limit N to see them\n"
     } else {

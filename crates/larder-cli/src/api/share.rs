@@ -99,6 +99,7 @@ impl ShareArgs {
         };
         let server = self.server.find_for(context, &target)?;
         let shares_path = format!("{}/shares", server.project_api_path(&target.project)?);
+
         match self.command {
             ShareCommand::Create(args) => {
                 let mut created = args.create(&server, &shares_path, &target.path)?;
@@ -134,18 +135,21 @@ impl CreateArgs {
             size,
             ..
         } = self;
+
         let upload_bytes = size.as_deref().map(parse_size).transpose()?;
         let expires = if expires == "never" {
             None
         } else {
             parse_expiry(Some(&expires))?
         };
+
         let generated = password.then(|| generate_password(larder_daemon::random::fill));
         let password = if password_stdin {
             Some(server.new_password()?)
         } else {
             generated.clone()
         };
+
         let kind = match (upload, both) {
             (true, _) => ShareKind::Upload,
             (_, true) => ShareKind::Both,
@@ -161,6 +165,7 @@ impl CreateArgs {
             upload_bytes,
             parcel: None
         });
+
         let mut created = server.request("POST", shares_path, Some(body))?;
         if let Some(password) = generated {
             created["generated_password"] = json!(password);

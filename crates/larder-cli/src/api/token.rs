@@ -111,10 +111,9 @@ impl AccessArgs {
                     project,
                     expires: parse_expiry(expires.as_deref())?
                 });
-                let created =
-                    server
-                        .on_behalf_of(user)?
-                        .request("POST", "/api/tokens", Some(body))?;
+
+                let server = server.on_behalf_of(user)?;
+                let created = server.request("POST", "/api/tokens", Some(body))?;
                 context.show_entry(&created, |token| format_created(&token))?;
             }
             AccessCommand::List { user } => {
@@ -173,6 +172,7 @@ fn format_tokens(tokens: &[TokenEntry]) -> String {
         return "No devices or app passwords. Create an app password with `larder access create`.\n"
             .to_owned();
     }
+
     let mut table = Table::new([
         "ID",
         "Name",
@@ -182,27 +182,18 @@ fn format_tokens(tokens: &[TokenEntry]) -> String {
         "Expires",
         "Last used",
     ]);
-    for TokenEntry {
-        id,
-        name,
-        user,
-        kind,
-        scopes,
-        expires,
-        last_used,
-        ..
-    } in tokens
-    {
-        let last_use = last_used
-            .as_ref()
-            .map_or_else(|| "never".to_owned(), format_last_use);
+    for token in tokens {
+        let last_use = match &token.last_used {
+            Some(last_used) => format_last_use(last_used),
+            None => "never".to_owned(),
+        };
         table.add([
-            id.clone(),
-            name.clone(),
-            user.clone(),
-            json_name(kind),
-            json_name(scopes),
-            format_expiry(expires.as_deref()),
+            token.id.clone(),
+            token.name.clone(),
+            token.user.clone(),
+            json_name(token.kind),
+            json_name(token.scopes),
+            format_expiry(token.expires.as_deref()),
             last_use,
         ]);
     }

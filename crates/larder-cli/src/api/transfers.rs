@@ -2,7 +2,7 @@
 
 use super::api_server::{ApiObject, ApiServer, ServerOption};
 use crate::context::CliContext;
-use crate::output::{Table, duration, size};
+use crate::output::{Table, duration, prefixed, size};
 use crate::{escape, screen};
 use clap::Args;
 use larder_core::percent::encoded;
@@ -58,6 +58,7 @@ impl TransfersArgs {
                 return Ok(ExitCode::SUCCESS);
             }
         }
+
         if self.watch {
             let list = || self.list(&server);
             screen::follow(context.options.json, list, |transfers, _| {
@@ -66,6 +67,7 @@ impl TransfersArgs {
             })?;
             return Ok(ExitCode::SUCCESS);
         }
+
         context.show(
             &self.list(&server)?,
             |transfers: Vec<ApiObject<TransferEntry>>| format_transfers(&transfers),
@@ -128,6 +130,7 @@ fn format_transfers(transfers: &[ApiObject<TransferEntry>]) -> String {
     if transfers.is_empty() {
         return "No transfers\n".to_owned();
     }
+
     let mut table = Table::new(["ID", "State", "Done", "Size", "Speed", "Left", "File"]);
     for transfer in transfers {
         let project = transfer.added_field("project").unwrap_or_default();
@@ -145,9 +148,8 @@ fn format_transfers(transfers: &[ApiObject<TransferEntry>]) -> String {
             0 => String::new(),
             speed => format!("{}/s", size(speed)),
         };
-        let reason = error_message
-            .as_ref()
-            .map_or_else(String::new, |reason| format!(": {reason}"));
+        let reason = prefixed(": ", error_message.as_ref());
+
         table.add([
             id.clone(),
             json_name(status).replace('_', " "),

@@ -68,6 +68,7 @@ impl UndoArgs {
             let response = request(&server, &api_path, None)?;
             return finish(context, &response, "");
         };
+
         let now = Clock::system().now();
         let parse_time = |text: &str| time::parse(text, now).map(time::rfc3339_nanos);
         let mut selection = ChangesToUndo {
@@ -78,6 +79,7 @@ impl UndoArgs {
             path: Some(project_path.path),
             preview: true,
         };
+
         if !self.yes {
             let response = request(&server, &api_path, Some(&selection))?;
             let limit = if context.options.verbose {
@@ -90,6 +92,7 @@ impl UndoArgs {
                 context.print(preview.trim_end(), &response);
                 return Ok(ExitCode::SUCCESS);
             }
+
             if !prompt::is_interactive() {
                 eprint!("{preview}");
                 return Err(
@@ -100,9 +103,11 @@ impl UndoArgs {
                 return Ok(ExitCode::FAILURE);
             }
         }
+
         selection.preview = false;
         let response = request(&server, &api_path, Some(&selection))?;
         decode(&response)?;
+
         let project = if self.path == "home" {
             String::new()
         } else {
@@ -130,6 +135,7 @@ fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) ->
         path: path.to_owned(),
         body,
     };
+
     // A preview needs no cancellation, and Ctrl-C must still work at the prompt that follows it.
     let is_cancelable = selection.is_none_or(|selection| !selection.preview);
     progress::show_during(|report| {
@@ -224,6 +230,7 @@ fn format_preview(preview: &UndoResult, limit: usize) -> String {
         count(total, "change"),
         format_counts(preview)
     );
+
     for change in preview.changes.iter().take(limit) {
         let verb = match change.action {
             UndoAction::Restore => "restore",
@@ -231,24 +238,19 @@ fn format_preview(preview: &UndoResult, limit: usize) -> String {
             UndoAction::Move => "move",
             UndoAction::Remove => "delete",
         };
-        let from = change
-            .from
-            .as_ref()
-            .map_or_else(String::new, |from| format!("{} -> ", output::path(from)));
-        text += &format!(
-            "  {verb:<8} {}\n",
-            escape::line(&format!("{from}{}", output::path(&change.path)))
-        );
+        let paths = match &change.from {
+            Some(from) => format!("{} -> {}", output::path(from), output::path(&change.path)),
+            None => output::path(&change.path),
+        };
+        text += &format!("  {verb:<8} {}\n", escape::line(&paths));
     }
     let unlisted = total - preview.changes.len().min(limit) as u64;
     if unlisted > 0 {
         text += &format!("  and {} more\n", number(unlisted));
     }
-    text + &format_problems(
-        "It skips",
-        &preview.problems[..preview.problems.len().min(limit)],
-        preview.problem_count,
-    )
+
+    let problems = &preview.problems[..preview.problems.len().min(limit)];
+    text + &format_problems("It skips", problems, preview.problem_count)
 }
 
 /// Lists the paths that a restore or an undo skipped, under a title that starts with `verb`.

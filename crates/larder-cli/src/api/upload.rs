@@ -44,26 +44,16 @@ fn format_uploads(uploads: &[OpenUpload]) -> String {
     if uploads.is_empty() {
         return "No unfinished uploads\n".to_owned();
     }
+
     let mut table = Table::new(["ID", "Project", "Path", "Received", "Size", "Expires"]);
-    for OpenUpload {
-        upload_id,
-        project,
-        path,
-        total_size,
-        received_size,
-        expires_at,
-        ..
-    } in uploads
-    {
-        let project = project.clone().unwrap_or_else(|| "-".to_owned());
-        let [received, total] = [*received_size, *total_size].map(size);
+    for upload in uploads {
         table.add([
-            upload_id.clone(),
-            project,
-            path.clone(),
-            received,
-            total,
-            to_local(expires_at),
+            upload.upload_id.clone(),
+            upload.project.clone().unwrap_or_else(|| "-".to_owned()),
+            upload.path.clone(),
+            size(upload.received_size),
+            size(upload.total_size),
+            to_local(&upload.expires_at),
         ]);
     }
     table.to_string()

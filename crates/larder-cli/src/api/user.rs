@@ -132,17 +132,29 @@ impl UserArgs {
             } => {
                 // Owners of the home project have always been server admins too.
                 let is_admin = admin || (role == RoleArg::Owner && !no_home);
+                let home_role = if no_home { None } else { Some(role) };
+                let quota = match quota {
+                    Some(text) => parse_quota(&text)?,
+                    None => None,
+                };
+                let password = if password_stdin {
+                    Some(server.new_password()?)
+                } else {
+                    None
+                };
+
                 let new_user = NewUser {
                     name: name.clone(),
                     display_name,
-                    role: (!no_home).then_some(role.into()),
+                    role: home_role.map(Into::into),
                     server_role: Some(server_role(is_admin)),
-                    quota: quota.as_deref().map(parse_quota).transpose()?.flatten(),
+                    quota,
                     email,
-                    password: password_stdin.then(|| server.new_password()).transpose()?,
+                    password,
                 };
                 let added = server.request("POST", "/api/users", Some(json!(new_user)))?;
-                let confirmation = format_added(&name, (!no_home).then_some(role), is_admin);
+
+                let confirmation = format_added(&name, home_role, is_admin);
                 context.show_entry(&added, |added: AddedUser| {
                     append_password(confirmation, added.password)
                 })?;
@@ -173,17 +185,19 @@ impl UserArgs {
             UserCommand::Password {
                 name,
                 password_stdin,
-                revoke_devices,
+                mut revoke_devices,
             } => {
                 let is_quiet = context.options.json;
-                let revoke_devices =
-                    revoke_devices || (!is_quiet && confirm_revoke_tokens(&server, &name)?);
+                if !revoke_devices && !is_quiet {
+                    revoke_devices = confirm_revoke_tokens(&server, &name)?;
+                }
                 let generated =
                     (!password_stdin).then(|| generate_password(larder_daemon::random::fill));
                 let password = match &generated {
                     Some(password) => password.clone(),
                     None => server.new_password()?,
                 };
+
                 let change = json!(UserChange {
                     password: Some(password),
                     revoke_tokens: revoke_devices,
@@ -196,6 +210,7 @@ impl UserArgs {
                     identities,
                     ..
                 } = decode::<ApiObject<User>>(&changed)?.entry;
+
                 let mut response = json!({
                     "name": name,
                     "devices": token_count,
@@ -209,6 +224,7 @@ impl UserArgs {
                 context.show(&response, |_: Value| {
                     append_password(confirmation, generated)
                 })?;
+
                 if !is_quiet && token_count > 0 {
                     output::print(&remaining_tokens_note(&name, token_count));
                 }
@@ -216,7 +232,8 @@ impl UserArgs {
                     let passkeys = output::count(passkeys as u64, "passkey");
                     let identities = output::count(identities as u64, "linked provider account");
                     output::print(&format!(
-                        "{passkeys} and {identities} can still log in; use --revoke-devices to revoke them.\n"
+                        "{passkeys} and {identities} can still log in; use --revoke-devices to \
+                         revoke them.\n"
                     ));
                 }
             }
@@ -225,8 +242,8 @@ impl UserArgs {
                 context.show(&removed, |_: Value| {
                     format!(
                         "Removed {name} and deleted their private project, if they had one\n\
-                         To restore it within 30 days, find it with `larder project list --deleted` and run \
-                         `larder project restore`\n"
+                         To restore it within 30 days, find it with \
+                         `larder project list --deleted` and run `larder project restore`\n"
                     )
                 })?;
             }
@@ -332,8 +349,9 @@ fn confirm_revoke_tokens(server: &ApiServer, name: &str) -> Result<bool> {
 fn remaining_tokens_note(name: &str, token_count: u64) -> String {
     let name = escape::line(name);
     format!(
-        "{} belonging to {name} can still log in without this password.\nList them with `larder access \
-         list`, or revoke them with `larder user password {name} --revoke-devices`.\n",
+        "{} belonging to {name} can still log in without this password.\n\
+         List them with `larder access list`, or revoke them with \
+         `larder user password {name} --revoke-devices`.\n",
         format_token_count(token_count)
     )
 }

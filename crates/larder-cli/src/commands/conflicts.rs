@@ -63,14 +63,12 @@ impl ConflictsArgs {
     /// Lists the conflicts, or resolves one.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let pairs = SyncPair::all(context);
-        let synced = self
-            .path
-            .as_ref()
-            .and_then(|path| std::fs::canonicalize(path).ok());
-        let synced = synced.and_then(|path| {
+        let synced = self.path.as_ref().and_then(|path| {
+            let path = std::fs::canonicalize(path).ok()?;
             let pair = pairs.iter().find(|pair| path.starts_with(&pair.local))?;
             Some((pair, path))
         });
+
         let Some(keep) = self.keep.map(Keep::from) else {
             let conflicts = match synced {
                 Some((pair, path)) => json!(pair.conflicts(&path)),
@@ -81,17 +79,16 @@ impl ConflictsArgs {
             })?;
             return Ok(ExitCode::SUCCESS);
         };
+
         let response = if let Some((pair, path)) = synced {
             json!(pair.resolve_conflict(&path, keep)?)
         } else {
             let (store, path) = context.resolve_on_device(self.path.as_deref())?;
-            let response = progress::send_request(
-                &store,
-                ControlRequest::Conflicts {
-                    path,
-                    keep: Some(keep),
-                },
-            )?;
+            let request = ControlRequest::Conflicts {
+                path,
+                keep: Some(keep),
+            };
+            let response = progress::send_request(&store, request)?;
             let mounts = target::mounted().unwrap_or_default();
             with_mount(response, mount_point(&store, &mounts))
         };
@@ -142,20 +139,15 @@ fn conflicts_in_mounts(
     for (store, path) in folders {
         let mount = mount_point(&store, mounts);
         let location = mount.unwrap_or(&store.data).display();
-        let response = send(&store, ControlRequest::Conflicts { path, keep: None });
-        let response = response.map_err(|error| {
-            if has_several {
-                error.context(location)
-            } else {
-                error
-            }
-        })?;
+        let response = match send(&store, ControlRequest::Conflicts { path, keep: None }) {
+            Err(error) if has_several => return Err(error.context(location)),
+            response => response?,
+        };
+
         let found: Vec<Value> = decode(&response)?;
-        conflicts.extend(
-            found
-                .into_iter()
-                .map(|conflict| with_mount(conflict, mount)),
-        );
+        for conflict in found {
+            conflicts.push(with_mount(conflict, mount));
+        }
     }
     Ok(conflicts)
 }
@@ -168,7 +160,7 @@ fn mount_point<'a>(store: &StoreSettings, mounts: &'a [(PathBuf, PathBuf)]) -> O
 }
 
 fn with_mount(mut conflict: Value, mount: Option<&Path>) -> Value {
-    if let Some((fields, dir)) = conflict.as_object_mut().zip(mount) {
+    if let (Some(fields), Some(dir)) = (conflict.as_object_mut(), mount) {
         fields.insert("mount".to_owned(), dir.display().to_string().into());
     }
     conflict

@@ -42,6 +42,24 @@ struct Finding {
     message: String,
 }
 
+impl Finding {
+    fn fine(check: &'static str, message: String) -> Self {
+        Self {
+            check,
+            ok: true,
+            message,
+        }
+    }
+
+    fn problem(check: &'static str, message: String) -> Self {
+        Self {
+            check,
+            ok: false,
+            message,
+        }
+    }
+}
+
 impl DoctorArgs {
     /// Runs all checks and prints the results. Exits with status 1 if any check failed.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
@@ -60,26 +78,28 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     } else {
         servers::all(context)
     };
+
     let mut findings = vec![
         check_data_directory(data, !servers.is_empty()),
         check_free_space(data),
+        server(data),
+        check_fuse(),
+        check_open_file_limit(),
     ];
-    findings.extend([server(data), check_fuse(), check_open_file_limit()]);
     findings.extend(servers.iter().flat_map(check_server));
     findings.extend(check_drive(settings));
-    // Errors from the status request below are ignored, because an unresponsive process is already
-    // reported above.
-    let cluster_state = instance_lock::state(data);
-    findings.extend(cluster_state.map(|message| Finding {
-        check: "cluster",
-        ok: !message.contains(instance_lock::BLOCKED_PREFIX),
-        message,
-    }));
+    if let Some(message) = instance_lock::state(data) {
+        findings.push(Finding {
+            check: "cluster",
+            ok: !message.contains(instance_lock::BLOCKED_PREFIX),
+            message,
+        });
+    }
+
+    // Errors are ignored, because an unresponsive process is already reported above.
     let status = client::status(settings).ok().flatten();
-    findings.extend(check_thumbnails(
-        settings,
-        status.as_ref().is_some_and(|status| status.url.is_some()),
-    ));
+    let is_serving = status.as_ref().is_some_and(|status| status.url.is_some());
+    findings.extend(check_thumbnails(settings, is_serving));
     if let Some(status) = status {
         findings.extend(check_unstored_files(status.not_stored));
         findings.extend(check_missing_segments(status.missing_segments));
@@ -87,6 +107,7 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
         findings.extend(status.notify.map(check_notifications));
     }
     findings.extend(suggest_backup(data));
+
     let mut mounts = mount_table::topmost()?;
     mounts.retain(|mount| !is_single_drive || (mount.is_trusted() && mount.source == *data));
     let is_root = rustix::process::geteuid().is_root();
@@ -128,39 +149,23 @@ fn print_findings(context: &CliContext, findings: &[Finding]) -> ExitCode {
 
 /// Checks a server that this machine is logged in to, including its autostart mounts.
 fn check_server(server: &ServerState) -> Vec<Finding> {
-    let check = "login";
-    let error = server.error.as_ref().map(|message| Finding {
-        check,
-        ok: false,
-        message: message.clone(),
-    });
-    let reachable = || Finding {
-        check,
-        ok: true,
-        message: format!("{} is reachable", server.url),
-    };
-    let failed = server.failed.iter().map(|message| Finding {
-        check: "mount",
-        ok: false,
-        message: message.clone(),
-    });
-    let unsent = server.unsent.iter().map(|(name, changes)| {
+    let mut findings = vec![match &server.error {
+        Some(message) => Finding::problem("login", message.clone()),
+        None => Finding::fine("login", format!("{} is reachable", server.url)),
+    }];
+
+    for message in &server.failed {
+        findings.push(Finding::problem("mount", message.clone()));
+    }
+    for (name, changes) in &server.unsent {
         let changes = count(*changes, "change");
         let message = format!(
             "{changes} in {name} not sent: run `larder mount {}`",
             server.url
         );
-        Finding {
-            check: "not sent",
-            ok: false,
-            message,
-        }
-    });
-    [error.unwrap_or_else(reachable)]
-        .into_iter()
-        .chain(failed)
-        .chain(unsent)
-        .collect()
+        findings.push(Finding::problem("not sent", message));
+    }
+    findings
 }
 
 fn check_data_directory(data: &Path, has_server: bool) -> Finding {
@@ -172,6 +177,7 @@ fn check_data_directory(data: &Path, has_server: bool) -> Finding {
         .unwrap_or(Path::new("/"));
     let writable =
         nearest.is_dir() && rustix::fs::access(nearest, rustix::fs::Access::WRITE_OK).is_ok();
+
     let message = match (writable, contains_drive(data)) {
         (true, true) => format!("{shown} contains a drive"),
         (true, false) if has_server => "no local drive; this machine uses a server".to_owned(),
@@ -196,60 +202,43 @@ fn check_free_space(data: &Path) -> Finding {
         .ancestors()
         .find(|ancestor| ancestor.exists())
         .unwrap_or(Path::new("/"));
-    match rustix::fs::statvfs(nearest) {
-        Ok(disk) => {
-            let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
-            let offloads = BackupRecord::read(data)
-                .ok()
-                .flatten()
-                .is_some_and(|record| record.offloads());
-            if offloads && !is_disk_full(data) {
-                let message = format!(
-                    "{} free; data is offloaded to the backup when space runs low",
-                    size(free_bytes)
-                );
-                return Finding {
-                    check,
-                    ok: true,
-                    message,
-                };
-            }
-            let ok = free_bytes >= MIN_FREE_BYTES;
-            let hint = if ok {
-                ""
-            } else {
-                ": free up some space, for example with `larder deleted --purge`, which permanently \
+    let disk = match rustix::fs::statvfs(nearest) {
+        Ok(disk) => disk,
+        Err(e) => return Finding::problem(check, format!("{}: {e}", nearest.display())),
+    };
+    let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+
+    let offloads = matches!(BackupRecord::read(data), Ok(Some(record)) if record.offloads());
+    if offloads && !is_disk_full(data) {
+        let message = format!(
+            "{} free; data is offloaded to the backup when space runs low",
+            size(free_bytes)
+        );
+        return Finding::fine(check, message);
+    }
+
+    let ok = free_bytes >= MIN_FREE_BYTES;
+    let hint = if ok {
+        ""
+    } else {
+        ": free up some space, for example with `larder deleted --purge`, which permanently \
                  removes deleted files"
-            };
-            Finding {
-                check,
-                ok,
-                message: format!("{} free{hint}", size(free_bytes)),
-            }
-        }
-        Err(e) => Finding {
-            check,
-            ok: false,
-            message: format!("{}: {e}", nearest.display()),
-        },
+    };
+    Finding {
+        check,
+        ok,
+        message: format!("{} free{hint}", size(free_bytes)),
     }
 }
 
 fn server(data: &Path) -> Finding {
     let check = "server";
     if let Err(error) = check_service_disk(data) {
-        return Finding {
-            check,
-            ok: false,
-            message: error.to_string(),
-        };
+        return Finding::problem(check, error.to_string());
     }
+
     match connect(data) {
-        Ok(_) => Finding {
-            check,
-            ok: true,
-            message: "running".into(),
-        },
+        Ok(_) => Finding::fine(check, "running".into()),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => {
             let is_service = data == Path::new(SERVICE_DATA);
             let failure = if is_service {
@@ -257,23 +246,15 @@ fn server(data: &Path) -> Finding {
             } else {
                 None
             };
-            let ok = failure.is_none();
-            Finding {
-                check,
-                ok,
-                message: failure.unwrap_or_else(|| "not running".into()),
+            match failure {
+                Some(failure) => Finding::problem(check, failure),
+                None => Finding::fine(check, "not running".into()),
             }
         }
-        Err(e) if e.kind() == std::io::ErrorKind::ConnectionRefused => Finding {
-            check,
-            ok: true,
-            message: "not running; it crashed or was killed".into(),
-        },
-        Err(e) => Finding {
-            check,
-            ok: false,
-            message: format!("{}: {e}", socket_path(data).display()),
-        },
+        Err(e) if e.kind() == std::io::ErrorKind::ConnectionRefused => {
+            Finding::fine(check, "not running; it crashed or was killed".into())
+        }
+        Err(e) => Finding::problem(check, format!("{}: {e}", socket_path(data).display())),
     }
 }
 
@@ -298,11 +279,8 @@ fn check_drive(settings: &StoreSettings) -> Option<Finding> {
         .hint()
         .map(|hint| format!(": {hint}"))
         .unwrap_or_default();
-    matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported).then(|| Finding {
-        check: "drive",
-        ok: false,
-        message: format!("{error}{advice}"),
-    })
+    matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported)
+        .then(|| Finding::problem("drive", format!("{error}{advice}")))
 }
 
 fn backup(backup: &BackupResponse) -> Finding {
@@ -375,11 +353,7 @@ fn suggest_backup(data: &Path) -> Option<Finding> {
     let is_unprotected =
         contains_drive(data) && !has_backup(data) && !data.join(ORIGIN_FILE).exists();
     let message = "none; to survive a disk failure, start one with `larder up --backup DIRECTORY`";
-    is_unprotected.then(|| Finding {
-        check: "backup",
-        ok: true,
-        message: message.into(),
-    })
+    is_unprotected.then(|| Finding::fine("backup", message.into()))
 }
 
 /// Reports that a drive is running with missing segments, which `missing` describes.
@@ -388,11 +362,7 @@ fn check_missing_segments(missing: Option<String>) -> Option<Finding> {
         "{}: run `larder admin scrub` to list the damaged files",
         missing?
     );
-    Some(Finding {
-        check: "log",
-        ok: false,
-        message,
-    })
+    Some(Finding::problem("log", message))
 }
 
 /// Reports files that were written in a mount but that the running process could not store.
@@ -401,25 +371,13 @@ fn check_unstored_files(files: Option<Vec<String>>) -> Option<Finding> {
         "{}: free up some space, and they will be stored automatically",
         files?.join("; ")
     );
-    Some(Finding {
-        check: "not stored",
-        ok: false,
-        message,
-    })
+    Some(Finding::problem("not stored", message))
 }
 
 fn check_fuse() -> Finding {
     match larder_fuse::is_available() {
-        Ok(()) => Finding {
-            check: "mount",
-            ok: true,
-            message: "FUSE is available".into(),
-        },
-        Err(error) => Finding {
-            check: "mount",
-            ok: false,
-            message: error.to_string(),
-        },
+        Ok(()) => Finding::fine("mount", "FUSE is available".into()),
+        Err(error) => Finding::problem("mount", error.to_string()),
     }
 }
 
@@ -428,27 +386,16 @@ fn check_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Fin
     let check = "mounted";
     let dir = mount.dir.display();
     if larder_fuse::is_abandoned(&mount.dir).unwrap_or(false) {
-        return Finding {
-            check,
-            ok: false,
-            message: mount.dead_message(),
-        };
+        return Finding::problem(check, mount.dead_message());
     }
     if let Some(message) = mount.write_permission_hint() {
-        return Finding {
-            check,
-            ok: false,
-            message,
-        };
+        return Finding::problem(check, message);
     }
-    match larder_fuse::count_hidden_entries(&mount.dir)
-        .or_else(|| reported_hidden_entries(settings, mount))
-    {
-        Some(0) => Finding {
-            check,
-            ok: true,
-            message: format!("{dir}; it hides no files"),
-        },
+
+    let hidden = larder_fuse::count_hidden_entries(&mount.dir)
+        .or_else(|| reported_hidden_entries(settings, mount));
+    match hidden {
+        Some(0) => Finding::fine(check, format!("{dir}; it hides no files")),
         Some(hidden) => {
             let entries = match hidden {
                 1 => "1 entry".to_owned(),
@@ -456,22 +403,15 @@ fn check_mount(settings: &StoreSettings, mount: &mount_table::MountEntry) -> Fin
                 _ => format!("{hidden} entries"),
             };
             let message = format!(
-                "{dir} hides {entries} in the underlying folder: run `larder umount {dir}`, then move them"
+                "{dir} hides {entries} in the underlying folder: run `larder umount {dir}`, then \
+                 move them"
             );
-            Finding {
-                check,
-                ok: false,
-                message,
-            }
+            Finding::problem(check, message)
         }
         None => {
             let message =
                 format!("{dir}; run `sudo larder doctor` to check whether it hides files");
-            Finding {
-                check,
-                ok: true,
-                message,
-            }
+            Finding::fine(check, message)
         }
     }
 }
@@ -501,11 +441,7 @@ fn check_connection(settings: &StoreSettings, mount: &mount_table::MountEntry) -
     let error = status.limits.server_error?;
     let message =
         format!("{dir}: {error}: check that the server is running and that this machine is online");
-    Some(Finding {
-        check: "connection",
-        ok: false,
-        message,
-    })
+    Some(Finding::problem("connection", message))
 }
 
 /// Returns the status of a mount's drive, if the mount is trusted and its process responds.

@@ -4,7 +4,7 @@
 use super::status::not_running_error;
 use crate::context::CliContext;
 use crate::escape;
-use crate::output::{self, count};
+use crate::output::{self, count, prefixed};
 use clap::Args;
 use larder_core::Result;
 use larder_daemon::control::client;
@@ -73,13 +73,9 @@ fn format_event(event: &DriveEvent) -> String {
         }
         DriveEvent::Push(PushEvent { changes: 0, .. }) => ("push", "all changes sent".to_owned()),
         DriveEvent::Push(PushEvent { changes, error, .. }) => {
-            let reason = error
-                .as_ref()
-                .map_or_else(String::new, |reason| format!(": {reason}"));
-            (
-                "push",
-                format!("{} not sent{reason}", count(*changes, "change")),
-            )
+            let changes = count(*changes, "change");
+            let reason = prefixed(": ", error.as_ref());
+            ("push", format!("{changes} not sent{reason}"))
         }
         DriveEvent::Link { link } => ("network", link.as_str().to_owned()),
     };

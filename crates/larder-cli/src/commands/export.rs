@@ -66,6 +66,7 @@ fn format_report(report: &ExportReport) -> String {
             format!("{} into lost+found", count(report.rescued, "file")),
         );
     }
+
     if report.is_device {
         fields.add(
             "Problem",

@@ -175,12 +175,15 @@ impl DeletedArgs {
         if self.limit == 0 {
             return Err(Error::invalid("--limit: expected 1 or more"));
         }
+
         let path = self.path.as_deref();
-        if let Some(history) =
-            path.map_or(Ok(None), |path| PathHistory::in_project(context, path))?
+        if let Some(path) = path
+            && let Some(history) = PathHistory::in_project(context, path)?
         {
-            return self.list(context, &history, "").map(|()| ExitCode::SUCCESS);
+            self.list(context, &history, "")?;
+            return Ok(ExitCode::SUCCESS);
         }
+
         let folders = context.resolve_folders(path)?;
         let has_several = folders.len() > 1;
         if has_several && self.after.is_some() {
@@ -188,12 +191,13 @@ impl DeletedArgs {
                 "--after requires the folder from the previous listing",
             ));
         }
+
         let mounts = target::mounted().unwrap_or_default();
         target::for_each_drive(folders, |(store, path)| {
-            let mount = mounts
-                .iter()
-                .find(|(data, _)| has_several && *data == store.data);
-            let title = mount.map_or_else(String::new, |(_, dir)| format!("{}:\n", dir.display()));
+            let title = match mounts.iter().find(|(data, _)| *data == store.data) {
+                Some((_, dir)) if has_several => format!("{}:\n", dir.display()),
+                _ => String::new(),
+            };
             self.list(context, &PathHistory::in_drive(store, path)?, &title)
         })?;
         Ok(ExitCode::SUCCESS)
@@ -209,7 +213,11 @@ impl DeletedArgs {
             let list_path = format!("{api_path}/trash?path={}", encoded(&folder.path));
             server.page::<Value>(&list_path, self.after.clone(), self.limit)
         })?;
-        let response = json!({ "path": output::path(&folder.path), "deleted": page.items, "next": page.next_cursor });
+        let response = json!({
+            "path": output::path(&folder.path),
+            "deleted": page.items,
+            "next": page.next_cursor,
+        });
         context.show(&response, |page| format!("{title}{}", deleted(&page)))
     }
 }
@@ -218,16 +226,19 @@ impl RestoreArgs {
     /// Restores the file or folder, and prints what has changed. Fails if any path could not be
     /// restored.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let at = self
-            .at
-            .map(|at| time::parse(&at, Clock::system().now()))
-            .transpose()?
-            .map(time::rfc3339_nanos);
+        let at = match self.at {
+            Some(at) => Some(time::rfc3339_nanos(time::parse(
+                &at,
+                Clock::system().now(),
+            )?)),
+            None => None,
+        };
         let history = PathHistory::find(context, &self.path)?;
-        let to = self
-            .to
-            .map(|to| history.resolve_in_same_project(&self.path, &to))
-            .transpose()?;
+        let to = match self.to {
+            Some(to) => Some(history.resolve_in_same_project(&self.path, &to)?),
+            None => None,
+        };
+
         let version = VersionToRestore {
             path: history.path.clone(),
             number: self.version,
@@ -239,6 +250,7 @@ impl RestoreArgs {
             (None, Some(_)) => Source::Any,
             (None, None) => Source::InSync,
         };
+
         let response = history.request(context, self.local.or(source), |server, api_path| {
             server.request(
                 "POST",
@@ -246,6 +258,7 @@ impl RestoreArgs {
                 Some(json!(version)),
             )
         })?;
+
         let restored: RestoredFile = client::decode(&response)?;
         context.print(format_restored(&restored).trim_end(), &response);
         Ok(if restored.problem_count == 0 {
@@ -317,13 +330,17 @@ impl PathHistory {
         send: impl Fn(&ApiServer, &str) -> Result<T>,
     ) -> Result<T> {
         let own_history = || send(&self.server, &self.api_path);
-        let Some(store) = self.store.as_ref().filter(|_| source != Source::Device) else {
+        if source == Source::Device {
+            return own_history();
+        }
+        let Some(store) = &self.store else {
             return own_history();
         };
         // Other users of this machine cannot read the data directory, and go through the mount.
         let Ok(Some(url)) = ProjectUrl::read(&store.data) else {
             return own_history();
         };
+
         // Read first, so that a restore never runs in both places because its response was lost.
         let connected = ServerOption::default()
             .or(Some(&url.server))
@@ -341,12 +358,11 @@ impl PathHistory {
                 return own_history();
             }
         };
-        if let Err(error) = client::send_to_running(
-            store,
-            &ControlRequest::Push {
-                wait_ms: UPLOAD_WAIT_MS,
-            },
-        ) {
+
+        let push = ControlRequest::Push {
+            wait_ms: UPLOAD_WAIT_MS,
+        };
+        if let Err(error) = client::send_to_running(store, &push) {
             // Until the changes are uploaded, the path may name a different file on the server.
             if source == Source::ServerOnly {
                 return Err(error.with_hint("wait for the upload, and try again"));
@@ -361,6 +377,7 @@ impl PathHistory {
                 escape::line(error.message())
             );
         }
+
         match send(&server, &api_path) {
             Err(error)
                 if error.kind() == ErrorKind::NotFound
@@ -368,7 +385,8 @@ impl PathHistory {
             {
                 let found = own_history().map_err(|_| error)?;
                 eprintln!(
-                    "larder: used this device's own history, because the server's does not have this"
+                    "larder: used this device's own history, because the server's does not have \
+                     this"
                 );
                 Ok(found)
             }
@@ -428,24 +446,26 @@ fn purge_versions(context: &CliContext, history: PathHistory) -> Result<ExitCode
     };
     let (response, store) = history.request(context, Source::ServerOnly, |server, api_path| {
         let path = format!("{api_path}/versions/all?path={}", encoded(&history.path));
-        Ok((
-            server.request("DELETE", &path, None)?,
-            server.store().cloned(),
-        ))
+        let response = server.request("DELETE", &path, None)?;
+        Ok((response, server.store().cloned()))
     })?;
     let PurgedVersions { purged, kept } = client::decode(&response)?;
+
     let freed_bytes = match store {
         Some(store) if purged > 0 => collect_garbage(&store)?,
         _ => 0,
     };
+
     let mut text = format_purged(&count(purged, "earlier version"), freed_bytes);
     if kept > 0 {
         text += &format!(
-            "\nKept {} of other files that had this path: if those are deleted, run `larder deleted --purge` \
-             with this path on the server",
+            "\n\
+             Kept {} of other files that had this path: if those are deleted, run \
+             `larder deleted --purge` with this path on the server",
             count(kept, "version")
         );
     }
+
     context.print(
         &text,
         &json!({ "purged": purged, "kept": kept, "freed_bytes": freed_bytes }),
@@ -540,6 +560,7 @@ fn format_restored(response: &RestoredFile) -> String {
         problem_count,
         ..
     } = *response;
+
     let mut text = match (response.file.kind, restored + reverted) {
         (_, 0) if problem_count == 0 => {
             format!("Nothing to restore: {path} has not changed since then\n")
@@ -553,6 +574,7 @@ fn format_restored(response: &RestoredFile) -> String {
         }
         _ => format!("Restored {path}\n"),
     };
+
     if skipped > 0 {
         let items = count(skipped, "item");
         text += &format!(

@@ -72,12 +72,11 @@ impl LimitArgs {
         let network_mode = modes
             .into_iter()
             .find_map(|(is_given, mode)| is_given.then_some(mode));
-        let projects = self
-            .mount
-            .as_deref()
-            .map(target::remotes_in)
-            .transpose()?
-            .unwrap_or_default();
+
+        let projects = match &self.mount {
+            Some(mount) => target::remotes_in(mount)?,
+            None => Vec::new(),
+        };
         let covers_all_projects =
             !projects.is_empty() || (self.mount.is_none() && context.options.data.is_none());
         let mut sources = match &self.mount {
@@ -85,6 +84,7 @@ impl LimitArgs {
             Some(_) => projects.into_iter().map(|(data, _)| data).collect(),
             None => context.sources(network_mode.is_some())?,
         };
+
         let is_plain = self.has_no_arguments();
         let account = self
             .user
@@ -97,6 +97,7 @@ impl LimitArgs {
             window: self.window,
             is_own: false,
         };
+
         let is_change = network_mode.is_some() || limits != LimitTexts::default();
         let shared = if covers_all_projects && is_change && account.is_none() {
             SharedChange::save(&sources, |settings| {
@@ -110,6 +111,7 @@ impl LimitArgs {
             limits,
             link: network_mode,
         };
+
         let mounts = existing(target::remotes())?.unwrap_or_default();
         // Without arguments, also show the limits of all mounted projects. Skip this with `--json`,
         // because scripts expect the limits of a single drive.
@@ -121,6 +123,7 @@ impl LimitArgs {
             let others: Vec<PathBuf> = others.cloned().collect();
             sources.extend(others);
         }
+
         let has_several = sources.len() > 1;
         let mut separator = "";
         // Continue after a failure, so that one broken mount does not leave the others online.
@@ -131,20 +134,17 @@ impl LimitArgs {
                 .map(|(_, dir)| dir);
             let location = mount.unwrap_or(&source).display().to_string();
             let store = context.store_in(Some(source.clone()))?;
-            let response = progress::send_request(&store, request.clone());
-            let mut response = response.map_err(|error| {
-                if has_several {
-                    error.context(&location)
-                } else {
-                    error
-                }
-            })?;
+            let mut response = match progress::send_request(&store, request.clone()) {
+                Err(error) if has_several => return Err(error.context(&location)),
+                response => response?,
+            };
             shared.record_delivery(&source)?;
+
             if has_several && !context.options.json {
                 output::print(&format!("{separator}{}\n", escape::line(&location)));
                 separator = "\n";
             }
-            if let Some((fields, dir)) = response.as_object_mut().zip(mount) {
+            if let (Some(fields), Some(dir)) = (response.as_object_mut(), mount) {
                 fields.insert("mount".to_owned(), dir.display().to_string().into());
             }
             context.show(&response, |limits: LimitsResponse| format_limits(&limits))
@@ -255,8 +255,12 @@ mod tests {
         };
         assert_eq!(
             format_limits(&limits),
-            "Down         2M mon-fri 08:00-18:00 (currently unlimited)\nUp           off\nTotal        off\n\
-             User anna_b  down 1M\nNetwork      online\nServer       https://h cannot be reached\n"
+            "Down         2M mon-fri 08:00-18:00 (currently unlimited)\n\
+             Up           off\n\
+             Total        off\n\
+             User anna_b  down 1M\n\
+             Network      online\n\
+             Server       https://h cannot be reached\n"
         );
         assert_eq!(summary(&typed("off", "off")), None);
         let paused = "down 0 mon-fri 08:00-18:00 (currently paused)";

@@ -81,6 +81,7 @@ impl LoginArgs {
         let RegisteredServer {
             url, user, device, ..
         } = login.run(&TerminalPrompts { password_stdin })?;
+
         let line = format!("Logged in to {url} as {user} (device {device})");
         context.print(
             &line,
@@ -107,8 +108,9 @@ impl LoginPrompts for TerminalPrompts {
             return Ok(false);
         }
         eprintln!(
-            "The certificate of {server} is not trusted by this machine. Its fingerprint \
-             is:\n{fingerprint}\nCheck that `larder status` on the server shows the same fingerprint."
+            "The certificate of {server} is not trusted by this machine. Its fingerprint is:\n\
+             {fingerprint}\n\
+             Check that `larder status` on the server shows the same fingerprint."
         );
         prompt::confirm("Trust this certificate? [y/N] ")
     }

@@ -34,6 +34,7 @@ impl LogoutArgs {
         if !RegisteredServer::is_registered(&url) {
             return Err(Error::not_found(format!("not logged in to {url}")));
         }
+
         let dirs = folders_in_use(context, &url)?;
         if !dirs.is_empty() {
             let dirs: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
@@ -41,15 +42,18 @@ impl LogoutArgs {
             let hint = "unmount the folder, or stop its `larder sync` or `larder publish`";
             return Err(Error::conflict(message).with_hint(hint));
         }
+
         let server = RegisteredServer::load(&url)?;
         let revoke_error = remove_device(&server).err().map(|error| error.to_string());
         server.delete_login()?;
+
         let RegisteredServer { user, device, .. } = server;
         let line = match &revoke_error {
             None => format!("Logged out of {url} and removed {user}'s device {device}"),
             Some(reason) => format!(
                 "Logged out on this machine only: {reason}\n\
-                 If {url} still lists the device {device}, remove it there with `larder access remove`"
+                 If {url} still lists the device {device}, remove it there with \
+                 `larder access remove`"
             ),
         };
         let response =

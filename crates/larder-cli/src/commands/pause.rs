@@ -42,13 +42,13 @@ impl TransferSelection {
     /// `Invalid` if the path is not in a remote mount, or when trying to cancel pushes; errors from
     /// [`send_to_mount`].
     pub fn run(self, context: &CliContext, command: FetchCommand) -> Result<ExitCode> {
-        let projects = self
-            .path
-            .as_deref()
-            .map(remotes_in)
-            .transpose()?
-            .unwrap_or_default();
-        if let Some(path) = self.path.as_ref().filter(|_| projects.is_empty()) {
+        let projects = match &self.path {
+            Some(path) => remotes_in(path)?,
+            None => Vec::new(),
+        };
+        if let Some(path) = &self.path
+            && projects.is_empty()
+        {
             let (data, target) = remote(path)?;
             let request = ControlRequest::Transfer {
                 command,
@@ -62,6 +62,7 @@ impl TransferSelection {
             );
             return Ok(ExitCode::SUCCESS);
         }
+
         if self.up && command == FetchCommand::Cancel {
             let error = Error::invalid("unsent changes cannot be canceled");
             return Err(error.with_hint("to hold them back, run `larder pause --up`"));
@@ -75,6 +76,7 @@ impl TransferSelection {
             }
             _ => TransferScope::All,
         };
+
         let (mounts, covers_all_projects) = match &context.options.data {
             _ if !projects.is_empty() => (projects, true),
             Some(data) => (vec![(data.clone(), data.clone())], false),
@@ -89,14 +91,16 @@ impl TransferSelection {
         } else {
             SharedChange::default()
         };
+
         for_each_drive(mounts, |(data, location)| {
             let request = ControlRequest::Transfer {
                 command,
                 scope: scope.clone(),
             };
-            let response: TransferCommandResponse =
-                decode(&send_to_mount(context, data.clone(), &request)?)?;
+            let response = send_to_mount(context, data.clone(), &request)?;
+            let response: TransferCommandResponse = decode(&response)?;
             shared.record_delivery(&data)?;
+
             let verb = past_tense(command);
             let location = location.display();
             let files = count(response.files, "file");

@@ -80,15 +80,14 @@ impl PublishArgs {
         } = target::server(self.server.as_deref())?;
         let (project, folder) = self.to.split_once('/').unwrap_or((&self.to, ""));
         let folder = DrivePath::parse(folder)?;
-        let project_url = ProjectUrl::parse(Path::new(&format!("{server}/{}", encoded(project))))?;
-        let project_url =
-            project_url.ok_or_else(|| Error::invalid(format!("invalid project {project:?}")))?;
-        let default_data = || publication::data_directory(&server, &self.to, &dir);
+        let project_url = ProjectUrl::parse(Path::new(&format!("{server}/{}", encoded(project))))?
+            .ok_or_else(|| Error::invalid(format!("invalid project {project:?}")))?;
+
         let data = context
             .options
             .data
             .clone()
-            .or_else(default_data)
+            .or_else(|| publication::data_directory(&server, &self.to, &dir))
             .ok_or_else(paths::no_home_error)?;
         let data = project_url.prepare(Some(data))?;
         if publication::published_folder(&data).as_ref() == Some(&dir) {
@@ -97,6 +96,7 @@ impl PublishArgs {
                 .with_hint("to change its options, stop the running `larder publish` first"));
         }
         publication::record_folder(&data, &dir)?;
+
         let login_hash = ChunkId::from_body(token.as_bytes());
         let max_delete = MaxDelete {
             percent: self.max_delete,
@@ -113,6 +113,7 @@ impl PublishArgs {
             login_hash,
             max_delete,
         };
+
         // Do not fetch pinned files, or a pin rule would make this device fetch its own files
         // through the server.
         let store = StoreSettings {

@@ -2,7 +2,7 @@
 //! by `control::status`.
 
 use crate::context::CliContext;
-use crate::output::{Fields, count, size};
+use crate::output::{Fields, count, prefixed, size};
 use crate::{escape, progress, target};
 use clap::Args;
 use larder_core::Result;
@@ -44,6 +44,7 @@ impl PushArgs {
         } else {
             Duration::ZERO
         };
+
         let started = tick();
         let mut combined = PushResponse::default();
         let mounts = target::mounted().unwrap_or_default();
@@ -52,6 +53,7 @@ impl PushArgs {
             if self.wait && !context.options.json {
                 announce_wait(&store)?;
             }
+
             // Use at least 1 ms even after the timeout, because zero means not to wait at all.
             let remaining_ms = timeout
                 .saturating_sub(tick().since(started))
@@ -62,17 +64,17 @@ impl PushArgs {
             } else {
                 0
             };
-            let mount = mounts
-                .iter()
-                .find(|(data, _)| has_several && *data == store.data);
+
+            let mount = mounts.iter().find(|(data, _)| *data == store.data);
             let response = progress::send_request(&store, ControlRequest::Push { wait_ms });
             let response = response.map_err(|error| match mount {
-                Some((_, dir)) => error.context(dir.display()),
-                None => error,
-            });
-            combined = merge(std::mem::take(&mut combined), client::decode(&response?)?);
+                Some((_, dir)) if has_several => error.context(dir.display()),
+                _ => error,
+            })?;
+            combined = merge(std::mem::take(&mut combined), client::decode(&response)?);
             Ok(())
         })?;
+
         context.show(&json!(combined), |response: PushResponse| {
             format_response(&response, context.options.verbose)
         })?;
@@ -142,10 +144,9 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
         conflicts,
         recovered,
     } = unsent;
-    let reason = error
-        .as_ref()
-        .map_or_else(String::new, |reason| format!(": {reason}"));
+
     if *changes > 0 {
+        let reason = prefixed(": ", error.as_ref());
         fields.add("Not sent", format!("{}{reason}", count(*changes, "change")));
     }
     if *conflicts > 0 {
@@ -160,6 +161,7 @@ pub fn add_changes(fields: &mut Fields, unsent: &UnsentChanges, verbose: bool) {
             format!("{items} since startup: list unresolved ones with `larder conflicts`");
         fields.add("Recovered", description);
     }
+
     if verbose {
         fields.add("Sent", format!("{} since startup", size(*sent_bytes)));
     }

@@ -231,6 +231,7 @@ fn format_rules(response: &RulesResponse) -> String {
         changed,
         ..
     } = response;
+
     let mut lines: Vec<String> = (1..)
         .zip(rules)
         .map(|(number, rule)| format!("{number:>3}  {rule}"))
@@ -238,6 +239,7 @@ fn format_rules(response: &RulesResponse) -> String {
     if lines.is_empty() {
         lines.push("No rules: all files are shown, and fetched on demand".into());
     }
+
     if !by.is_empty() {
         let on = if on.is_empty() {
             String::new()
@@ -249,6 +251,7 @@ fn format_rules(response: &RulesResponse) -> String {
             changed.as_deref().map(to_local).unwrap_or_default()
         ));
     }
+
     match response.missing_bytes {
         None => {}
         Some(0) => lines.push("Everything is already on this device".to_owned()),

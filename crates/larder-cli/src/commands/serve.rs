@@ -33,34 +33,38 @@ pub fn serve(
     let mut backup = context.config.backup(&options.backup)?;
     backup.mount_point = mount.as_ref().map(|mount| mount.dir.clone());
     let store = context.store()?;
+
     if ProjectUrl::read(&store.data)?.is_some() {
         return Err(Error::invalid(format!(
-            "{} mirrors a server's project: mount it with `larder mount`, or choose a drive to serve with \
-             --data DIR",
+            "{} mirrors a server's project: mount it with `larder mount`, or choose a drive to \
+             serve with --data DIR",
             store.data.display()
         )));
     }
     if let Ok(Some(running)) = client::status(&store) {
         return Err(already_running_error(&running, &command_prefix(&store)));
     }
+
     if let Some(database) = context.config.database(options, &backup)? {
-        if mount
-            .is_some_and(|mount| Some(mount.dir) != paths::home().map(|home| home.join("Larder")))
-        {
+        let default_mount_point = paths::home().map(|home| home.join("Larder"));
+        if mount.is_some_and(|mount| Some(mount.dir) != default_mount_point) {
             return Err(instance_lock::mounts_unsupported_error());
         }
         let plan = DaemonPlan {
             admin_password: admin_password(),
             ..plan(context, store, Some(http), None)
         };
-        return larder_daemon::cluster::run(plan, backup, database).map(|()| ExitCode::SUCCESS);
+        larder_daemon::cluster::run(plan, backup, database)?;
+        return Ok(ExitCode::SUCCESS);
     }
+
     instance_lock::check_standalone(&store.data)?;
     if backup.url.is_some() {
         // Check the port first: a server that cannot listen must not take over the backup from
         // another server.
-        drop(http_server::reserve(http.listen)?);
+        let _reserved = http_server::reserve(http.listen)?;
     }
+
     let at = options.backup.at.as_deref();
     if context.config.should_restore(&options.backup) {
         // Restore before moving to the background, while the terminal can still prompt for the key.
@@ -69,8 +73,9 @@ pub fn serve(
             crate::backup::report_restore(&store, &restored, backup.should_salvage)?;
             if at.is_none() {
                 eprintln!(
-                    "Mounts return to the restored state when they reconnect. They first upload any newer \
-                     files that they have to a folder named \"Recovered from DEVICE, DATE\""
+                    "Mounts return to the restored state when they reconnect. They first upload \
+                     any newer files that they have to a folder named \"Recovered from DEVICE, \
+                     DATE\""
                 );
             }
         }
@@ -79,6 +84,7 @@ pub fn serve(
     } else if at.is_some() {
         return Err(Error::invalid("--at requires --restore-from"));
     }
+
     larder_daemon::start_with(options.daemon, || {
         let store = StoreSettings {
             backup: start::prepare(&store, &backup)?,

@@ -44,19 +44,17 @@ impl StopArgs {
         if store.data == Path::new(SERVICE_DATA) && service.is_active() {
             service.control(&["stop"])?;
         } else {
+            let request = ControlRequest::Status {
+                path: None,
+                space: false,
+            };
             // This waits for a server that is still starting.
-            let Some(response) = client::request_with_retry(
-                &store,
-                &ControlRequest::Status {
-                    path: None,
-                    space: false,
-                },
-            )?
-            else {
+            let Some(response) = client::request_with_retry(&store, &request)? else {
                 return Err(not_running_error(context, &store.data));
             };
             terminate(&store, client::decode::<StatusResponse>(&response)?.pid)?;
         }
+
         let data = store.data.display().to_string();
         context.print(
             &format!("Stopped the server for {data}"),
@@ -102,17 +100,15 @@ pub(super) fn terminate(store: &StoreSettings, server_pid: Option<u32>) -> Resul
             );
             return Err(Error::denied(message));
         }
+
         let pidfd = pidfd_open(pid, PidfdFlags::empty());
         kill_process(pid, Signal::TERM).map_err(|e| Error::io("stop the server", e.into()))?;
         // Kernels before 5.3 have no pidfd. On those, only wait for the data directory's lock.
         if let Ok(pidfd) = pidfd {
-            let exited = retry_on_intr(|| {
-                poll(
-                    &mut [PollFd::new(&pidfd, PollFlags::IN)],
-                    Some(&EXIT_TIMEOUT),
-                )
-            });
-            if exited.map_err(|e| Error::io("wait for the server", e.into()))? == 0 {
+            let mut fds = [PollFd::new(&pidfd, PollFlags::IN)];
+            let ready_count = retry_on_intr(|| poll(&mut fds, Some(&EXIT_TIMEOUT)))
+                .map_err(|e| Error::io("wait for the server", e.into()))?;
+            if ready_count == 0 {
                 return Err(Error::unavailable(format!(
                     "the server (process {raw_pid}) is still shutting down"
                 )));

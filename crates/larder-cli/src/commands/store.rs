@@ -127,15 +127,12 @@ impl StatsArgs {
 fn format_gc(response: &GcResponse, verbose: bool) -> String {
     let mut fields = Fields::default();
     fields.add("Freed", size(response.freed_bytes));
-    fields.add(
-        "History",
-        format!(
-            "{} removed",
-            count(response.purged_versions as u64, "old version")
-        ),
-    );
+    let versions = count(response.purged_versions as u64, "old version");
+    fields.add("History", format!("{versions} removed"));
+
     if response.unread_pages > 0 {
-        let problem = "no data was deleted, because some manifests could not be read: run `larder admin scrub`";
+        let problem = "no data was deleted, because some manifests could not be read: run \
+                       `larder admin scrub`";
         fields.add("Problem", problem);
     } else if response.shortfall_bytes > 0 {
         let needed = size(response.shortfall_bytes);
@@ -143,6 +140,7 @@ fn format_gc(response: &GcResponse, verbose: bool) -> String {
             format!("the disk is too full to reclaim more space: free up {needed} and try again");
         fields.add("Problem", problem);
     }
+
     if verbose {
         fields.add(
             "Chunks",
@@ -186,6 +184,7 @@ fn format_scrub(response: &ScrubResponse, verbose: bool) -> String {
         "all files are intact".to_owned()
     };
     fields.add("Result", result);
+
     fields.add("Checked", size(response.checked_bytes));
     if response.offloaded_bytes > 0 {
         let offloaded = size(response.offloaded_bytes);
@@ -200,6 +199,7 @@ fn format_scrub(response: &ScrubResponse, verbose: bool) -> String {
     }
     fields.add_each("Damaged", &response.damaged);
     add_usage_correction(&mut fields, response.recounted.as_ref());
+
     if verbose {
         let ScrubResponse {
             chunks,
@@ -264,6 +264,7 @@ fn format_stats(stats: &StatsResponse, verbose: bool) -> String {
             format!("{damaged}: run `larder admin scrub` to list the affected files"),
         );
     }
+
     if verbose {
         fields.add(
             "Chunks",
@@ -295,14 +296,14 @@ fn warn_about_clock(response: &GcResponse) {
         };
         eprintln!("larder: the clock is {ahead} ahead of the latest time known to this drive");
         eprintln!(
-            "hint: if the clock is correct, run `larder admin gc --accept-clock` to purge the history \
-             that has expired"
+            "hint: if the clock is correct, run `larder admin gc --accept-clock` to purge the \
+             history that has expired"
         );
     }
     if let Some(until) = response.history_waits_until.as_deref().map(to_local) {
         eprintln!(
-            "larder: the clock was behind during earlier changes, so no history will be purged before \
-             {until}"
+            "larder: the clock was behind during earlier changes, so no history will be purged \
+             before {until}"
         );
     }
 }

@@ -42,6 +42,7 @@ fn format_why(response: &WhyResponse) -> String {
         local_bytes,
         ..
     } = response;
+
     let mut fields = Fields::default();
     fields.add("Path", path);
     fields.add("State", placement);
@@ -56,6 +57,7 @@ fn format_why(response: &WhyResponse) -> String {
         }
         _ => fields.add("Rule", "none applies"),
     }
+
     let stored = format!(
         "{} of {} in {}",
         size(*local_bytes),

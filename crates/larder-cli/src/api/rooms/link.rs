@@ -47,19 +47,20 @@ impl RoomAddress {
             return Err(Error::invalid("the link is missing the four words after #")
                 .with_hint("put it in quotes"));
         };
+
         let (number, query) = room.split_once('?').unwrap_or((room, ""));
         let fingerprint = query
             .split('&')
             .find_map(|pair| pair.strip_prefix(CERTIFICATE_PARAM))
             .map(str::to_owned);
-        if fingerprint
-            .as_ref()
-            .is_some_and(|digits| hex::decode(digits).is_none_or(|hash| hash.len() != 32))
+        if let Some(digits) = &fingerprint
+            && hex::decode(digits).is_none_or(|hash| hash.len() != 32)
         {
             return Err(Error::invalid(
                 "the link is damaged: its certificate fingerprint must be 64 hexadecimal digits",
             ));
         }
+
         let url = parse_server_url(url)?;
         let server = RoomServer {
             is_guest: !RegisteredServer::is_registered(&url),

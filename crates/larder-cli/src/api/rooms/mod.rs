@@ -83,6 +83,7 @@ impl RoomSession<'_> {
         let to_cancel = client.clone();
         let was_interrupted =
             interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
+
         let bar = Bar::default();
         // If no name is given, the server shows the account name.
         let guest_name = self
@@ -111,6 +112,7 @@ impl RoomSession<'_> {
                 jitter: random::jitter,
             },
         };
+
         let outcome = work(&client, settings);
         bar.clear();
         if outcome.is_err() && was_interrupted.load(Ordering::Relaxed) {
@@ -140,7 +142,10 @@ impl RoomSession<'_> {
                 text += &format!(
                     "On a machine that is logged in to this server:\n  larder receive {code}"
                 );
-                text.extend(note.map(|note| format!("\nNote: {note}")));
+                if let Some(note) = note {
+                    text += &format!("\nNote: {note}");
+                }
+
                 let value = json!({
                     "event": "offered",
                     "code": code.to_string(),
@@ -156,8 +161,10 @@ impl RoomSession<'_> {
             }
             RoomEvent::Proposed { other, user, offer } => {
                 // Participants choose their own names, so the account comes first.
-                let account =
-                    user.map_or_else(|| "A guest".to_owned(), |user| format!("User {user}"));
+                let account = match user {
+                    Some(user) => format!("User {user}"),
+                    None => "A guest".to_owned(),
+                };
                 let value = json!({
                     "event": "proposed",
                     "other": other,
@@ -199,7 +206,8 @@ impl RoomSession<'_> {
             }
             RoomEvent::Failed { other, reason } => {
                 let line = format!(
-                    "Transfer to {other} failed: {reason}. The code still works; press Ctrl-C to stop"
+                    "Transfer to {other} failed: {reason}. The code still works; press Ctrl-C to \
+                     stop"
                 );
                 print(
                     line,

@@ -47,8 +47,13 @@ impl ReceiveArgs {
             } else {
                 ""
             };
-            words.splice(..words.len().min(1), [prompt::answer(question)?]);
+            let answer = prompt::answer(question)?;
+            match words.first_mut() {
+                Some(first) => *first = answer,
+                None => words.push(answer),
+            }
         }
+
         let (RoomAddress { code, server }, dir) = parse_room_and_folder(&words)?;
         let server = match server {
             Some(server) => server,
@@ -59,11 +64,12 @@ impl ReceiveArgs {
                 .and_then(|api_server| RoomServer::for_receiver(&api_server))
                 .map_err(|error| {
                     error.with_hint(
-                        "a code only works if this machine is logged in to the server: use the link \
-                             instead",
+                        "a code only works if this machine is logged in to the server: use the \
+                         link instead",
                     )
                 })?,
         };
+
         let session = RoomSession {
             context,
             options: &self.options,
@@ -82,6 +88,7 @@ impl ReceiveArgs {
             consent,
             allows_executables: self.allow_executables,
         };
+
         session.run(server.connection()?, |client, settings| {
             receive(client, settings, code, options)
         })?;

@@ -45,12 +45,13 @@ impl SendArgs {
     /// Errors from [`OutgoingFiles::list`] and [`send`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let address = self.room.as_deref().map(RoomAddress::parse).transpose()?;
-        let (code, server_from_link) = address
-            .map_or((None, None), |RoomAddress { code, server }| {
-                (Some(code), server)
-            });
+        let (code, server_from_link) = match address {
+            Some(RoomAddress { code, server }) => (Some(code), server),
+            None => (None, None),
+        };
         let files = self.list_files()?;
         let is_complete = files.skipped.is_empty();
+
         let api;
         let (server, access) = match server_from_link {
             Some(server) => (server, None),
@@ -64,15 +65,19 @@ impl SendArgs {
                 (server, Some(access))
             }
         };
-        let client = access
-            .as_ref()
-            .map_or_else(|| server.connection(), ProjectAccess::connection)?;
+        let client = match &access {
+            Some(access) => access.connection()?,
+            None => server.connection()?,
+        };
+
         let is_delivered = Cell::new(false);
         let may_still_be_downloading = Cell::new(false);
         let on_event = &|event: &RoomEvent<'_>| {
             if let RoomEvent::Delivered { is_verified, .. } = event {
                 is_delivered.set(true);
-                may_still_be_downloading.set(may_still_be_downloading.get() || !is_verified);
+                if !is_verified {
+                    may_still_be_downloading.set(true);
+                }
             }
         };
         let options = SendOptions {
@@ -87,14 +92,17 @@ impl SendArgs {
             server: &server,
             on_event,
         };
-        match session.run(client, |client, settings| {
+
+        let sent = session.run(client, |client, settings| {
             send(client, settings, files, options)
-        }) {
+        });
+        match sent {
             // With `--keep`, Ctrl-C is the normal way to stop.
             Err(error)
                 if self.keep && is_delivered.get() && error.code() == ErrorCode::Interrupted => {}
             sent => sent?,
         }
+
         if may_still_be_downloading.get() {
             // Revoking the app password would close the room before a browser has read the last
             // bytes. Let the password expire instead.

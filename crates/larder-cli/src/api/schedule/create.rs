@@ -105,31 +105,33 @@ impl CreateArgs {
             login(server)?;
             // Check the project now, or a typo would go unnoticed until the first run.
             let remote_path = self.with.as_deref().unwrap_or_default();
-            server.project_api_path(
-                remote_path
-                    .split_once('/')
-                    .map_or(remote_path, |(project, _)| project),
-            )?;
+            let (project, _) = remote_path.split_once('/').unwrap_or((remote_path, ""));
+            server.project_api_path(project)?;
+
+            let dir = self.dir.as_deref().unwrap_or(Path::new("."));
             new_schedule.device_id = Some("current".to_owned());
-            new_schedule.local_path = Some(resolve_folder(
-                self.dir.as_deref().unwrap_or(Path::new(".")),
-            )?);
+            new_schedule.local_path = Some(resolve_folder(dir)?);
             new_schedule.remote_path = self.with.clone();
             new_schedule.sync_deletions = Some(!self.keep_deleted);
             new_schedule.resolve_conflicts = self.resolve.map(resolution);
         }
+
         let created = server.request("POST", SCHEDULES_PATH, Some(json!(new_schedule)))?;
         if !self.is_task() {
             let entry: ScheduleEntry = decode(&created)?;
             login(server)?.folders()?.set_allowed(&entry, true)?;
         }
+
         context.show_entry(&created, |schedule: ScheduleEntry| {
             let mut text = format!("Created  {}\n", schedule.schedule_id);
-            text +=
-                &format!("Runs     {}\nNext     {}\n", format_timing(&schedule), format_next_run(&schedule));
+            text += &format!(
+                "Runs     {}\nNext     {}\n",
+                format_timing(&schedule),
+                format_next_run(&schedule)
+            );
             if schedule.task.is_none() {
-                text += "Keep `larder admin schedule serve` running on this device, or the schedule will not \
-                     run.\n";
+                text += "Keep `larder admin schedule serve` running on this device, or the \
+                         schedule will not run.\n";
             }
             text
         })
@@ -161,6 +163,7 @@ impl CreateArgs {
             (_, Ok(day)) => (ScheduleType::Monthly, Some(day)),
             (_, Err(_)) => (ScheduleType::Weekly, None),
         };
+
         Ok(NewSchedule {
             schedule_type,
             day_of_month,
@@ -178,8 +181,10 @@ impl CreateArgs {
 /// Returns the name of the machine's time zone.
 fn local_time_zone() -> String {
     let zone = TimeZone::system();
-    let name = zone.iana_name().filter(|_| !zone.is_unknown());
-    name.unwrap_or("UTC").to_owned()
+    match zone.iana_name() {
+        Some(name) if !zone.is_unknown() => name.to_owned(),
+        _ => "UTC".to_owned(),
+    }
 }
 
 /// Returns the absolute path of a folder.

@@ -6,7 +6,7 @@ mod serve;
 use super::api_server::{ApiObject, ApiServer, ServerOption};
 use super::token::all_tokens;
 use crate::context::CliContext;
-use crate::output::{Table, number};
+use crate::output::{Table, number, prefixed};
 use crate::target;
 use clap::{Args, Subcommand};
 use create::CreateArgs;
@@ -120,6 +120,7 @@ impl ScheduleArgs {
             ScheduleCommand::Serve { once } => return serve::run(context, url.as_deref(), once),
             ScheduleCommand::Manage(command) => command,
         };
+
         let is_task = matches!(&command, ManageCommand::Create(create) if create.is_task());
         let of_server = of_server
             || is_task
@@ -130,15 +131,14 @@ impl ScheduleArgs {
         } else {
             Some(target::server(url.as_deref())?.url)
         };
-        let server = ServerOption::default()
+        let mut server = ServerOption::default()
             .or(url.as_deref())
             .with_code(code)
             .find(context)?;
-        let server = if of_server {
-            server.with_password()
-        } else {
-            server
-        };
+        if of_server {
+            server = server.with_password();
+        }
+
         match command {
             ManageCommand::Create(create) => create.run(context, &server)?,
             ManageCommand::List => {
@@ -157,12 +157,9 @@ impl ScheduleArgs {
                 } else {
                     find_schedule(&server, &id).ok()
                 };
-                server.request(
-                    "DELETE",
-                    &format!("{SCHEDULES_PATH}/{}", encoded(&id)),
-                    None,
-                )?;
-                if let Some((login, schedule)) = server.login().zip(removed) {
+                let path = format!("{SCHEDULES_PATH}/{}", encoded(&id));
+                server.request("DELETE", &path, None)?;
+                if let (Some(login), Some(schedule)) = (server.login(), removed) {
                     login.folders()?.set_allowed(&schedule, false)?;
                 }
                 context.print(&format!("Removed {id}"), &json!({ "removed": id }));
@@ -216,7 +213,8 @@ fn apply_action(context: &CliContext, server: &ApiServer, id: &str, action: &str
     context.show_entry(&changed, |schedule: ScheduleEntry| match action {
         "run" if schedule.task.is_some() => format!("{id} will run shortly\n"),
         "run" => format!(
-            "{id} will run shortly, provided that its device is running `larder admin schedule serve`\n"
+            "{id} will run shortly, provided that its device is running \
+             `larder admin schedule serve`\n"
         ),
         _ => format!("Next run of {id}: {}\n", format_next_run(&schedule)),
     })
@@ -260,28 +258,21 @@ fn format_schedules(schedules: &[ApiObject<ScheduleEntry>]) -> String {
     if schedules.is_empty() {
         return "No schedules. Create one with `larder admin schedule create`.\n".to_owned();
     }
+
     let mut table = Table::new(["ID", "Runs", "What", "Next", "Last"]);
     for object in schedules {
         let schedule = &object.entry;
-        let ScheduleEntry {
-            schedule_id,
-            task,
-            local_path,
-            remote_path,
-            ..
-        } = schedule;
-        let folders = || {
-            let [local_dir, remote_dir] =
-                [local_path, remote_path].map(|path| path.as_deref().unwrap_or_default());
-            let device = object
-                .added_field("device")
-                .map(|device| format!(" on {device}"))
-                .unwrap_or_default();
-            format!("{local_dir}{device} with {remote_dir}")
+        let description = match schedule.task {
+            Some(task) => json_name(task).replace('_', " "),
+            None => {
+                let local_dir = schedule.local_path.as_deref().unwrap_or_default();
+                let remote_dir = schedule.remote_path.as_deref().unwrap_or_default();
+                let device = prefixed(" on ", object.added_field("device"));
+                format!("{local_dir}{device} with {remote_dir}")
+            }
         };
-        let description = task.map_or_else(folders, |task| json_name(task).replace('_', " "));
         table.add([
-            schedule_id.clone(),
+            schedule.schedule_id.clone(),
             format_timing(schedule),
             description,
             format_next_run(schedule),
@@ -356,7 +347,8 @@ mod tests {
             decode(&json!([nightly, scrub])).expect("valid schedules");
         assert_eq!(
             format_schedules(&schedules),
-            "ID  Runs                         What                                       Next      Last\n\
+            "ID  Runs                         What                                       Next      \
+             Last\n\
              1f  daily 02:00                  /home/ann/Notes on laptop with home/Notes  soon      \
              then 3 uploaded\n\
              2   last day of the month 03:00  scrub                                      disabled  \

@@ -29,6 +29,7 @@ pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<Exi
         // If there is no login, this fails with a helpful error.
         urls = vec![target::server(server)?.url];
     }
+
     let GlobalOptions { data, config, .. } = context.options.clone();
     let options = RunOptions { data, config, once };
     let mut per_server = Vec::new();
@@ -41,22 +42,28 @@ pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<Exi
             Clock::system(),
         ));
     }
+
     if !once {
         let line = format!("Ready: running schedules for {}", urls.join(", "));
         context.print(&line, &json!({ "ready": true, "servers": urls }));
         sd_notify::ready("running this device's schedules");
     }
+
     loop {
-        let pause = per_server
-            .iter_mut()
-            .map(DeviceSchedules::poll)
-            .min()
-            .unwrap_or(MAX_POLL_INTERVAL);
-        let is_done = once && per_server.iter().all(DeviceSchedules::is_idle);
-        if is_done || signals.wait(pause) == WakeReason::Stop {
+        let mut pauses = Vec::new();
+        for schedules in &mut per_server {
+            pauses.push(schedules.poll());
+        }
+        if once && per_server.iter().all(DeviceSchedules::is_idle) {
+            break;
+        }
+
+        let pause = pauses.into_iter().min().unwrap_or(MAX_POLL_INTERVAL);
+        if signals.wait(pause) == WakeReason::Stop {
             break;
         }
     }
+
     sd_notify::notify("STOPPING=1");
     let mut outcome = Ok(());
     for schedules in per_server {
@@ -65,8 +72,7 @@ pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<Exi
     }
     // In long-running mode, the errors have already been logged.
     if once {
-        outcome.map(|()| ExitCode::SUCCESS)
-    } else {
-        Ok(ExitCode::SUCCESS)
+        outcome?;
     }
+    Ok(ExitCode::SUCCESS)
 }

@@ -6,6 +6,7 @@
 
 use super::project_mount::ProjectMount;
 use crate::context::CliContext;
+use crate::output::prefixed;
 use crate::prompt;
 use larder_client::{KnownProjects, OwnProject, ProjectFollower};
 use larder_core::{Error, ErrorKind, Result};
@@ -67,6 +68,7 @@ pub fn run(context: &CliContext, plan: &MountAllPlan) -> Result<()> {
     }
     create_private(&plan.data)?;
     let _lock = lock(plan, &mut signals)?;
+
     let saved_projects = KnownProjects::load(&plan.data)
         .filter(|saved_projects| saved_projects.server == plan.server);
     let projects = match (follower.fetch_projects(), &saved_projects) {
@@ -75,15 +77,18 @@ pub fn run(context: &CliContext, plan: &MountAllPlan) -> Result<()> {
         }
         (projects, _) => projects?,
     };
-    let question = format!(
-        "Mount all {} projects? If not, only the first {MAX_MOUNTS} are mounted. [y/N] ",
-        projects.len()
-    );
-    let max_mounts = if projects.len() > MAX_MOUNTS && prompt::confirm(&question)? {
-        usize::MAX
-    } else {
-        MAX_MOUNTS
-    };
+
+    let mut max_mounts = MAX_MOUNTS;
+    if projects.len() > MAX_MOUNTS {
+        let question = format!(
+            "Mount all {} projects? If not, only the first {MAX_MOUNTS} are mounted. [y/N] ",
+            projects.len()
+        );
+        if prompt::confirm(&question)? {
+            max_mounts = usize::MAX;
+        }
+    }
+
     let folder = ProjectsFolder::claim(&plan.dir, &plan.source, plan.may_hide)?;
     let mut all_projects = AllProjects {
         context,
@@ -97,8 +102,10 @@ pub fn run(context: &CliContext, plan: &MountAllPlan) -> Result<()> {
     let outcome = all_projects
         .start(projects)
         .and_then(|()| all_projects.follow(&follower, &mut signals));
+
     sd_notify::notify("STOPPING=1");
-    outcome.and(all_projects.unmount_all())
+    let unmounted = all_projects.unmount_all();
+    outcome.and(unmounted)
 }
 
 /// Returns the folder in which a running process has mounted the projects stored in `data`, if any.
@@ -137,6 +144,7 @@ fn lock(plan: &MountAllPlan, signals: &mut BlockingSignals) -> Result<File> {
         .write(true)
         .open(&path)
         .map_err(io_error)?;
+
     let started = tick();
     loop {
         match lock.try_lock() {
@@ -144,6 +152,7 @@ fn lock(plan: &MountAllPlan, signals: &mut BlockingSignals) -> Result<File> {
             Err(TryLockError::Error(e)) => return Err(io_error(e)),
             Err(TryLockError::WouldBlock) => {}
         }
+
         let is_mounted = mount_table::list()?
             .iter()
             .any(|mount| mount.source.starts_with(&plan.data));
@@ -152,9 +161,10 @@ fn lock(plan: &MountAllPlan, signals: &mut BlockingSignals) -> Result<File> {
         } else {
             EXIT_TIMEOUT
         };
-        if signals.wait(POLL_INTERVAL) == WakeReason::Stop || tick().since(started) >= limit {
-            let location = mounted_folder(&plan.data)
-                .map_or_else(String::new, |dir| format!(" at {}", dir.display()));
+        let wake_reason = signals.wait(POLL_INTERVAL);
+        if wake_reason == WakeReason::Stop || tick().since(started) >= limit {
+            let dir = mounted_folder(&plan.data);
+            let location = prefixed(" at ", dir.as_deref().map(Path::display));
             let message = format!(
                 "the projects of {} are already mounted{location}",
                 plan.server
@@ -217,19 +227,21 @@ impl AllProjects<'_> {
         let _follower = follower.start()?;
         let watchdog = sd_notify::watchdog_period();
         let mut notified_at = tick();
+
         while self.folder.is_claimed() {
             match signals.wait(watchdog.unwrap_or(POLL_INTERVAL).min(POLL_INTERVAL)) {
                 WakeReason::Stop => return Ok(()),
                 WakeReason::Reload => follower.poll_now(),
                 WakeReason::Timeout => {}
             }
+
             if watchdog.is_some_and(|period| tick().since(notified_at) >= period) {
                 sd_notify::notify("WATCHDOG=1");
                 notified_at = tick();
             }
-            self.mounts
-                .iter_mut()
-                .for_each(ProjectMount::restart_if_failed);
+            for mount in &mut self.mounts {
+                mount.restart_if_failed();
+            }
             if let Some(projects) = follower.take_latest() {
                 self.reconcile(projects);
             }
@@ -250,11 +262,13 @@ impl AllProjects<'_> {
         let (kept, removed): (Vec<ProjectMount>, Vec<ProjectMount>) =
             mounts.into_iter().partition(should_keep);
         self.mounts = kept;
+
         for mount in removed {
             if let Err(error) = mount.shut_down(self.context, &self.plan.data) {
                 tracing::warn!(%error, "cannot unmount a project");
             }
         }
+
         for project in &projects {
             // A renamed project keeps its folder until the next start, so that applications are not
             // disrupted.

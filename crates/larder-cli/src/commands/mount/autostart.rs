@@ -26,27 +26,27 @@ const SETTINGS_DIR: &str = ".config/larder/mounts";
 pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
     if !Unit::User("larder@.service").exists() {
         eprintln!(
-            "larder: cannot mount automatically at login without the systemd unit: run this command again \
-             after a reboot"
+            "larder: cannot mount automatically at login without the systemd unit: run this \
+             command again after a reboot"
         );
         return Ok(false);
     }
+
     let home = paths::home().ok_or_else(paths::no_home_error)?;
     let folder = dir
         .strip_prefix(&home)
         .ok()
         .and_then(Path::to_str)
         .filter(|folder| !folder.is_empty());
-    let outside_home_error = || {
+    let Some(folder) = folder else {
         let message = format!("{} is not in your home directory", dir.display());
-        Error::invalid(message).with_hint("choose a folder inside it, or add a line to /etc/fstab")
+        let hint = "choose a folder inside it, or add a line to /etc/fstab";
+        return Err(Error::invalid(message).with_hint(hint));
     };
-    let name = escape_unit_name(folder.ok_or_else(outside_home_error)?);
-    save(
-        &home.join(SETTINGS_DIR).join(format!("{name}.env")),
-        url,
-        dir,
-    )?;
+    let name = escape_unit_name(folder);
+    let settings_file = home.join(SETTINGS_DIR).join(format!("{name}.env"));
+    save(&settings_file, url, dir)?;
+
     let unit = format!("larder@{name}");
     Unit::User(&unit)
         .control(&["enable", "--now"])
@@ -56,9 +56,11 @@ pub fn enable(context: &CliContext, url: &str, dir: &Path) -> Result<bool> {
                 .context(format!("{} is not mounted", dir.display()))
                 .with_hint(hint)
         })?;
+
     let shown = dir.display();
     let line = format!(
-        "Mounted  {shown}, now and whenever you log in\nNext     open the files in {shown}; to undo, run \
+        "Mounted  {shown}, now and whenever you log in\n\
+         Next     open the files in {shown}; to undo, run \
          `systemctl --user disable --now '{unit}'`"
     );
     context.print(
@@ -132,14 +134,16 @@ fn unescape_unit_name(name: &str) -> PathBuf {
     let mut path = Vec::new();
     let mut rest = name.as_bytes();
     while let [first, tail @ ..] = rest {
-        let encoded = rest
-            .strip_prefix(b"\\x")
-            .and_then(|digits| digits.split_at_checked(2));
-        let byte = encoded.and_then(|(digits, _)| hex::decode(str::from_utf8(digits).ok()?)?.pop());
-        path.push(byte.unwrap_or(if *first == b'-' { b'/' } else { *first }));
-        rest = encoded
-            .filter(|_| byte.is_some())
-            .map_or(tail, |(_, tail)| tail);
+        if let [b'\\', b'x', high, low, after_escape @ ..] = rest
+            && let Ok(digits) = str::from_utf8(&[*high, *low])
+            && let Some(decoded) = hex::decode(digits)
+        {
+            path.extend(decoded);
+            rest = after_escape;
+        } else {
+            path.push(if *first == b'-' { b'/' } else { *first });
+            rest = tail;
+        }
     }
     OsString::from_vec(path).into()
 }

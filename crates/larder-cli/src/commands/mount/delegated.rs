@@ -37,6 +37,7 @@ async fn watch(settings: &StoreSettings, dir: &Path) -> Result<()> {
         "mounted at {} by the server that has the drive open",
         dir.display()
     ));
+
     // The mount table contains paths without symlinks.
     let mount_point = dir.canonicalize().unwrap_or_else(|_| dir.to_path_buf());
     let mut watchdog = tokio::time::interval(sd_notify::watchdog_period().unwrap_or(POLL_INTERVAL));
@@ -53,13 +54,12 @@ async fn watch(settings: &StoreSettings, dir: &Path) -> Result<()> {
         result = wait_for_unmount(&mount_point) => return result,
         () = stopped => {}
     }
+
     sd_notify::notify("STOPPING=1");
-    match client::send_to_running(
-        settings,
-        &ControlRequest::Umount {
-            dir: mount_point.clone(),
-        },
-    ) {
+    let request = ControlRequest::Umount {
+        dir: mount_point.clone(),
+    };
+    match client::send_to_running(settings, &request) {
         // No process accepts commands. If the server is shutting down, it removes its own mounts,
         // so wait for that.
         Ok(None) => tokio::time::timeout(UNMOUNT_TIMEOUT, wait_for_unmount(&mount_point))
@@ -78,10 +78,10 @@ async fn watch(settings: &StoreSettings, dir: &Path) -> Result<()> {
                 Ok(())
             }
         }
-        Ok(Some(response)) => client::wait_for_exit(
-            settings,
-            client::decode::<Unmounted>(&response)?.exiting_pid,
-        ),
+        Ok(Some(response)) => {
+            let unmounted: Unmounted = client::decode(&response)?;
+            client::wait_for_exit(settings, unmounted.exiting_pid)
+        }
         Err(error) => Err(error),
     }
 }

@@ -84,10 +84,12 @@ impl MountArgs {
                 "DIR is required: give a mount point for the past",
             ));
         }
+
         let address = connect::address(&self.source, self.dir.is_none());
         if let Some(address) = &address {
             self.source = self.log_in.connect(address)?.into();
         }
+
         let is_persistent = self.always || (self.dir.is_none() && self.mount.options.is_empty());
         let dir = match (&self.dir, &address) {
             (Some(dir), _) => absolute(dir)?,
@@ -100,6 +102,7 @@ impl MountArgs {
                 ));
             }
         };
+
         if let Some(mount_point) = existing_project_mount(&self.source, &dir)? {
             return Ok(report_already_mounted(context, &mount_point));
         }
@@ -107,6 +110,7 @@ impl MountArgs {
         if address.is_some() {
             create_mount_point(&dir)?;
         }
+
         if is_persistent && !background::is_child() && assigned_project().is_none() {
             if autostart::enable(context, &self.source.display().to_string(), &dir)? {
                 return Ok(ExitCode::SUCCESS);
@@ -118,6 +122,7 @@ impl MountArgs {
             // two.
             return background::start();
         }
+
         let Some(server) = server_root_url(&self.source) else {
             return self.mount_one(context, &dir);
         };
@@ -131,6 +136,7 @@ impl MountArgs {
             self.source = ProjectUrl::prepare_in(&data, &server, &project.id)?;
             return self.mount_one(context, &dir.join(project.name));
         }
+
         let has_option = |name: &str| self.mount.options.iter().any(|option| option == name);
         if has_option(REMOUNT_OPTION) {
             let message = format!(
@@ -140,11 +146,12 @@ impl MountArgs {
             return Err(Error::invalid(message).with_hint("remount them one by one"));
         }
         if let Some(mount_point) = all::mounted_folder(&data)
-            .filter(|mount_point| self.dir.is_none() || *mount_point == dir)
+            && (self.dir.is_none() || mount_point == dir)
             && !sd_notify::is_enabled()
         {
             return Ok(report_already_mounted(context, &mount_point));
         }
+
         let source = self.source.display().to_string();
         let plan = all::MountAllPlan {
             server,
@@ -169,7 +176,8 @@ impl MountArgs {
         if is_remote && !is_shared && is_parent && rustix::process::geteuid().is_root() {
             let dir = dir.display();
             eprintln!(
-                "larder: only root can access {dir}; use `-o allow_other` to share it with all local users"
+                "larder: only root can access {dir}; use `-o allow_other` to share it with all \
+                 local users"
             );
         }
         Ok(())
@@ -185,6 +193,7 @@ impl MountArgs {
             daemon: in_background,
             ..
         } = self;
+
         // For a project URL, the mount's source is the data directory that mirrors the project.
         // That is also what /proc/mounts shows.
         let source = match ProjectUrl::parse(&source)? {
@@ -193,6 +202,7 @@ impl MountArgs {
             }
             None => absolute(&source)?,
         };
+
         let mut store = context.store_in(Some(source.clone()))?;
         store.fetching.pause_blocks_readers = policy.paused_reads == Some(PausedReads::Wait);
         store.inherits_settings = assigned_project().is_some();
@@ -206,6 +216,7 @@ impl MountArgs {
             options,
             is_optional: false,
         };
+
         if mount.options.iter().any(|option| option == REMOUNT_OPTION) {
             remount::remount(&store, &mount.dir, &mount.options)?;
             let line = format!("Changed  {}", mount.dir.display());
@@ -215,6 +226,7 @@ impl MountArgs {
             );
             return Ok(ExitCode::SUCCESS);
         }
+
         let request = ControlRequest::Mount {
             source: mount.source.clone(),
             dir: mount.dir.clone(),
@@ -231,14 +243,12 @@ impl MountArgs {
                     &line,
                     &json!({ "ready": true, "mount": dir, "by_server": true }),
                 );
-                let should_wait = sd_notify::is_enabled() && !in_background;
-                return if should_wait {
-                    delegated::wait_until_unmounted(&store, &mount.dir)
-                } else {
-                    Ok(())
+                if sd_notify::is_enabled() && !in_background {
+                    delegated::wait_until_unmounted(&store, &mount.dir)?;
                 }
-                .map(|()| ExitCode::SUCCESS);
+                return Ok(ExitCode::SUCCESS);
             }
+
             if mount
                 .options
                 .iter()
@@ -249,11 +259,10 @@ impl MountArgs {
                     mount.source.display()
                 )));
             }
+
             attempts_left -= 1;
-            match larder_daemon::start(
-                plan(context, store.clone(), None, Some(mount.clone())),
-                in_background,
-            ) {
+            let plan = plan(context, store.clone(), None, Some(mount.clone()));
+            match larder_daemon::start(plan, in_background) {
                 // Another process opened the drive in the meantime, so ask that process to mount
                 // it.
                 Err(error) if error.kind() == ErrorKind::Conflict && attempts_left > 0 => {}
@@ -295,18 +304,17 @@ fn existing_project_mount(source: &Path, dir: &Path) -> Result<Option<PathBuf>> 
     if !has_mounts || server_root_url(source).is_some() || assigned_project().is_some() {
         return Ok(None);
     }
+
     let projects = target::projects_in(dir)?;
     if projects.is_empty() {
         return Ok(None);
     }
-    let address = ProjectUrl::parse(source)?;
-    if let Some(mount) = projects.iter().find(|mount| {
-        address
-            .as_ref()
-            .is_some_and(|address| is_mount_of(mount, address))
-    }) {
+    if let Some(address) = ProjectUrl::parse(source)?
+        && let Some(mount) = projects.iter().find(|mount| is_mount_of(mount, &address))
+    {
         return Ok(Some(mount.dir.clone()));
     }
+
     let message = format!("{} already contains a server's projects", dir.display());
     let hint = format!(
         "choose another folder: `larder mount {} ~/OTHER`",

@@ -144,12 +144,13 @@ impl ProjectMount {
 
     /// Mounts the project again if its process has failed.
     pub fn restart_if_failed(&mut self) {
-        match self
-            .process
-            .as_mut()
-            .and_then(|process| process.try_wait().transpose())
-        {
-            Some(Ok(status)) if status.success() => {
+        let exit_status = match &mut self.process {
+            Some(process) => process.try_wait(),
+            None => Ok(None),
+        };
+        match exit_status {
+            Ok(None) => {}
+            Ok(Some(status)) if status.success() => {
                 self.process = None;
                 // Another process serves the mount, or the project was unmounted.
                 let is_served =
@@ -157,24 +158,27 @@ impl ProjectMount {
                 self.adopted_checked_at = is_served.then(tick);
                 remove_mount_point(&self.mount_point);
             }
-            Some(exited) => {
+            Ok(Some(status)) => {
                 self.process = None;
-                self.record_failure(
-                    &exited.map_or_else(|e| e.to_string(), |status| status.to_string()),
-                );
+                self.record_failure(&status.to_string());
             }
-            None => {}
+            Err(error) => {
+                self.process = None;
+                self.record_failure(&error.to_string());
+            }
         }
-        if self
-            .adopted_checked_at
-            .is_some_and(|last| tick().since(last) >= ADOPTED_CHECK_INTERVAL)
+
+        if let Some(checked_at) = self.adopted_checked_at
+            && tick().since(checked_at) >= ADOPTED_CHECK_INTERVAL
         {
-            let is_dead = larder_fuse::is_abandoned(&self.mount_point).unwrap_or(false);
-            self.adopted_checked_at = (!is_dead).then(tick);
-            if is_dead {
+            if larder_fuse::is_abandoned(&self.mount_point).unwrap_or(false) {
+                self.adopted_checked_at = None;
                 self.try_start();
+            } else {
+                self.adopted_checked_at = Some(tick());
             }
         }
+
         if self.retry_at.is_some_and(|retry_at| retry_at <= tick()) {
             self.try_start();
         }

@@ -38,7 +38,10 @@ impl UmountArgs {
     /// # Errors
     /// Errors from [`unmount`].
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let dir = self.dir.map_or_else(only_mount, |dir| absolute(&dir))?;
+        let dir = match self.dir {
+            Some(dir) => absolute(&dir)?,
+            None => only_mount()?,
+        };
         // Only look inside `dir` if it is not itself a mount, because accessing a mount blocks if
         // its process is unresponsive.
         let folder = if mount_table::find_at(&dir)?.is_some() {
@@ -54,15 +57,18 @@ impl UmountArgs {
                 .collect(),
             None => vec![dir.clone()],
         };
+
         if self.wait {
-            dirs.iter()
-                .try_for_each(|dir| wait_for_push(context, dir))?;
+            for dir in &dirs {
+                wait_for_push(context, dir)?;
+            }
         }
         let again = remount_command(&dir)?;
         let unsent = match folder {
             Some(folder) => unmount_all(context, &folder, &dirs)?,
             None => unmount(context, &dir)?,
         };
+
         if context.options.json {
             output::print(&format!(
                 "{}\n",
@@ -177,27 +183,27 @@ fn unmount_all(
     for dir in dirs {
         let removed = request_unmount(context, dir);
         remove_mount_point(dir);
-        outcome = outcome.and(removed.map(|process| processes.extend(process)));
+        match removed {
+            Ok(Some(process)) => processes.push(process),
+            Ok(None) => {}
+            Err(error) => outcome = outcome.and(Err(error)),
+        }
     }
     let cleared = folder.clear();
+    outcome = outcome.and(cleared);
+
     // Wait only now, so that the processes shut down in parallel.
-    let exited = processes
-        .iter()
-        .map(MountProcess::wait_for_exit)
-        .fold(Ok(()), Result::and);
-    outcome.and(cleared).and(exited)?;
+    for process in &processes {
+        let exited = process.wait_for_exit();
+        outcome = outcome.and(exited);
+    }
+    outcome?;
+
     let mut total = UnsentFiles::default();
-    for UnsentFiles {
-        changes,
-        files,
-        bytes,
-    } in processes.iter().map(|process| process.unsent)
-    {
-        total = UnsentFiles {
-            changes: total.changes + changes,
-            files: total.files + files,
-            bytes: total.bytes + bytes,
-        };
+    for process in &processes {
+        total.changes += process.unsent.changes;
+        total.files += process.unsent.files;
+        total.bytes += process.unsent.bytes;
     }
     Ok(total)
 }
@@ -228,21 +234,23 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
         // Another user chose this mount's source path, so do not open or connect to anything in it.
         return larder_fuse::unmount(&mount.dir).map(|()| None);
     }
+
     let store = context.store_in(Some(mount.source.clone()))?;
     // Only the process that serves the mount knows when the last write is committed.
-    match client::send_to_running(
-        &store,
-        &ControlRequest::Umount {
-            dir: mount.dir.clone(),
-        },
-    ) {
+    let request = ControlRequest::Umount {
+        dir: mount.dir.clone(),
+    };
+    match client::send_to_running(&store, &request) {
         Ok(Some(response)) => {
             let Unmounted {
                 exiting_pid,
                 unsent,
                 ..
             } = client::decode(&response)?;
-            Ok(exiting_pid.map(|_| MountProcess {
+            if exiting_pid.is_none() {
+                return Ok(None);
+            }
+            Ok(Some(MountProcess {
                 store,
                 exiting_pid,
                 unsent,
@@ -257,7 +265,10 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
             if result.is_err() && mount_table::find_at(&mount.dir)?.as_ref() == Some(&mount) {
                 return result.map(|()| None);
             }
-            Ok((!is_dead).then_some(MountProcess {
+            if is_dead {
+                return Ok(None);
+            }
+            Ok(Some(MountProcess {
                 store,
                 exiting_pid: None,
                 unsent: UnsentFiles::default(),

@@ -26,6 +26,7 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
     {
         parts.push("no server".to_owned());
     }
+
     let fetches: Vec<&TransferResponse> = statuses
         .iter()
         .flat_map(|status| &status.transfers)
@@ -38,6 +39,7 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
             .filter(|file| states.contains(&file.state))
             .collect()
     };
+
     let unfinished = in_states(&[
         TransferState::InProgress,
         TransferState::Pending,
@@ -58,10 +60,12 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
         };
         parts.push(format!("↓ {speed} {percent} %"));
     }
+
     let failed = in_states(&[TransferState::Failed]).len();
     if failed > 0 {
         parts.push(format!("↓ {failed} failed"));
     }
+
     let waiting: u64 = statuses
         .iter()
         .flat_map(|status| &status.unsent)
@@ -70,6 +74,7 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
     if waiting > 0 {
         parts.push(format!("↑ {waiting} waiting"));
     }
+
     if parts.is_empty() {
         "✓".to_owned()
     } else {

@@ -65,6 +65,7 @@ impl StatusArgs {
                 text::causes(&causes)
             });
         }
+
         let (stores, request) = self.drives(context)?;
         if stores.is_empty() {
             return print_servers(context);
@@ -74,18 +75,20 @@ impl StatusArgs {
             let is_served = |store: &&StoreSettings| client::is_running(store).unwrap_or(true);
             let running: Vec<StoreSettings> = stores.iter().filter(is_served).cloned().collect();
             let watched = if running.is_empty() { stores } else { running };
-            return watch(context, &watched, &request).map(|()| ExitCode::SUCCESS);
+            watch(context, &watched, &request)?;
+            return Ok(ExitCode::SUCCESS);
         }
+
         let mut is_healthy = true;
         let mut separator = "";
         target::for_each_drive(stores, |store| {
             let status = FormattedStatus::request(context, &store, &request)?;
             is_healthy &= status.is_healthy;
-            output::print(std::mem::replace(
-                &mut separator,
-                if context.options.json { "" } else { "\n" },
-            ));
+            output::print(separator);
             output::print(&status.text);
+            if !context.options.json {
+                separator = "\n";
+            }
             Ok(())
         })?;
         Ok(if is_healthy {
@@ -111,19 +114,18 @@ impl StatusArgs {
         if !projects.is_empty() {
             return Ok((projects, drive_status));
         }
+
         let absolute_path = absolute(path)?;
         let is_mount = mount_table::all()?
             .iter()
             .any(|mount| mount.dir == absolute_path);
         let (store, path) = context.resolve(path)?;
         // For a mount point, the drive's status is more useful than the status of its root folder.
-        Ok((
-            vec![store],
-            ControlRequest::Status {
-                path: (!is_mount).then_some(path),
-                space: true,
-            },
-        ))
+        let request = ControlRequest::Status {
+            path: if is_mount { None } else { Some(path) },
+            space: true,
+        };
+        Ok((vec![store], request))
     }
 }
 
@@ -147,6 +149,7 @@ impl FormattedStatus {
             mount_table::abandoned(&store.data)
         };
         let mut response = progress::send_request(store, request.clone())?;
+
         let text = if context.options.json {
             if !dead.is_empty() {
                 response["dead_mounts"] = dead
@@ -170,6 +173,7 @@ impl FormattedStatus {
             ]
             .concat()
         };
+
         let backup: Option<BackupResponse> = client::decode(&response["backup"])?;
         Ok(Self {
             text,
@@ -209,7 +213,8 @@ fn print_servers(context: &CliContext) -> Result<ExitCode> {
         && !rustix::process::geteuid().is_root()
     {
         let message = "you have no local drive, and are not logged in to a server";
-        let hint = "check the service with `sudo larder status`, or access its files with `larder mount ADDRESS`";
+        let hint = "check the service with `sudo larder status`, or access its files with \
+                    `larder mount ADDRESS`";
         return Err(Error::not_found(message).with_hint(hint));
     }
     if servers.is_empty() {
@@ -237,7 +242,8 @@ fn check_service(store: &StoreSettings) -> Result<()> {
     let Some(reason) = Unit::System(SERVICE).failure() else {
         return Ok(());
     };
-    let hint = "see `sudo journalctl -u larder` for details, and retry with `sudo systemctl restart larder`";
+    let hint = "see `sudo journalctl -u larder` for details, and retry with \
+                `sudo systemctl restart larder`";
     Err(Error::unavailable(format!("the service is not running: {reason}")).with_hint(hint))
 }
 
@@ -297,10 +303,12 @@ fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlReques
             .map(|store| send_to_server(store, request))
             .collect::<Result<Value>>(),
     };
+
     screen::follow(context.options.json, poll, |response, rows| {
-        let responses = response
-            .as_array()
-            .map_or(std::slice::from_ref(response), Vec::as_slice);
+        let responses = match response {
+            Value::Array(several) => several.as_slice(),
+            only => std::slice::from_ref(only),
+        };
         let texts: Vec<_> = responses
             .iter()
             .map(|response| formatter(context, request, response))
@@ -309,11 +317,14 @@ fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlReques
             let drives: Vec<String> = texts.iter().map(|text| text(max_fetches)).collect();
             drives.join("\n")
         };
+
         // Divide the rows that remain after everything else evenly among the drives' lists of
         // fetches.
-        let rows_per_drive =
-            |rows: usize| rows.saturating_sub(text(0).lines().count()) / texts.len().max(1);
-        Ok(text(rows.map_or(MAX_LISTED_FETCHES, rows_per_drive)))
+        let max_fetches = match rows {
+            Some(rows) => rows.saturating_sub(text(0).lines().count()) / texts.len().max(1),
+            None => MAX_LISTED_FETCHES,
+        };
+        Ok(text(max_fetches))
     })
 }
 

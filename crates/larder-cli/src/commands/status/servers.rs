@@ -2,7 +2,7 @@
 
 use crate::commands::mount::autostart;
 use crate::context::CliContext;
-use crate::output::{Fields, count};
+use crate::output::{Fields, count, prefixed};
 use crate::target;
 use larder_core::Error;
 use larder_daemon::control::client;
@@ -32,25 +32,29 @@ pub struct ServerState {
 pub fn all(context: &CliContext) -> Vec<ServerState> {
     let mounted = target::mounted().unwrap_or_default();
     let autostart = autostart::all();
-    let state = |url: String| {
+
+    let mut states = Vec::new();
+    for url in RegisteredServer::registered_urls() {
         let server = RegisteredServer::load(&url);
-        let error = server.as_ref().map_or_else(
-            |error| Some(format_with_hint(error)),
-            |server| server.check().err().map(|error| format_with_hint(&error)),
-        );
+        let error = match &server {
+            Ok(server) => server.check().err().map(|error| format_with_hint(&error)),
+            Err(error) => Some(format_with_hint(error)),
+        };
+
         let mounts = mounted
             .iter()
             .filter(|(data, _)| target::mirrors(data, &url))
             .map(|(_, dir)| dir.clone())
             .collect();
-        let server_mounts = autostart.iter().filter(|mount| mount.url.starts_with(&url));
-        let failed = server_mounts.filter_map(|mount| {
-            mount
-                .failure
-                .as_ref()
-                .map(|reason| format!("{}: {reason}", mount.dir.display()))
-        });
-        let failed = failed.collect();
+        let mut failed = Vec::new();
+        for mount in &autostart {
+            if mount.url.starts_with(&url)
+                && let Some(reason) = &mount.failure
+            {
+                failed.push(format!("{}: {reason}", mount.dir.display()));
+            }
+        }
+
         let folders = devices_folder(&url).and_then(|folder| std::fs::read_dir(folder).ok());
         let folders = folders
             .into_iter()
@@ -61,20 +65,18 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             target::mirrors(data, &url) && mounted.iter().all(|(other, _)| other != data)
         });
         let unsent = unmounted.filter_map(|data| unsent(context, data)).collect();
+
         let user = server.ok().map(|server| server.user);
-        ServerState {
+        states.push(ServerState {
             url,
             user,
             error,
             mounts,
             failed,
             unsent,
-        }
-    };
-    RegisteredServer::registered_urls()
-        .into_iter()
-        .map(state)
-        .collect()
+        });
+    }
+    states
 }
 
 /// Formats an error together with its hint.
@@ -110,15 +112,13 @@ impl ServerState {
     /// Formats the status, with a suggested next step.
     pub fn text(&self) -> String {
         let mut fields = Fields::default();
-        let user = self
-            .user
-            .as_ref()
-            .map_or_else(String::new, |user| format!(", logged in as {user}"));
+        let user = prefixed(", logged in as ", self.user.as_ref());
         let state = self
             .error
             .clone()
             .unwrap_or_else(|| format!("{}, reachable{user}", self.url));
         fields.add("Server", state);
+
         match &self.mounts[..] {
             [] => fields.add("Mounted", "nothing"),
             mounts => fields.add_each("Mounted", mounts.iter().map(|dir| dir.display())),
@@ -129,6 +129,7 @@ impl ServerState {
             "Not sent",
             unsent.map(|(name, changes)| format!("{} in {name}", count(*changes, "change"))),
         );
+
         if self.mounts.is_empty() {
             fields.add(
                 "Next",

@@ -4,7 +4,7 @@
 use crate::backup;
 use crate::commands::limit::{mode, summary};
 use crate::commands::push::add_changes;
-use crate::output::{self, Fields, Table, count, duration, files, number, size};
+use crate::output::{self, Fields, Table, count, duration, files, number, prefixed, size};
 use larder_client::PeersStatus;
 use larder_daemon::control::fetches::{FetchCauseResponse, TransferResponse, Transfers};
 use larder_daemon::control::limits::LimitsResponse;
@@ -39,6 +39,7 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         "Valid until",
         status.certificate_expires.as_deref().map(to_local),
     );
+
     fields.add_each("Mounted", status.mounts.iter().map(|dir| dir.display()));
     for (dir, entries) in status.hidden.iter().flatten() {
         let entries = if *entries == 1 {
@@ -51,6 +52,7 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
             format!("{entries} in the folder underneath the mount at {dir}"),
         );
     }
+
     fields.add("Data", status.data.display());
     fields.add("Files", files(status.nodes));
     let deleted = if status.with_deleted {
@@ -68,13 +70,12 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
         None => {}
     }
     fields.add_each("Backup", status.backup.as_ref().map(backup::summary));
+
     if let Some(limits) = summary(&status.limits) {
         fields.add("Limits", limits);
     }
-    if let Some(link) = status
-        .limits
-        .link
-        .filter(|link| detail.verbose || *link != NetworkMode::Online)
+    if let Some(link) = status.limits.link
+        && (detail.verbose || link != NetworkMode::Online)
     {
         fields.add("Network", mode(link));
     }
@@ -85,12 +86,15 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     if let Some(peers) = &status.peers {
         add_peers(&mut fields, peers, detail.verbose);
     }
-    let rejected = status.write_error.iter();
-    fields.add_each(
-        "Changes",
-        rejected.map(|reason| format!("rejected until the server grants new IDs: {reason}")),
-    );
+
+    if let Some(reason) = &status.write_error {
+        fields.add(
+            "Changes",
+            format!("rejected until the server grants new IDs: {reason}"),
+        );
+    }
     fields.add_each("Not stored", status.not_stored.iter().flatten());
+
     if let Some(published) = &status.published {
         let is_sent = status
             .unsent
@@ -100,15 +104,12 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     }
     for (dir, shown) in &status.shown {
         let prefix = format!("{}: ", dir.display());
+        let state = format_publication(shown, true);
         // An I/O error already starts with the path.
-        fields.add(
-            "Folder",
-            format!(
-                "{prefix}{}",
-                format_publication(shown, true).trim_start_matches(&prefix)
-            ),
-        );
+        let state = state.trim_start_matches(&prefix);
+        fields.add("Folder", format!("{prefix}{state}"));
     }
+
     if let Some(unsent) = &status.unsent {
         if unsent.changes == 0 && status.not_stored.is_none() {
             fields.add("Changes", "all sent");
@@ -132,6 +133,7 @@ fn add_space(fields: &mut Fields, space: &SpaceUsage) {
         0 => String::new(),
         bytes => format!(" ({} offloaded)", size(bytes)),
     };
+
     fields.add(
         "Stored",
         format!(
@@ -142,20 +144,21 @@ fn add_space(fields: &mut Fields, space: &SpaceUsage) {
     for (bytes, name) in parts {
         fields.add("", format!("{:>10}  {name}", size(bytes)));
     }
-    let line = |LargeHistory {
-                    project,
-                    path,
-                    versions,
-                    bytes,
-                }: &LargeHistory| {
-        format!(
-            "{:>10}  {project}{}, {}",
-            size(*bytes),
-            output::path(path),
-            count(*versions, "old version")
-        )
-    };
-    fields.add_each("History", space.largest_histories.iter().map(line));
+
+    fields.add_each(
+        "History",
+        space.largest_histories.iter().map(format_history),
+    );
+}
+
+fn format_history(history: &LargeHistory) -> String {
+    format!(
+        "{:>10}  {}{}, {}",
+        size(history.bytes),
+        history.project,
+        output::path(&history.path),
+        count(history.versions, "old version")
+    )
 }
 
 /// Describes the connection of a device to its server.
@@ -173,7 +176,9 @@ fn format_connection(server: &ServerResponse, limits: &LimitsResponse) -> String
 /// Adds fields for how much came from the server and from peers, and for each peer that exchanged
 /// data.
 fn add_peers(fields: &mut Fields, peers: &PeersStatus, verbose: bool) {
-    fields.add_each("Listening", peers.listens.iter().filter(|_| verbose));
+    if verbose {
+        fields.add_each("Listening", &peers.listens);
+    }
     if !peers.devices.is_empty() {
         let from_peers = size(peers.devices.iter().map(|peer| peer.received_bytes).sum());
         fields.add(
@@ -184,19 +189,15 @@ fn add_peers(fields: &mut Fields, peers: &PeersStatus, verbose: bool) {
             ),
         );
     }
-    for peer in peers
-        .devices
-        .iter()
-        .filter(|peer| verbose || peer.received_bytes + peer.sent_bytes > 0)
-    {
-        let at = peer
-            .address
-            .map_or_else(String::new, |address| format!(" at {address}"));
-        let error = peer
-            .error
-            .as_ref()
-            .map_or_else(String::new, |error| format!("; {error}"));
-        let [received, sent] = [peer.received_bytes, peer.sent_bytes].map(size);
+
+    for peer in &peers.devices {
+        if !verbose && peer.received_bytes + peer.sent_bytes == 0 {
+            continue;
+        }
+        let at = prefixed(" at ", peer.address);
+        let error = prefixed("; ", peer.error.as_ref());
+        let received = size(peer.received_bytes);
+        let sent = size(peer.sent_bytes);
         fields.add(
             "Peer",
             format!("{}{at}: {received} received, {sent} sent{error}", peer.name),
@@ -245,17 +246,16 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
         locks,
         transfers,
     } = &**stored;
+
     fields.add("Path", path);
     // A folder's state says nothing about the files in it.
     if node.kind != "folder" {
-        let availability = here
-            .as_ref()
-            .filter(|availability| !matches!(availability.local_percent, 0 | 100));
-        let percent = availability.map_or_else(String::new, |availability| {
-            format!(", {} %", availability.local_percent)
-        });
-        fields.add("State", format!("{state}{percent}"));
+        match here.as_ref().map(|availability| availability.local_percent) {
+            None | Some(0 | 100) => fields.add("State", state),
+            Some(percent) => fields.add("State", format!("{state}, {percent} %")),
+        }
     }
+
     fields.add_each("Published by", held_by);
     fields.add("Kind", &node.kind);
     if node.kind == "file" {
@@ -275,6 +275,7 @@ pub fn path(status: &PathStatus, detail: Detail) -> String {
             format!("by {user} until {}{shared}", to_local(expires)),
         );
     }
+
     if detail.verbose {
         fields.add("Changed", to_local(&node.changed));
         fields.add("Mode", &node.mode);
@@ -298,27 +299,19 @@ pub fn causes(causes: &[FetchCauseResponse]) -> String {
     if causes.is_empty() {
         return "Nothing was fetched recently\n".to_owned();
     }
+
     let mut table = Table::new(["Last", "Size", "Why", "Program", "Path"]);
-    for FetchCauseResponse {
-        path,
-        reason,
-        process,
-        pid,
-        bytes,
-        at,
-        ..
-    } in causes
-    {
-        let program = process
-            .as_ref()
-            .zip(*pid)
-            .map(|(name, pid)| format!("{name} ({pid})"));
+    for cause in causes {
+        let program = match (&cause.process, cause.pid) {
+            (Some(name), Some(pid)) => format!("{name} ({pid})"),
+            _ => String::new(),
+        };
         table.add([
-            to_local(at),
-            size(*bytes),
-            reason.clone(),
-            program.unwrap_or_default(),
-            path.clone(),
+            to_local(&cause.at),
+            size(cause.bytes),
+            cause.reason.clone(),
+            program,
+            cause.path.clone(),
         ]);
     }
     table.to_string()
@@ -333,15 +326,17 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
     if let Some(paused) = paused(transfers.paused) {
         fields.add("Paused", paused);
     }
+
     let remaining = transfers.fetches_left;
     if remaining.files > 0 {
         let speed = match remaining.speed_bytes_per_s {
             0 => String::new(),
             speed => format!(" at {}/s", size(speed)),
         };
-        let time = remaining.left_s.map_or_else(String::new, |remaining| {
-            format!(", {} left", duration(remaining))
-        });
+        let time = match remaining.left_s {
+            Some(left_s) => format!(", {} left", duration(left_s)),
+            None => String::new(),
+        };
         let description = format!(
             "{}, {} remaining{speed}{time}",
             count(remaining.files, "file"),
@@ -349,6 +344,7 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
         );
         fields.add("Fetching", description);
     }
+
     if transfers.wrong_chunks > 0 {
         let corrupt = count(transfers.wrong_chunks, "chunk");
         fields.add(
@@ -356,6 +352,7 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
             format!("{corrupt} arrived corrupt and had to be fetched again"),
         );
     }
+
     let is_shown = |file: &&TransferResponse| {
         detail.verbose || !file.state.is_finished() || file.state == TransferState::Failed
     };
@@ -363,10 +360,12 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
     if shown.is_empty() {
         return fields.to_string();
     }
+
     let mut table = Table::new(["State", "Done", "Size", "Speed", "Left", "File"]);
     for file in shown.iter().take(detail.max_fetches) {
         table.add(fetch_row(file));
     }
+
     // The response lists only some of the fetches. `fetches_more` counts all omitted ones,
     // including finished fetches, so it is only used if finished fetches are shown too.
     let listed = transfers
@@ -391,18 +390,17 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
 fn fetch_row(file: &TransferResponse) -> [String; 6] {
     let is_active = file.state == TransferState::InProgress;
     let speed = format!("{}/s", size(file.speed_bytes_per_s));
-    let reason = file
-        .reason
-        .as_ref()
-        .map_or_else(String::new, |reason| format!(": {reason}"));
+    let time_left = match file.left_s {
+        Some(left_s) if is_active => duration(left_s),
+        _ => String::new(),
+    };
+    let reason = prefixed(": ", file.reason.as_ref());
     [
         file.state.as_str().to_owned(),
         format!("{} %", file.percent),
         size(file.total_bytes),
         if is_active { speed } else { String::new() },
-        file.left_s
-            .filter(|_| is_active)
-            .map_or_else(String::new, duration),
+        time_left,
         format!("{}{reason}", file.path),
     ]
 }

@@ -112,6 +112,7 @@ impl SyncArgs {
         let local = std::fs::canonicalize(&self.dir)
             .map_err(|e| Error::io(self.dir.display().to_string(), e))?;
         target::check_outside_mounts(&local)?;
+
         let remote = self.remote.as_str();
         let (project, folder) = remote.split_once('/').unwrap_or((remote, ""));
         if project.is_empty() || remote.contains("://") {
@@ -121,15 +122,18 @@ impl SyncArgs {
             return Err(Error::invalid(problem).with_hint("for another server, add --server URL"));
         }
         let folder = DrivePath::parse(folder)?;
+
         let server = target::server(self.server.as_deref())?;
         // The limiter thread must live until the sync finishes.
         let (rate_limiter, _limiter_worker) = self.rate_limiter()?;
         let origin = Arc::new(server.origin(project, rate_limiter)?);
         // The peer socket must also live until the sync finishes.
-        let _peers = context
-            .has_peers()
-            .then(|| PeerSocket::start(&origin, None, random::jitter))
-            .transpose()?;
+        let _peers = if context.has_peers() {
+            Some(PeerSocket::start(&origin, None, random::jitter)?)
+        } else {
+            None
+        };
+
         let id = if project == HOME {
             HOME.to_owned()
         } else {
@@ -147,16 +151,14 @@ impl SyncArgs {
             trash_folder_name,
             random: random::fill,
         };
+
         let mut settings = self.settings(server.device)?;
         // Append the patterns for private folders last, so that the user's patterns cannot override
         // them: the last matching pattern wins.
-        settings
-            .excluded
-            .push_str(&exclude_patterns(&paths::private_folders(
-                &pair.local,
-                None,
-            )));
+        let private_folders = paths::private_folders(&pair.local, None);
+        settings.excluded += &exclude_patterns(&private_folders);
         let sync = FolderSync::open(deps, settings)?;
+
         if self.dry_run {
             let plan = sync.preview()?;
             context.show(&steps(&plan), |_: Value| format_plan(&plan))?;
@@ -164,24 +166,30 @@ impl SyncArgs {
         }
         pair.save()?;
         if self.watch {
-            return watch::run(context, &sync, &origin, &pair.local).map(|()| ExitCode::SUCCESS);
+            watch::run(context, &sync, &origin, &pair.local)?;
+            return Ok(ExitCode::SUCCESS);
         }
+
         let to_cancel = origin.clone();
         let was_interrupted =
             interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
         let outcome = progress::show_during(|report| sync.run(ChangedFolders::All, report));
-        let summary = outcome.map_err(|error| {
-            let partial_summary = sync.take_interrupted();
-            if !partial_summary.is_empty() {
-                print_summary(context, &partial_summary);
+        let summary = match outcome {
+            Ok(summary) => summary,
+            Err(error) => {
+                let partial_summary = sync.take_interrupted();
+                if !partial_summary.is_empty() {
+                    print_summary(context, &partial_summary);
+                }
+                if was_interrupted.load(Ordering::Relaxed) {
+                    return Err(Error::unavailable(
+                        "interrupted: run the command again to resume",
+                    ));
+                }
+                return Err(error);
             }
-            let was_requested = was_interrupted.load(Ordering::Relaxed);
-            if was_requested {
-                Error::unavailable("interrupted: run the command again to resume")
-            } else {
-                error
-            }
-        })?;
+        };
+
         print_summary(context, &summary);
         if summary.needs_user() {
             return Ok(ExitCode::FAILURE);
@@ -195,11 +203,13 @@ impl SyncArgs {
     }
 
     fn settings(&self, device: String) -> Result<FolderSettings> {
-        let excluded = self.exclude_from.as_ref().map(|file| {
-            std::fs::read_to_string(file).map_err(|e| {
+        let excluded = match &self.exclude_from {
+            Some(file) => std::fs::read_to_string(file).map_err(|e| {
                 Error::invalid(format!("--exclude-from: {}", file.display())).with_source(e)
-            })
-        });
+            })?,
+            None => String::new(),
+        };
+
         let policy = self.resolve.unwrap_or_default().into();
         Ok(FolderSettings {
             options: Options {
@@ -212,7 +222,7 @@ impl SyncArgs {
                 percent: self.max_delete,
             },
             is_selective: self.selective,
-            excluded: excluded.transpose()?.unwrap_or_default(),
+            excluded,
             with_xattrs: self.xattrs,
             start_over: self.start_over,
             quiet_period: if self.watch {
@@ -292,49 +302,49 @@ fn format_summary(summary: &SyncSummary) -> String {
         waiting,
         ..
     } = summary;
+
     let mut lines = Vec::new();
     if summary.is_empty() && waiting.is_empty() && summary.warnings.is_empty() {
         lines.push("Nothing to do".to_owned());
     } else if !summary.is_empty() {
-        let [up, down] = [summary.sent_bytes, summary.received_bytes].map(size);
+        let up = size(summary.sent_bytes);
+        let down = size(summary.received_bytes);
         lines.push(format!(
             "Sent {sent} ({up}), received {received} ({down}), renamed {renamed}, deleted {deleted}"
         ));
     }
-    lines.extend(
-        summary
-            .conflicts
-            .iter()
-            .map(|path| format!("Conflict, kept both versions: {path}")),
-    );
-    lines.extend(summary.aliases.iter().map(|(path, name)| {
-        format!("Renamed locally, because this file system cannot tell the names apart: {path} is {name}")
-    }));
-    lines.extend(
-        summary
-            .failed
-            .iter()
-            .map(|(path, reason)| format!("Not synced: {path}: {reason}")),
-    );
-    let deferred = waiting
-        .iter()
-        .map(|(path, reason)| format!("Deferred to a later run: {path}: {reason}"));
-    lines.extend(deferred.take(MAX_DEFERRED_LISTED));
+
+    for path in &summary.conflicts {
+        lines.push(format!("Conflict, kept both versions: {path}"));
+    }
+    for (path, name) in &summary.aliases {
+        lines.push(format!(
+            "Renamed locally, because this file system cannot tell the names apart: \
+             {path} is {name}"
+        ));
+    }
+    for (path, reason) in &summary.failed {
+        lines.push(format!("Not synced: {path}: {reason}"));
+    }
+
+    for (path, reason) in waiting.iter().take(MAX_DEFERRED_LISTED) {
+        lines.push(format!("Deferred to a later run: {path}: {reason}"));
+    }
     if waiting.len() > MAX_DEFERRED_LISTED {
         let others = count((waiting.len() - MAX_DEFERRED_LISTED) as u64, "other file");
         lines.push(format!(
             "Deferred to a later run: {others} (use --json to list them)"
         ));
     }
-    lines.extend(
-        summary
-            .warnings
-            .iter()
-            .map(|warning| format!("Warning: {warning}")),
-    );
-    lines.extend(summary.mounted.iter().map(|path| {
-        format!("Skipped: {path} is a mount point; if that is intended, add it to .larderignore")
-    }));
+
+    for warning in &summary.warnings {
+        lines.push(format!("Warning: {warning}"));
+    }
+    for path in &summary.mounted {
+        lines.push(format!(
+            "Skipped: {path} is a mount point; if that is intended, add it to .larderignore"
+        ));
+    }
     if summary.excluded > 0 {
         lines.push(format!(
             "Excluded by patterns: {} on this machine",
@@ -347,6 +357,7 @@ fn format_summary(summary: &SyncSummary) -> String {
             count(*kept, "deleted file")
         ));
     }
+
     // File names may contain newlines.
     let lines: Vec<_> = lines.iter().map(|line| escape::line(line)).collect();
     lines.join("\n")
@@ -355,9 +366,10 @@ fn format_summary(summary: &SyncSummary) -> String {
 /// Returns the output of `--dry-run --json`.
 fn steps(plan: &SyncPlan) -> Value {
     let text = |path: &[u8]| String::from_utf8_lossy(path).into_owned();
-    let step = |action: &SyncAction| {
+    let mut steps = Vec::new();
+    for action in &plan.actions {
         let (label, path, to) = match action {
-            SyncAction::Adopt(_) | SyncAction::Forget(_) => return None,
+            SyncAction::Adopt(_) | SyncAction::Forget(_) => continue,
             SyncAction::MakeFolder(Side::Remote, path) | SyncAction::Copy(Side::Remote, path) => {
                 ("send", path, None)
             }
@@ -380,9 +392,9 @@ fn steps(plan: &SyncPlan) -> Value {
                 ..
             } => ("rename here", from, Some(to)),
         };
-        Some(json!({ "step": label, "path": text(path), "to": to.map(|to| text(to)) }))
-    };
-    plan.actions.iter().filter_map(step).collect()
+        steps.push(json!({ "step": label, "path": text(path), "to": to.map(|to| text(to)) }));
+    }
+    Value::Array(steps)
 }
 
 fn format_plan(plan: &SyncPlan) -> String {

@@ -127,11 +127,13 @@ impl SyncPair {
         let matches_path = |side: &PathBuf| side == path && *side != self.local;
         let conflict =
             conflicts.find(|conflict| conflict.local_paths(&self.local).iter().any(matches_path));
-        let no_conflict = || {
+        let Some(conflict) = conflict else {
             let message = format!("{} has no conflict", path.display());
-            Error::not_found(message).with_hint("list conflicts with `larder conflicts`")
+            return Err(
+                Error::not_found(message).with_hint("list conflicts with `larder conflicts`")
+            );
         };
-        let conflict = conflict.ok_or_else(no_conflict)?;
+
         let is_only_in_history = conflict.copy.is_empty();
         let trash_folder = trash_folder_name(Clock::system().now());
         match keep {
@@ -149,6 +151,7 @@ impl SyncPair {
             }
             Keep::Local | Keep::Both => {}
         }
+
         conflict.delete_record(&self.data)?;
         Ok(self.response(&conflict, Some(keep)))
     }

@@ -48,6 +48,7 @@ pub fn run(
     let watcher = sync.watcher();
     let (_watch_thread, server) =
         ServerWatch::start(origin, watcher.changes().clone(), local.to_owned())?;
+
     let mut retry = Retry::new(MAX_SYNC_DELAY);
     let mut busy_backoff = Retry::new(MAX_BUSY_DELAY);
     let mut deferred_retry_delay = QUIET_PERIOD;
@@ -59,6 +60,7 @@ pub fn run(
     };
     let mut reported_changes = Some(ChangedFolders::All);
     let mut last_full_scan = tick();
+
     loop {
         let has_reported_changes = reported_changes.is_some();
         let changed = reported_changes.unwrap_or(ChangedFolders::Some(BTreeSet::new()));
@@ -71,6 +73,7 @@ pub fn run(
         if is_full_scan {
             last_full_scan = tick();
         }
+
         let period = if watcher.is_limited() {
             UNWATCHED_SCAN_INTERVAL
         } else {
@@ -91,14 +94,15 @@ pub fn run(
                 if sync.has_pending_times() {
                     pause = pause.min(TIMES_DELAY);
                 }
+
                 is_first = false;
                 retry.succeeded();
                 // Have the server watch thread wait for changes after this cursor. If the thread
                 // has not consumed the previous cursor yet, this one is dropped, because waiting
                 // from the older cursor detects the same changes.
-                let _ = sync
-                    .cursor()
-                    .map(|cursor| server.cursors.try_send(Some(cursor)));
+                if let Some(cursor) = sync.cursor() {
+                    let _ = server.cursors.try_send(Some(cursor));
+                }
                 delay_after_run(&mut busy_backoff, &summary, has_reported_changes)
             }
             Err(error) if error.is_transient() => {
@@ -118,6 +122,7 @@ pub fn run(
                 Duration::ZERO
             }
         };
+
         watcher.changes().pause(min_delay);
         reported_changes = watcher.changes().wait(pause.saturating_sub(min_delay));
         if reported_changes.is_some() {
@@ -202,6 +207,7 @@ impl ServerWatch {
             origin: origin.clone(),
             cursors,
         });
+
         let listen = move |Self { origin, .. }: &Self| {
             let mut rules_version = 0;
             while let Ok(Some(cursor)) = cursor_receiver.recv() {
@@ -220,7 +226,8 @@ impl ServerWatch {
                 changes.mark_changed(&local);
             }
         };
-        Ok((Worker::spawn("larder-watch", &server, listen)?, server))
+        let worker = Worker::spawn("larder-watch", &server, listen)?;
+        Ok((worker, server))
     }
 }
 

@@ -44,17 +44,17 @@ pub fn check_service_options(larder: &Command, matches: &ArgMatches) -> Result<(
     if !matches.get_flag("service") {
         return Ok(());
     }
+
     for option in up.get_arguments() {
-        let Some(name) = option
-            .get_long()
-            .filter(|name| !SUPPORTED_OPTIONS.contains(name))
-        else {
+        let Some(name) = option.get_long() else {
             continue;
         };
-        if matches
-            .value_source(option.get_id().as_str())
-            .is_some_and(|source| source != ValueSource::DefaultValue)
-        {
+        if SUPPORTED_OPTIONS.contains(&name) {
+            continue;
+        }
+
+        let source = matches.value_source(option.get_id().as_str());
+        if source.is_some_and(|source| source != ValueSource::DefaultValue) {
             let mut error = Error::invalid(format!("--service cannot be used with --{name}"));
             // Only settings have an environment variable.
             if option.get_env().is_some() {
@@ -85,12 +85,14 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
         return Err(Error::not_found(message)
             .with_hint("install the package, or copy the unit as described in the guide"));
     }
+
     let placement = match &context.options.data {
         Some(data) => Placement::plan(&absolute(data)?, false)?,
         None => Placement::plan(&default_drive()?, true)?,
     };
     let is_new =
         !contains_drive(&placement.from) && !context.config.should_restore(&options.backup);
+
     settings::save(context, options, &placement.from)?;
     service.control(&["stop"])?;
     stop(context, &placement.from)?;
@@ -120,8 +122,10 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
         "Next     run `larder mount {url}` to see your files in ~/Shared"
     ));
     lines.push(format!(
-        "         check the service with `sudo larder status`; its settings are in {SYSTEM_CONFIG_FILE}"
+        "         check the service with `sudo larder status`; its settings are in \
+         {SYSTEM_CONFIG_FILE}"
     ));
+
     context.print(
         &lines.join("\n"),
         &json!({ "data": data, "was": placement.from.display().to_string() }),

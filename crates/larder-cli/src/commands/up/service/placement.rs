@@ -47,13 +47,15 @@ impl Placement {
     pub fn plan(data: &Path, is_default: bool) -> Result<Self> {
         if !contains_drive(data) {
             if is_default {
-                return Err(Error::not_found(format!("no drive found in {}", data.display())).with_hint(
-                    "create one on a data disk by adding --data DIR, or on the system disk with `sudo \
-                     systemctl enable --now larder`",
+                let message = format!("no drive found in {}", data.display());
+                return Err(Error::not_found(message).with_hint(
+                    "create one on a data disk by adding --data DIR, or on the system disk with \
+                     `sudo systemctl enable --now larder`",
                 ));
             }
             create_on_other_disk(data)?;
         }
+
         let from = data.canonicalize().map_err(io_error(data))?;
         if is_default {
             // The user controls where this path leads, so even an empty directory may be somebody
@@ -62,6 +64,7 @@ impl Placement {
         } else {
             check_drive_or_empty(&from, &from)?;
         }
+
         let service_data = Path::new(SERVICE_DATA);
         let is_current = service_data
             .canonicalize()
@@ -69,6 +72,7 @@ impl Placement {
         if !is_current {
             check_unused(&from)?;
         }
+
         let to = if is_current {
             from.clone()
         } else if is_disk_at_service_data() {
@@ -84,6 +88,7 @@ impl Placement {
         } else {
             from.clone()
         };
+
         let mut drop_in = None;
         if to != service_data || is_disk_at_service_data() {
             check_reachable(&to)?;
@@ -108,6 +113,7 @@ impl Placement {
             }
             move_drive(&pinned, &self.from, &self.to)?;
         }
+
         if self.to == service_data && service_data.is_symlink() {
             // systemd would give the service ownership of everything under the link's target.
             rename_unused()?;
@@ -115,11 +121,10 @@ impl Placement {
         }
         if self.to == service_data {
             // Only root controls this path, in which /var may be a symlink.
-            change_owner(
-                &service_data
-                    .canonicalize()
-                    .map_err(io_error(service_data))?,
-            )?;
+            let resolved = service_data
+                .canonicalize()
+                .map_err(io_error(service_data))?;
+            change_owner(&resolved)?;
         } else {
             change_owner(&self.to)?;
         }
@@ -134,6 +139,7 @@ impl Placement {
         } else if drop_in.exists() {
             fs::remove_file(drop_in).map_err(io_error(drop_in))?;
         }
+
         if self.to != service_data && service_data.canonicalize().ok().as_ref() != Some(&self.to) {
             rename_unused()?;
             std::os::unix::fs::symlink(&self.to, service_data).map_err(io_error(service_data))?;
@@ -208,9 +214,13 @@ fn check_drive(dir: &Path, shown: &Path) -> Result<()> {
     if is_drive && metadata.mode() & 0o777 == 0o700 {
         return Ok(());
     }
-    Err(Error::exists(format!("{} is neither empty nor a private drive", shown.display())).with_hint(
-        "the drive needs a directory of its own, such as /mnt/data/larder; an existing drive's directory \
-         must have mode 700, and the same owner as its files",
+    Err(Error::exists(format!(
+        "{} is neither empty nor a private drive",
+        shown.display()
+    ))
+    .with_hint(
+        "the drive needs a directory of its own, such as /mnt/data/larder; an existing drive's \
+         directory must have mode 700, and the same owner as its files",
     ))
 }
 
@@ -236,6 +246,7 @@ fn check_unused(replacement: &Path) -> Result<()> {
     if !contains_drive(Path::new(SERVICE_DATA)) {
         return Ok(());
     }
+
     let StatusResponse { nodes, .. } = client::decode(&query_service(&["status"])?)?;
     let count = |command: &[&str]| query_service(command).map(|list| list.as_array().map(Vec::len));
     // A new drive has the user `admin` and the project `home`, whose root folder counts as one
@@ -247,6 +258,7 @@ fn check_unused(replacement: &Path) -> Result<()> {
     {
         return Ok(());
     }
+
     let message =
         format!("the service already has a drive with files, users or projects, in {SERVICE_DATA}");
     Err(Error::exists(message)
@@ -338,6 +350,7 @@ fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
         Err(e) if is_mount_point || e.kind() == io::ErrorKind::CrossesDevices => {}
         moved => return moved.map_err(|e| Error::io(format!("move {}", shown.display()), e)),
     }
+
     if is_mount_point {
         fs::set_permissions(to, Permissions::from_mode(0o700)).map_err(io_error(to))?;
     }
@@ -346,19 +359,13 @@ fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
     } else {
         to.with_file_name(COPY_NAME)
     };
+
     // An interrupted copy may have left files that the drive has deleted since.
     let _ = fs::remove_dir_all(&temp);
     let temp_name = temp.display().to_string();
-    if let Err(error) = run(
-        "cp",
-        &[
-            "-a",
-            "--sparse=always",
-            "-T",
-            &from.to_string_lossy(),
-            &temp_name,
-        ],
-    ) {
+    let from_name = from.to_string_lossy();
+    let arguments = ["-a", "--sparse=always", "-T", &from_name, &temp_name];
+    if let Err(error) = run("cp", &arguments) {
         let _ = fs::remove_dir_all(&temp);
         return Err(error.with_hint(format!(
             "the drive is stopped, and still in {}",
@@ -370,6 +377,7 @@ fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
         return Err(replaced_error(shown));
     }
     run("sync", &["-f", &temp_name])?;
+
     if is_mount_point {
         let unused = unused_name(&to.join("unused"));
         move_entries(to, &unused)?;
@@ -384,6 +392,7 @@ fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
     } else {
         fs::rename(&temp, to).map_err(io_error(&temp))?;
     }
+
     run("sync", &["-f", &to.to_string_lossy()])?;
     fs::remove_dir_all(from).map_err(|e| Error::io(format!("remove {}", shown.display()), e))
 }

@@ -39,7 +39,9 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
     }
 
     let backup = context.config.backup(&options.backup)?.url;
-    if let Some(url) = backup.as_ref().filter(|_| options.backup.backup.is_some()) {
+    if let Some(url) = &backup
+        && options.backup.backup.is_some()
+    {
         if as_directory(url).is_none() {
             let hint = format!(
                 "set `backup` in {SYSTEM_CONFIG_FILE}, and credentials in {ENVIRONMENT_FILE}"
@@ -48,6 +50,7 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
                 Error::invalid("with --service, --backup must be a directory").with_hint(hint),
             );
         }
+
         // The service would fail at every start, because a drive has only one backup.
         let has_objects = std::fs::read_dir(url).is_ok_and(|mut entries| entries.next().is_some());
         if let Some(current) = BackupRecord::read(data)?
@@ -60,6 +63,7 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
             ))
             .with_hint("to start a new backup, run `sudo larder backup stop` first"));
         }
+
         if !Path::new(url).exists() {
             create_on_other_disk(Path::new(url))?;
         }
@@ -80,7 +84,10 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
         text = with_setting(&text, "show", &json!(dirs));
     }
 
-    options.notify.as_deref().map_or(Ok(()), save_notify)?;
+    if let Some(notify) = &options.notify {
+        save_notify(notify)?;
+    }
+
     if text == old_text {
         return Ok(());
     }
@@ -129,6 +136,7 @@ fn save_notify(notify: &str) -> Result<()> {
             &["-D", "-m", "600", "/dev/null", ENVIRONMENT_FILE],
         )?;
     }
+
     let io_error = |e| Error::io(ENVIRONMENT_FILE, e);
     std::fs::set_permissions(ENVIRONMENT_FILE, Permissions::from_mode(0o600)).map_err(io_error)?;
     let text = std::fs::read_to_string(ENVIRONMENT_FILE).map_err(io_error)?;
@@ -136,6 +144,7 @@ fn save_notify(notify: &str) -> Result<()> {
         .split_inclusive('\n')
         .filter(|line| !sets(line, "LARDER_NOTIFY"))
         .collect();
+
     // Source: EnvironmentFile= in systemd.exec(5).
     let mut value = notify.trim().to_owned();
     for special in ['\\', '"', '`', '$'] {
@@ -165,9 +174,12 @@ fn check_backup_access(url: &str) -> Result<()> {
     if run_as_service(&find).is_ok_and(|inaccessible| inaccessible.is_empty()) {
         return Ok(());
     }
-    Err(Error::denied(format!("the service could not write to the backup in {url}")).with_hint(format!(
-        "run `sudo chown -R {SERVICE_USER}: {}`; for exFAT or SMB, mount the disk with uid={SERVICE_USER} \
-         instead",
+    Err(Error::denied(format!(
+        "the service could not write to the backup in {url}"
+    ))
+    .with_hint(format!(
+        "run `sudo chown -R {SERVICE_USER}: {}`; for exFAT or SMB, mount the disk with \
+         uid={SERVICE_USER} instead",
         shell_quote(url)
     )))
 }
