@@ -22,7 +22,7 @@ const CURRENT_FORMAT: u64 = 2;
 pub fn reject_prerelease_drive(home: &dyn Catalog) -> Result<()> {
     if is_prerelease(home)? {
         let message = "this drive was written by a development build older than Larder 0.1.0";
-        let hint = "copy its files out with `larder export FOLDER`, and add them to a new drive";
+        let hint = "run `larder export DATA_DIR TARGET`, and copy the files to a new drive";
         return Err(Error::unsupported(message).with_hint(hint));
     }
     Ok(())
