@@ -97,7 +97,10 @@ fn damaged_superblock_is_rebuilt() {
 
 #[test]
 fn chunks_corrupted_after_verification_are_not_returned() {
-    let folder = tempfile::tempdir().expect("the temporary folder is created");
+    // Avoid /tmp, which may be a tmpfs. `try_get` needs RWF_NOWAIT, which tmpfs does not support.
+    let folder = tempfile::tempdir_in("/var/tmp")
+        .or_else(|_| tempfile::tempdir())
+        .expect("the temporary folder is created");
     let store = open(folder.path());
     let bodies: Vec<_> = (0..3).map(|seed| noise(seed, 300_000)).collect();
     let ids: Vec<_> = bodies.iter().map(|body| put(&store, body)).collect();
