@@ -36,7 +36,13 @@ export async function startBrowser() {
 
 /** Opens a page in a new session. `size` is `desktop` or `phone`, and `scheme` `light` or `dark`. */
 export async function openSession(browser, url, options = {}) {
-  const { size = "desktop", scheme = "light", hasWorker = true, ...contextOptions } = options;
+  const {
+    size = "desktop",
+    scheme = "light",
+    hasWorker = true,
+    hasEvents = true,
+    ...contextOptions
+  } = options;
   const context = await browser.newContext({
     viewport: sizes[size],
     colorScheme: scheme,
@@ -47,6 +53,9 @@ export async function openSession(browser, url, options = {}) {
   });
   // Playwright does not guarantee that routes intercept requests from a page with a service worker.
   if (!hasWorker) await context.addInitScript(() => delete Navigator.prototype.serviceWorker);
+  // For flows that end their own session. The server closes the event socket then, and if the app reconnects
+  // before the next login, the browser logs an error.
+  if (!hasEvents) await context.routeWebSocket("**/api/events", () => {});
   if (jitter) await context.addInitScript(addJitter, jitter);
   return openPage(context, url);
 }

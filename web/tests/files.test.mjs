@@ -246,7 +246,8 @@ test("a long copy shows its progress, and then its result without waiting for ev
   await expect(page.getByText(/Still working: [\d,]+ items? so far/)).toBeVisible();
   await expect(page.getByRole("button", { name: "Cancel" })).toBeVisible();
   release();
-  await expect(page.getByText("Copied to “Large”")).toBeVisible();
+  // A debug build can take minutes, so only the timeout of the whole test applies.
+  await expect(page.getByText("Copied to “Large”")).toBeVisible({ timeout: 0 });
   await expect(row(page, "tree (2)")).toBeVisible();
   expectNoFaults(page);
 });

@@ -8,7 +8,7 @@ import { test } from "./fixtures.mjs";
 test.use({ isFirstRun: true });
 
 test("an admin chooses a name and a password at the first login @gate", async ({ server, open, openAs }) => {
-  const page = await open("/");
+  const page = await open("/", { hasEvents: false });
   await expect(page.getByLabel("Password")).toBeVisible();
   await expectAccessible(page);
   await logIn(page, server.admin);

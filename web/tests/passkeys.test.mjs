@@ -9,7 +9,9 @@ const test = base.extend({
   /** Opens the settings in a browser with an authenticator, and adds a passkey. */
   withPasskey: ({ server, open }, use) =>
     use(async (user) => {
-      const page = await open(`${server.url.replace("127.0.0.1", "localhost")}/settings`);
+      const page = await open(`${server.url.replace("127.0.0.1", "localhost")}/settings`, {
+        hasEvents: false,
+      });
       const debug = await page.context().newCDPSession(page);
       await debug.send("WebAuthn.enable");
       const can = { hasResidentKey: true, hasUserVerification: true, isUserVerified: true };

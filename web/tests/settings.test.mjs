@@ -35,7 +35,7 @@ async function expectLoggedOut(page) {
 }
 
 test("a user changes their password, and turns on two-factor codes", async ({ anna, openSettings }) => {
-  const page = await openSettings(anna);
+  const page = await openSettings(anna, { hasEvents: false });
   const other = await openSettings(anna, { size: "phone" });
   await expectAccessible(other);
 
@@ -147,7 +147,7 @@ test("an admin adds a user, who can log in until the admin disables them", async
   openAs,
   openSettings,
 }) => {
-  const page = await openAs(server.admin, "/server");
+  const page = await openAs(server.admin, "/server", { hasEvents: false });
   // The first login asks for a new password, and after a reload also for the current one.
   await page.reload();
   await page.getByLabel("Current password").fill(server.admin.password);
