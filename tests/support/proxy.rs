@@ -5,13 +5,19 @@ use parking_lot::{Condvar, Mutex};
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// Size of the copy buffer.
 const BUFFER_BYTES: usize = 64 << 10;
-/// Socket reads longer than this are assumed to contain file content.
-const CONTENT_THRESHOLD_BYTES: usize = 8 << 10;
+/// Extra space in the copy buffer, for the rest of a match that a read has cut off.
+const MATCH_MARGIN_BYTES: usize = 1 << 10;
+/// How long to wait for the rest of a match. A message may also just end like the start of one.
+const MATCH_TIMEOUT: Duration = Duration::from_secs(3);
+/// A response is assumed to contain file content from this offset on.
+const CONTENT_OFFSET_BYTES: usize = 8 << 10;
+/// The distance between corrupted bytes in a response.
+const CORRUPTION_INTERVAL_BYTES: usize = 32 << 10;
 /// Timeout for connecting to the server, whose network may be dropping all packets.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -36,15 +42,25 @@ struct Shared {
     changed: Condvar,
     /// True while a connection is blocked by a limit.
     is_paused: AtomicBool,
-    /// The number of content reads that remain to be corrupted.
-    reads_to_corrupt: AtomicU64,
-    corrupted_reads: AtomicU64,
+    /// The number of content bytes that remain to be corrupted.
+    bytes_to_corrupt: AtomicU64,
+    corrupted_bytes: AtomicU64,
     /// Requests whose path ends with this suffix are dropped.
     dropped_path: Mutex<Option<&'static str>>,
     /// A search string and its replacement.
     replacement: Mutex<Option<[&'static str; 2]>>,
+    /// The number of reads in which the search string was replaced.
+    edits: AtomicU64,
     /// All traffic since the recording started.
     recorded: Mutex<Option<Vec<u8>>>,
+}
+
+/// The state that both directions of a connection share.
+#[derive(Default)]
+struct Connection {
+    /// The number of bytes that the server has sent since the device last sent any.
+    response_bytes: AtomicUsize,
+    is_websocket: AtomicBool,
 }
 
 impl Proxy {
@@ -125,17 +141,17 @@ impl Proxy {
 
     /// Turns corruption of all file content in transit on or off.
     pub fn corrupt_content(&self, enabled: bool) {
-        self.corrupt_next_reads(if enabled { u64::MAX } else { 0 });
+        self.corrupt_bytes(if enabled { u64::MAX } else { 0 });
     }
 
-    /// Corrupts only the next `count` reads of file content from the server.
-    pub fn corrupt_next_reads(&self, count: u64) {
-        self.shared.reads_to_corrupt.store(count, Ordering::Relaxed);
+    /// Corrupts only `count` bytes of the next file content from the server.
+    pub fn corrupt_bytes(&self, count: u64) {
+        self.shared.bytes_to_corrupt.store(count, Ordering::Relaxed);
     }
 
-    /// Returns how many reads of file content have been corrupted so far.
-    pub fn corrupted_reads(&self) -> u64 {
-        self.shared.corrupted_reads.load(Ordering::Relaxed)
+    /// Returns how many bytes of file content have been corrupted so far.
+    pub fn corrupted_bytes(&self) -> u64 {
+        self.shared.corrupted_bytes.load(Ordering::Relaxed)
     }
 
     /// Drops any connection that requests a path ending in `path`; `None` lets all requests
@@ -144,10 +160,14 @@ impl Proxy {
         *self.shared.dropped_path.lock() = path;
     }
 
-    /// Replaces the first string with the second in both directions. Matches that span two reads
-    /// are missed.
+    /// Replaces the first string with the second in both directions.
     pub fn edit(&self, edit: Option<[&'static str; 2]>) {
         *self.shared.replacement.lock() = edit;
+    }
+
+    /// Returns how often traffic has been edited so far.
+    pub fn edits(&self) -> u64 {
+        self.shared.edits.load(Ordering::Relaxed)
     }
 
     /// Records the traffic from now on. Returns what was recorded since the last call.
@@ -179,22 +199,36 @@ impl Shared {
         let ends = [Arc::new(device), Arc::new(server)];
         self.streams.lock().extend(ends.clone());
         drop(target);
+
+        let connection = Arc::new(Connection::default());
         for to_device in [false, true] {
+            let connection = connection.clone();
             let shared = self.clone();
             let [device, server] = ends.clone();
             std::thread::spawn(move || {
                 if to_device {
-                    shared.copy(&server, &device, to_device)
+                    shared.copy(&server, &device, to_device, &connection)
                 } else {
-                    shared.copy(&device, &server, to_device)
+                    shared.copy(&device, &server, to_device, &connection)
                 }
             });
         }
     }
 
-    fn copy(&self, from: &Arc<TcpStream>, to: &Arc<TcpStream>, to_device: bool) {
-        let mut buffer = vec![0; BUFFER_BYTES];
-        while let Ok(len @ 1..) = (&**from).read(&mut buffer) {
+    fn copy(
+        &self,
+        from: &Arc<TcpStream>,
+        to: &Arc<TcpStream>,
+        to_device: bool,
+        connection: &Connection,
+    ) {
+        let mut buffer = vec![0; BUFFER_BYTES + MATCH_MARGIN_BYTES];
+        while let Ok(mut len @ 1..) = (&**from).read(&mut buffer[..BUFFER_BYTES]) {
+            let replacement = *self.replacement.lock();
+            if let Some([old, _]) = replacement {
+                len = read_rest_of_match(from, &mut buffer, len, old);
+            }
+
             if !to_device && contains(&buffer[..len], " HTTP/1.1") {
                 self.requests.fetch_add(1, Ordering::Relaxed);
                 let dropped_path = *self.dropped_path.lock();
@@ -218,17 +252,23 @@ impl Shared {
             }
             drop(limits);
             transferred.fetch_add(len as u64, Ordering::Relaxed);
-            if to_device && len > CONTENT_THRESHOLD_BYTES && self.should_corrupt() {
-                buffer[len / 2] ^= 1;
-                self.corrupted_reads.fetch_add(1, Ordering::Relaxed);
+
+            if to_device {
+                self.corrupt(&mut buffer[..len], connection);
+            } else {
+                connection.response_bytes.store(0, Ordering::SeqCst);
             }
             if let Some(recorded) = self.recorded.lock().as_mut() {
                 recorded.extend_from_slice(&buffer[..len]);
             }
-            let edited = self
-                .replacement
-                .lock()
-                .map(|replacement| replace_all(&buffer[..len], replacement));
+
+            let mut edited = None;
+            if let Some([old, new]) = replacement
+                && contains(&buffer[..len], old)
+            {
+                edited = Some(replace_all(&buffer[..len], [old, new]));
+                self.edits.fetch_add(1, Ordering::Relaxed);
+            }
             if (&**to)
                 .write_all(edited.as_deref().unwrap_or(&buffer[..len]))
                 .is_err()
@@ -247,14 +287,60 @@ impl Shared {
             .retain(|end| !Arc::ptr_eq(end, from) && !Arc::ptr_eq(end, to));
     }
 
-    /// Returns true if the next read of file content should be corrupted, and decrements the
+    /// Corrupts the file content in the next `bytes` of a response, if that is turned on. Content
+    /// is recognized by its offset in the response, because TCP may deliver it in reads of any
+    /// size.
+    fn corrupt(&self, bytes: &mut [u8], connection: &Connection) {
+        let start = connection
+            .response_bytes
+            .fetch_add(bytes.len(), Ordering::SeqCst);
+        if start == 0 && bytes.starts_with(b"HTTP/1.1 101") {
+            connection.is_websocket.store(true, Ordering::Relaxed);
+        }
+        if connection.is_websocket.load(Ordering::Relaxed) {
+            return;
+        }
+
+        let passed = start.saturating_sub(CONTENT_OFFSET_BYTES);
+        let first = CONTENT_OFFSET_BYTES + passed.next_multiple_of(CORRUPTION_INTERVAL_BYTES);
+        for offset in (first..start + bytes.len()).step_by(CORRUPTION_INTERVAL_BYTES) {
+            if self.should_corrupt() {
+                bytes[offset - start] ^= 1;
+                self.corrupted_bytes.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Returns true if another byte of file content should be corrupted, and decrements the
     /// remaining count.
     fn should_corrupt(&self) -> bool {
-        let decrement = |decrement: u64| decrement.checked_sub(1);
-        self.reads_to_corrupt
+        let decrement = |count: u64| count.checked_sub(1);
+        self.bytes_to_corrupt
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, decrement)
             .is_ok()
     }
+}
+
+/// Continues a read of `len` bytes for as long as it ends inside a possible match of `text`.
+/// Returns the new length.
+fn read_rest_of_match(
+    mut from: &TcpStream,
+    buffer: &mut [u8],
+    mut len: usize,
+    text: &str,
+) -> usize {
+    let text = text.as_bytes();
+    let ends_inside_match = |bytes: &[u8]| (1..text.len()).any(|end| bytes.ends_with(&text[..end]));
+
+    let _ = from.set_read_timeout(Some(MATCH_TIMEOUT));
+    while len < buffer.len() && ends_inside_match(&buffer[..len]) {
+        if from.read_exact(&mut buffer[len..=len]).is_err() {
+            break;
+        }
+        len += 1;
+    }
+    let _ = from.set_read_timeout(None);
+    len
 }
 
 fn replace_all(mut bytes: &[u8], [old, new]: [&str; 2]) -> Vec<u8> {

@@ -434,10 +434,10 @@ fn corrupt_chunks_are_counted_and_refetched() {
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["file"]);
     // The fetch would fail only if one chunk arrived corrupted eight times.
-    world.proxy.corrupt_next_reads(4);
+    world.proxy.corrupt_bytes(4);
     run_json(&world, &["fetch"], "file");
     wait_for_state(&world, "file", "done");
-    assert_eq!(world.proxy.corrupted_reads(), 4);
+    assert_eq!(world.proxy.corrupted_bytes(), 4);
     assert!(run_json(&world, &["status"], "")["wrong_chunks"].as_u64() > Some(0));
     assert_cached(&world, "file", &file);
     world.shut_down(device);

@@ -226,8 +226,14 @@ fn relay_cannot_modify_a_cli_transfer() {
     let world = World::new();
     write_secret(&world);
     let sender = world.send(&["plans"]);
+    let modifications = || world.receiver_proxy.corrupted_bytes() + world.receiver_proxy.edits();
     let rejected = |reason: &str| {
+        let before = modifications();
         let rejected = world.receive(&sender);
+        assert!(
+            modifications() > before,
+            "the proxy modified nothing: {reason}: {rejected}"
+        );
         assert!(
             rejected.code() == 1 && rejected.stderr.contains(reason),
             "{reason}: {rejected}"
@@ -240,7 +246,13 @@ fn relay_cannot_modify_a_cli_transfer() {
             "{:?}",
             world.names()
         );
+
+        // A receiver that resumes would not request the part that the next attack is aimed at.
+        if world.ben.path("in").exists() {
+            fs::remove_dir_all(world.ben.path("in")).expect("the part is removed");
+        }
     };
+
     world.receiver_proxy.corrupt_content(true);
     rejected("arrived corrupted");
     world.receiver_proxy.corrupt_content(false);
@@ -265,12 +277,12 @@ fn relay_cannot_modify_a_cli_transfer() {
         rejected(reason);
     }
     world.receiver_proxy.edit(None);
-    fs::remove_dir_all(world.ben.path("in")).expect("the part is removed");
-    world.receiver_proxy.corrupt_next_reads(1);
-    let corrupted = world.receiver_proxy.corrupted_reads();
+
+    let corrupted = world.receiver_proxy.corrupted_bytes();
+    world.receiver_proxy.corrupt_bytes(1);
     world.receive(&sender).ok();
     assert_eq!(
-        world.receiver_proxy.corrupted_reads(),
+        world.receiver_proxy.corrupted_bytes(),
         corrupted + 1,
         "a corrupt part is sent again"
     );
