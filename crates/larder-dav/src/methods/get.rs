@@ -399,10 +399,12 @@ impl FileStream {
             .clamp(range.start, range.end);
         let to = range.end.min(range.start + READ_AHEAD_BYTES);
         let is_due = from < to && from - range.start <= READ_AHEAD_BYTES / 2;
-        is_due.then(|| {
-            self.read_ahead_end = Some(to);
-            from..to
-        })
+        if !is_due {
+            return None;
+        }
+
+        self.read_ahead_end = Some(to);
+        Some(from..to)
     }
 }
 
