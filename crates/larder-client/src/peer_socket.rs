@@ -8,6 +8,7 @@ use larder_core::{ChunkId, ErrorKind, Result};
 use larder_device_proto::{Cancel, WireHostState, WirePeers};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::Retry;
+use larder_store::workers;
 use larder_sync::ServedChunks;
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -52,7 +53,7 @@ impl PeerSocket {
             jitter,
             stop: Cancel::new(),
         });
-        Worker::spawn("larder-peers", &task, SocketTask::run).map(Self)
+        Worker::spawn("larder-peers", &task, |task| workers::idle(|| task.run())).map(Self)
     }
 
     /// Closes the connection.

@@ -11,6 +11,7 @@ use larder_core::{Error, Result};
 use larder_drive::maintenance::GcReport;
 use larder_server::counters::HttpCounters;
 use larder_services::ServerTask;
+use larder_store::workers::Activity;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
@@ -123,8 +124,11 @@ async fn wait_for_uploads(period: Duration, mut log_bytes: impl FnMut() -> u64) 
 }
 
 async fn collect_garbage(handler: Arc<RequestHandler>) {
-    let collected =
-        tokio::task::spawn_blocking(move || handler.opened().collect_garbage(false, &|_| {})).await;
+    let activity = Activity::register("larder-gc");
+    let collected = tokio::task::spawn_blocking(move || {
+        activity.run(|| handler.opened().collect_garbage(false, &|_| {}))
+    })
+    .await;
     match collected {
         Ok(Ok(GcReport {
             purged,
@@ -201,12 +205,15 @@ async fn sweep_batch(handler: &Arc<RequestHandler>, batch: fn(&OpenDrive) -> Res
 
 /// Hashes large files in the background, a few milliseconds at a time.
 async fn hash_in_background(handler: Arc<RequestHandler>, mut traffic: Traffic) {
+    let activity = Activity::register("larder-hash");
     loop {
+        let activity = activity.clone();
         let handler = handler.clone();
         let started = Instant::now();
-        let can_wait =
-            tokio::task::spawn_blocking(move || handler.opened().drive.hashes().compute_some())
-                .await;
+        let can_wait = tokio::task::spawn_blocking(move || {
+            activity.run(|| handler.opened().drive.hashes().compute_some())
+        })
+        .await;
         let should_wait = traffic.is_heavy() || can_wait.unwrap_or(true);
         let pause = if should_wait {
             HASH_POLL_INTERVAL

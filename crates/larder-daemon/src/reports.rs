@@ -17,6 +17,7 @@ use larder_rest_proto::{
     DeviceAction, DeviceCommand, DeviceCommands, DeviceReport, MAX_REPORTED_FILES,
     MAX_REPORTED_TEXT_BYTES, ReportedConflict, ReportedFetch,
 };
+use larder_store::workers::Activity;
 use larder_sync::conflict::{ConflictPaths, Keep};
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -39,6 +40,7 @@ pub async fn run(handler: Arc<RequestHandler>) {
     requests.mark_changed();
 
     let mut wanted = WantedFiles::default();
+    let activity = Activity::register("larder-report");
     loop {
         let interval = wanted.report_interval();
         tokio::select! {
@@ -51,8 +53,11 @@ pub async fn run(handler: Arc<RequestHandler>) {
 
         let started = Instant::now();
         let handler = handler.clone();
+        let activity = activity.clone();
         let round = tokio::task::spawn_blocking(move || {
-            if let Err(error) = report_and_execute(handler.opened(), stream_number, &mut wanted) {
+            let reported =
+                activity.run(|| report_and_execute(handler.opened(), stream_number, &mut wanted));
+            if let Err(error) = reported {
                 tracing::debug!(%error, "failed to report device status");
             }
             wanted

@@ -24,6 +24,7 @@ use larder_core::{Error, ErrorKind, Result};
 use larder_drive::{Stoppable, Worker};
 use larder_server::listener::HttpListener;
 use larder_server::tls::{CertificateSource, Tls};
+use larder_store::workers;
 use larder_sync::{PublishSettings, UnsentFiles};
 use std::io::{IsTerminal, Write};
 use std::path::PathBuf;
@@ -555,6 +556,7 @@ impl Daemon {
     pub(super) async fn shut_down(self) -> Result<()> {
         let Self { handler, tasks, .. } = self;
         sd_notify::notify("STOPPING=1");
+        workers::release_all();
         handler.opened().maintenance.lock.stop_pacing();
         let unmounted = tasks.shut_down(handler.clone()).await;
         if let Err(error) = &unmounted {

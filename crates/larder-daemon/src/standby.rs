@@ -17,6 +17,7 @@ use larder_core::{Error, Result, Stop};
 use larder_drive::Worker;
 use larder_store::log::LogDeps;
 use larder_store::log::backup::Standby;
+use larder_store::workers;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -198,7 +199,7 @@ fn fingerprint(backup: &DriveBackup, deps: &LogDeps) -> String {
 fn follow_backup(mut standby: Standby, enabled: &AtomicBool, stop: &Stop) {
     let mut is_failing = false;
     let mut pause = POLL_INTERVAL;
-    while stop.pause(pause) {
+    while workers::idle(|| stop.pause(pause)) {
         if !enabled.load(Ordering::Relaxed) {
             continue;
         }

@@ -1,7 +1,11 @@
 //! Background threads. A [`Worker`] has a name and a stop signal. Its thread is joined when the
 //! worker is dropped, and a panic in the thread is logged.
+//!
+//! A worker waits on a [`workers::WaitQueue`] or inside [`workers::idle`]. At all other times, tests
+//! that wait for the background work to finish see it as busy.
 
 use larder_core::{Error, Result, Stop};
+use larder_store::workers;
 use parking_lot::Mutex;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -39,7 +43,7 @@ impl<T: Stoppable + Send + Sync + 'static> Worker<T> {
                 tracing::error!(thread = name, "background thread panicked");
             }
         };
-        let started = std::thread::Builder::new().name(name.into()).spawn(run);
+        let started = workers::spawn(name, run);
         let thread = started.map_err(|e| Error::io("starting a thread", e))?;
         Ok(Self {
             state: state.clone(),

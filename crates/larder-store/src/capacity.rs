@@ -9,6 +9,7 @@
 use crate::chunks::{ChunkStore, Lease, PutOutcome};
 use crate::log::{EvictionTarget, LogStore};
 use crate::lru_clock::LruClock;
+use crate::workers::WaitQueue;
 use bytes::Bytes;
 use larder_core::{ChunkId, Result};
 use parking_lot::{Condvar, Mutex};
@@ -47,6 +48,9 @@ pub struct Capacity {
     limit_bytes: u64,
     lru: LruClock,
     state: Mutex<CapacityState>,
+    /// Wakes the evictor.
+    requested: WaitQueue,
+    /// Wakes the writers that wait for an eviction.
     changed: Condvar,
 }
 
@@ -83,6 +87,7 @@ impl Capacity {
             limit_bytes,
             lru: LruClock::default(),
             state,
+            requested: WaitQueue::new(),
             changed: Condvar::new(),
         }
     }
@@ -122,7 +127,7 @@ impl Capacity {
     /// [`EvictionReason::Idle`] on timeout, and `None` after [`Capacity::shut_down`].
     pub fn next_request(&self, timeout: Duration) -> Option<EvictionReason> {
         let mut state = self.state.lock();
-        self.changed.wait_while_for(
+        self.requested.wait_while_for(
             &mut state,
             |state| state.reason.is_none() && !state.is_shut_down,
             timeout,
@@ -170,6 +175,7 @@ impl Capacity {
     /// Shuts down eviction. Writers no longer block.
     pub fn shut_down(&self) {
         self.state.lock().is_shut_down = true;
+        self.requested.notify_all();
         self.changed.notify_all();
     }
 
@@ -186,7 +192,7 @@ impl Capacity {
             return Ok(());
         }
         state.reason.get_or_insert(EvictionReason::OverLimit);
-        self.changed.notify_all();
+        self.requested.notify_all();
         let must_wait = |state: &mut CapacityState| {
             !state.is_shut_down && log_bytes().is_ok_and(|bytes| bytes > state.block_threshold)
         };
@@ -206,7 +212,7 @@ impl Capacity {
         state.reason = Some(EvictionReason::DiskFull {
             wanted_bytes: wanted_bytes.max(already_wanted),
         });
-        self.changed.notify_all();
+        self.requested.notify_all();
         // The caller must wait for the next eviction. An eviction that is already running may miss
         // chunks that were uploaded to the server, and so became evictable, after it started.
         state.evictions_started + 1

@@ -57,6 +57,7 @@ pub mod memory;
 pub mod project_kv;
 pub mod projects;
 pub mod space_shortage;
+pub mod workers;
 
 pub use capacity::{Capacity, CapacityStore};
 pub use catalog::{Catalog, CatalogChange, Commit, Committed, DirEntry, Durability, Expect, Op};

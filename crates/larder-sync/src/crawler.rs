@@ -10,7 +10,8 @@ use larder_drive::{Stoppable, Worker};
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_store::CatalogChange;
 use larder_store::catalog::entries;
-use parking_lot::{Condvar, Mutex};
+use larder_store::workers::WaitQueue;
+use parking_lot::Mutex;
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ pub(crate) struct NamespaceCrawler {
 struct CrawlTask {
     mirror: Arc<Mirror>,
     state: Mutex<CrawlState>,
-    changed: Condvar,
+    changed: WaitQueue,
 }
 
 #[derive(Default)]
@@ -59,7 +60,7 @@ impl NamespaceCrawler {
         let shared = Arc::new(CrawlTask {
             mirror: mirror.clone(),
             state,
-            changed: Condvar::new(),
+            changed: WaitQueue::new(),
         });
         // The task owns the mirror, so a strong reference would form a cycle.
         let task = Arc::downgrade(&shared);
@@ -216,7 +217,7 @@ mod tests {
         CrawlTask {
             mirror,
             state: Mutex::default(),
-            changed: Condvar::new(),
+            changed: WaitQueue::new(),
         }
     }
 

@@ -9,7 +9,8 @@ use larder_drive::{Stoppable, Worker};
 use larder_policy::Tick;
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_store::CatalogChange;
-use parking_lot::{Condvar, Mutex};
+use larder_store::workers::{self, WaitQueue};
+use parking_lot::Mutex;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -34,7 +35,7 @@ struct FollowTask {
     deps: SyncDeps,
     crawler: NamespaceCrawler,
     stopped: Mutex<bool>,
-    wake: Condvar,
+    wake: WaitQueue,
     /// The number of times that the connection was lost.
     disconnects: AtomicU64,
     /// The time at which the mirror was last known to have all of the server's changes.
@@ -55,7 +56,7 @@ impl FeedFollower {
             deps,
             crawler,
             stopped: Mutex::new(false),
-            wake: Condvar::new(),
+            wake: WaitQueue::new(),
             disconnects,
             synced_at: Mutex::default(),
             last_error: Mutex::default(),
@@ -174,11 +175,9 @@ impl FollowTask {
             .drive
             .placements()
             .map_or(0, |placements| placements.current().record.version);
-        let outcome = self.deps.origin.wait(
-            &self.deps.mirror.cursor()?,
-            rules_version,
-            NOTIFICATION_TIMEOUT,
-        )?;
+        let cursor = self.deps.mirror.cursor()?;
+        let origin = &self.deps.origin;
+        let outcome = workers::idle(|| origin.wait(&cursor, rules_version, NOTIFICATION_TIMEOUT))?;
         if outcome.rules_changed {
             self.refresh_rules()?;
         }

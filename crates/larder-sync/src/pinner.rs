@@ -10,8 +10,9 @@ use larder_drive::{
 use larder_policy::retry::{MAX_SYNC_DELAY, Retry};
 use larder_policy::selective_sync::Placement;
 use larder_store::catalog::PAGE_SIZE;
+use larder_store::workers::WaitQueue;
 use larder_store::{CatalogChange, DirEntry};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -39,7 +40,7 @@ struct PinTask {
 
 struct ScanQueue {
     state: Mutex<ScanState>,
-    changed: Condvar,
+    changed: WaitQueue,
 }
 
 struct ScanState {
@@ -92,7 +93,7 @@ impl ScanQueue {
         };
         Self {
             state: Mutex::new(state),
-            changed: Condvar::new(),
+            changed: WaitQueue::new(),
         }
     }
 

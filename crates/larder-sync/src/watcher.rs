@@ -3,11 +3,12 @@
 //! Folders are watched individually, and only on request. This keeps the watcher out of file
 //! systems mounted below them, which may be Larder's own mounts.
 
+use larder_store::workers::WaitQueue;
 use notify::event::ModifyKind;
 use notify::{
     Config, ErrorKind, Event, EventKind, EventKindMask, RecommendedWatcher, RecursiveMode, Watcher,
 };
-use parking_lot::{Condvar, Mutex};
+use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -61,7 +62,7 @@ pub struct FolderWatcher {
 #[derive(Default)]
 pub struct FolderChanges {
     state: Mutex<WatchState>,
-    changed: Condvar,
+    changed: WaitQueue,
 }
 
 #[derive(Default)]

@@ -8,7 +8,8 @@ use larder_core::{Name, Result, Role};
 use larder_drive::{Stoppable, Worker};
 use larder_rest_proto::Project;
 use larder_store::log::Disk;
-use parking_lot::{Condvar, Mutex};
+use larder_store::workers::WaitQueue;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::path::Path;
 use std::sync::Arc;
@@ -74,7 +75,7 @@ fn rank_own_projects(projects: Vec<Project>) -> impl Iterator<Item = (usize, Own
 pub struct ProjectFollower {
     connection: ApiClient,
     state: Mutex<FollowerState>,
-    changed: Condvar,
+    changed: WaitQueue,
 }
 
 #[derive(Default)]
@@ -92,7 +93,7 @@ impl ProjectFollower {
         Arc::new(Self {
             connection,
             state: Mutex::default(),
-            changed: Condvar::new(),
+            changed: WaitQueue::new(),
         })
     }
 

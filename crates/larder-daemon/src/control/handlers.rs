@@ -9,7 +9,7 @@ use super::phases::report_phases;
 use super::protocol::{ControlRequest, MountPoint, StoreRequest, Unmounted, encode};
 use super::rules::{RulesEditor, RulesResponse};
 use super::store::{self, GcResponse, RebuildResponse, ScrubResponse};
-use super::{backup, conflicts, fetches, residency};
+use super::{backup, conflicts, fetches, residency, workers};
 use crate::actor;
 use crate::address::ServerAddress;
 use crate::config::options::MountPolicy;
@@ -178,6 +178,7 @@ impl RequestHandler {
             ControlRequest::TestNotification => {
                 encode(self.test_notification().map(|()| self.notify_status()))
             }
+            ControlRequest::Workers { request } => encode(workers::execute(&request)),
             ControlRequest::TestThumbnails => encode(larder_thumbnails::self_test()),
             ControlRequest::Limit { who, limits, link } => {
                 encode(self.update_limits(who, &limits, link))

@@ -10,6 +10,7 @@
 //! - `events` streams a drive's events.
 //! - `publication` finds the processes that publish local folders.
 //! - `handover` passes a mount created by root to an unprivileged server.
+//! - `workers` lets tests wait for the background workers.
 
 pub mod backup;
 pub mod client;
@@ -30,3 +31,4 @@ pub mod rules;
 pub mod server;
 pub mod status;
 pub mod store;
+mod workers;

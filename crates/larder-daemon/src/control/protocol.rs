@@ -49,6 +49,11 @@ pub enum ControlRequest {
     TestNotification,
     /// Check that this process can generate thumbnails.
     TestThumbnails,
+    /// Wait for the background workers, or hold one back. For tests.
+    Workers {
+        /// The action to take.
+        request: WorkersRequest,
+    },
     /// Show local changes that have not been sent to the server yet.
     Push {
         /// How long to wait for all changes to be sent, in milliseconds.
@@ -264,6 +269,18 @@ pub struct Unmounted {
     /// The files that have not reached the server, if the process is exiting.
     #[serde(default)]
     pub unsent: UnsentFiles,
+}
+
+/// A request about the background workers, which [`larder_store::workers`] describes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum WorkersRequest {
+    /// Wait until every worker is idle or held.
+    WaitUntilIdle,
+    /// Keep the workers with this name from starting more work.
+    Hold(String),
+    /// Let the workers with this name continue.
+    Release(String),
 }
 
 /// One line of a response.

@@ -8,6 +8,7 @@ use larder_drive::{Stoppable, Worker};
 use larder_policy::retry;
 use larder_store::log::LogStore;
 use larder_store::log::backup::{BackupRole, LogBackup};
+use larder_store::workers;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -99,7 +100,7 @@ fn fetch_back(store: &LogStore, stop: &Stop) {
                 return;
             }
         }
-        if !stop.pause(FETCH_RETRY_DELAY) {
+        if !workers::idle(|| stop.pause(FETCH_RETRY_DELAY)) {
             return;
         }
     }
@@ -151,7 +152,7 @@ impl SenderState {
                 backup.wait_for_work(POLL_INTERVAL);
             } else {
                 let delay = retry::delay(failures, retry::MAX_SYNC_DELAY, crate::random::jitter());
-                self.finishing.pause(POLL_INTERVAL.max(delay));
+                workers::idle(|| self.finishing.pause(POLL_INTERVAL.max(delay)));
             }
             if self.finishing.is_set() {
                 return;

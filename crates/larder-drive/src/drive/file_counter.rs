@@ -5,7 +5,8 @@
 use crate::{Stoppable, Worker};
 use larder_core::Stop;
 use larder_store::Catalog;
-use parking_lot::{Condvar, Mutex};
+use larder_store::workers::WaitQueue;
+use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
@@ -21,7 +22,7 @@ pub(super) struct FileCounter {
 struct CountQueue {
     /// Queued catalogs, without duplicates. The first is currently being counted.
     catalogs: Mutex<VecDeque<Arc<dyn Catalog>>>,
-    changed: Condvar,
+    changed: WaitQueue,
     stop: Stop,
 }
 

@@ -5,7 +5,7 @@
 //! A worker verifies each chunk, completes the reads waiting for it, and then stores it. Reads
 //! complete through callbacks, so a waiting read does not occupy a thread.
 //!
-//! - `scheduler` owns the planner, `idle_threads` picks the worker for the next call, and `calls`
+//! - `scheduler` owns the planner and hands each call to the next idle worker thread, and `calls`
 //!   executes it.
 //! - `missing_chunks` starts reads, `readers` tracks waiting reads, and `fetch_buffer` holds
 //!   fetched chunks until they are read. `prefetcher` fetches the files that a program will
@@ -28,7 +28,6 @@ mod causes;
 mod commands;
 mod fetch_buffer;
 mod focused_sync;
-mod idle_threads;
 mod missing_chunks;
 mod network_mode;
 mod pinned_files;
@@ -59,13 +58,13 @@ pub use source::ChunkSource;
 use crate::{Clock, DriveDeps, Stoppable, Worker};
 use causes::Causes;
 use fetch_buffer::FetchBuffer;
-use idle_threads::IdleThreads;
 use larder_core::{Error, Result, Stop};
 use larder_device_proto::{MAX_FETCH_CHUNKS, Origin};
 use larder_policy::Tick;
 use larder_policy::plan::{MAX_IN_FLIGHT, MAX_SHARED_CALL_CHUNKS};
+use larder_store::workers::WaitQueue;
 use larder_store::{Catalog, ChunkStore};
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 use prefetcher::PrefetchQueue;
 use records::RecordWriter;
 use scheduler::Scheduler;
@@ -124,11 +123,11 @@ struct FetchState {
     causes: Mutex<Causes>,
     records: RecordWriter,
     /// Workers waiting for a call.
-    idle_workers: IdleThreads,
+    idle_workers: WaitQueue,
     /// Signaled when the next planner or read deadline moves earlier.
-    timer_cv: Condvar,
+    timer_cv: WaitQueue,
     /// Signaled when a requested file is ready to be scanned for missing chunks.
-    feed_cv: Condvar,
+    feed_cv: WaitQueue,
     /// Cancels a running scan on shutdown.
     shutdown: Stop,
 }
@@ -178,9 +177,9 @@ impl Fetcher {
             sending_schedule: RwLock::new(Box::new(|| None)),
             causes: Mutex::default(),
             records: RecordWriter::new(deps),
-            idle_workers: IdleThreads::default(),
-            timer_cv: Condvar::new(),
-            feed_cv: Condvar::new(),
+            idle_workers: WaitQueue::new(),
+            timer_cv: WaitQueue::new(),
+            feed_cv: WaitQueue::new(),
             shutdown: Stop::new(),
         });
 
@@ -240,7 +239,7 @@ impl Stoppable for FetchState {
         drop(scheduler);
         self.source.shut_down();
         self.shutdown.set();
-        self.idle_workers.wake_all();
+        self.idle_workers.notify_all();
         self.prefetch_queue.wake();
         for condvar in [&self.timer_cv, &self.feed_cv] {
             condvar.notify_all();

@@ -18,7 +18,8 @@ use larder_policy::tree_prefetch::{
 };
 use larder_policy::{Amount, NetworkMode, Tick};
 use larder_store::catalog::PAGE_SIZE;
-use parking_lot::{Condvar, Mutex};
+use larder_store::workers::WaitQueue;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 
 /// Maximum number of reads that wait for the prefetch thread. Further reads are not taken into
@@ -29,7 +30,7 @@ const MAX_QUEUED_READS: usize = 4096;
 #[derive(Default)]
 pub(super) struct PrefetchQueue {
     state: Mutex<QueueState>,
-    changed: Condvar,
+    changed: WaitQueue,
 }
 
 #[derive(Default)]

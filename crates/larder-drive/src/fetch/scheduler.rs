@@ -287,7 +287,7 @@ impl FetchState {
             self.timer_cv.notify_one();
         }
         for _ in 0..started_calls.min(scheduler.ready_calls.len()) {
-            self.idle_workers.wake_one();
+            self.idle_workers.notify_one();
         }
         self.callback(scheduler);
     }

@@ -2,6 +2,7 @@
 //! copy bytes.
 
 use crate::{Stoppable, Worker};
+use larder_store::workers;
 use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 
@@ -18,7 +19,7 @@ impl<Job: Send + 'static> Queue<Job> {
         let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
         let queue = Arc::new(Queue(sender));
         let run = move |_: &Self| {
-            while let Ok(Some(job)) = receiver.recv() {
+            while let Ok(Some(job)) = workers::idle(|| receiver.recv()) {
                 process(job);
             }
         };

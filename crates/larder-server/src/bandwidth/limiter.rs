@@ -13,6 +13,7 @@ use larder_drive::{Drive, Stoppable, Worker};
 use larder_policy::{NetworkMode, Rate};
 use larder_services::Services;
 use larder_store::Op;
+use larder_store::workers;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
@@ -201,7 +202,7 @@ impl Limiter {
                 }
             });
         };
-        Worker::spawn("larder-pace", &stop, run)
+        Worker::spawn("larder-pace", &stop, |stop| workers::idle(|| run(stop)))
     }
 
     fn apply(&self) {

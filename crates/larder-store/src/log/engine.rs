@@ -24,8 +24,9 @@ use crate::catalog::{PAGE_SIZE, paginate};
 use crate::chunks::Leases;
 use crate::kv::{KeyValue, PairVisitor, WriteBatch};
 use crate::projects::only_adds_possession;
+use crate::workers::WaitQueue;
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -59,7 +60,7 @@ pub(crate) struct Engine {
     pub is_behind_backup: AtomicBool,
     pub reserve: Reserve,
     pub checkpointer: Mutex<CheckpointerState>,
-    pub checkpointer_changed: Condvar,
+    pub checkpointer_changed: WaitQueue,
     /// Held by garbage collection, eviction, scrub and rebuild, which exclude one another.
     pub maintenance: Mutex<()>,
     /// Damaged segments that compaction skips until the next scrub, because everything readable has

@@ -63,6 +63,7 @@ pub use stats::{GcStats, ScrubStats, SegmentStats, StoreStats};
 
 use crate::chunks::{ChunkStore, FetchCallback, Lease, Leases, PutOutcome, check_fits};
 use crate::lru_clock::LruClock;
+use crate::workers;
 use backup::{BackupDeps, LogBackup, TailStore};
 use backup_format::RemoteLog;
 use bytes::Bytes;
@@ -186,9 +187,7 @@ impl LogStore {
         let (lock, (engine, backup)) = opened.map_err(|error| error.context(folder.display()))?;
         let thread = {
             let engine = engine.clone();
-            std::thread::Builder::new()
-                .name("larder-index".into())
-                .spawn(move || engine.checkpoint_loop())
+            workers::spawn("larder-index", move || engine.checkpoint_loop())
         };
         let thread = thread.map_err(|e| Error::io("start the checkpoint thread", e))?;
         Ok(Arc::new(Self {

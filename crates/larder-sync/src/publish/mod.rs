@@ -33,6 +33,7 @@ use larder_policy::folder_sync::path::join;
 use larder_policy::folder_sync::{ChangeToken, MaxDelete, TreePath};
 use larder_policy::retry::MAX_SYNC_DELAY;
 use larder_store::catalog::NewNode;
+use larder_store::workers;
 use larder_store::{Catalog, Durability, Op};
 use parking_lot::Mutex;
 use scan::PublishScan;
@@ -396,8 +397,10 @@ impl PublishState {
             let mut finder = ChunkFinder::default();
             let mut find =
                 |node, id: &ChunkId, buffer: &mut Vec<u8>| finder.find(self, node, id, buffer);
-            let served = tracing::debug_span!("serve")
-                .in_scope(|| origin.serve_hosted(&mut find, &|| self.sending_pause()));
+            let served = workers::idle(|| {
+                let _span = tracing::debug_span!("serve").entered();
+                origin.serve_hosted(&mut find, &|| self.sending_pause())
+            });
             if let Err(error) = served {
                 tracing::debug!(%error, "lost the connection for serving published files");
             }

@@ -29,7 +29,8 @@ use chunk_upload::ChunkUploader;
 use larder_core::{Error, Result};
 use larder_drive::{Stoppable, Worker};
 use larder_policy::push::{BATCH_WINDOW, PushEvent};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use larder_store::workers::WaitQueue;
+use parking_lot::{Mutex, MutexGuard};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 pub use unsent::UnsentFiles;
@@ -82,7 +83,7 @@ struct PushTask {
     chunk_upload: Arc<ChunkUploader>,
     resolutions: Arc<Mutex<Resolutions>>,
     state: Mutex<PushState>,
-    wakeup: Condvar,
+    wakeup: WaitQueue,
 }
 
 #[derive(Default)]
@@ -112,7 +113,7 @@ impl Pusher {
                 has_new_entries: true,
                 ..PushState::default()
             }),
-            wakeup: Condvar::new(),
+            wakeup: WaitQueue::new(),
         });
         let weak = Arc::downgrade(&shared);
         shared.mirror.set_queue_listener(Box::new(move || {
@@ -210,12 +211,8 @@ impl Pusher {
             if is_sent || state.stopped || state.stall_reason.is_some() {
                 return Ok(false);
             }
-            if self
-                .shared
-                .wakeup
-                .wait_until(&mut state, deadline)
-                .timed_out()
-            {
+            let was_notified = self.shared.wakeup.wait_until(&mut state, deadline);
+            if !was_notified {
                 return Ok(true);
             }
         }

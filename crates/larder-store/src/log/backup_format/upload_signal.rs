@@ -1,14 +1,15 @@
 //! Lets writers ask the backup's thread for an upload, and wait for the result.
 
 use crate::log::format::position::LogPosition;
-use parking_lot::{Condvar, Mutex};
+use crate::workers::WaitQueue;
+use parking_lot::Mutex;
 use std::time::Duration;
 
 /// How far the log is in the backup, and how far writers want it to be.
 #[derive(Default)]
 pub(crate) struct UploadSignal {
     state: Mutex<State>,
-    changed: Condvar,
+    changed: WaitQueue,
 }
 
 #[derive(Default)]

@@ -27,8 +27,9 @@ use super::settings::{LogDeps, LogSettings};
 use super::slot::QUARANTINED;
 use super::verified_records::VerifiedRecords;
 use crate::chunks::Leases;
+use crate::workers::WaitQueue;
 use larder_core::{Error, ErrorKind, Result};
-use parking_lot::{Condvar, Mutex, RwLock};
+use parking_lot::{Mutex, RwLock};
 use replay::{DamagePolicy, IndexBuilder, LogRange, ReplayOutcome};
 use std::ops::Bound;
 use std::path::Path;
@@ -165,7 +166,7 @@ pub(crate) fn recover(
         is_behind_backup: AtomicBool::new(false),
         reserve,
         checkpointer: Mutex::new(checkpointer),
-        checkpointer_changed: Condvar::new(),
+        checkpointer_changed: WaitQueue::new(),
         maintenance: Mutex::new(()),
         skipped_segments: Mutex::default(),
         rebuilt,
