@@ -6,6 +6,7 @@ use larder_fuse::{FuseMount, FuseOptions};
 use larder_store::log::{self, LogStore};
 use larder_store::memory::{MemoryChunks, MemoryKv};
 use larder_store::{Durability, KvCatalog, Op};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -207,7 +208,8 @@ impl Drop for TestMount {
         if let Some(Err(error)) = self.mounted.take().map(FuseMount::unmount) {
             eprintln!("unmount: {error}");
         }
-        let _ = self.guard.kill();
+        // Kill the whole group, or the guard's `sleep` would outlive the test with its stderr open.
+        super::process::signal(-(self.guard.id() as i32), libc::SIGKILL);
         let _ = self.guard.wait();
     }
 }
@@ -277,21 +279,16 @@ fn random(bytes: &mut [u8]) {
 /// Starts the process that aborts the mount at its time limit. This needs a separate process
 /// because the test process could be blocked in the kernel, or have been killed.
 fn guard(mounted: &FuseMount, limit_s: u64) -> Child {
-    let child = Command::new("setsid")
-        .args([
-            "sh",
-            "-c",
-            GUARD_SCRIPT,
-            "guard",
-            &mounted.minor().to_string(),
-        ])
+    let child = Command::new("sh")
+        .process_group(0)
+        .args(["-c", GUARD_SCRIPT, "guard", &mounted.minor().to_string()])
         .arg(mounted.mountpoint())
         .args([limit_s.to_string(), std::process::id().to_string()])
         .current_dir("/")
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .spawn();
-    child.expect("setsid and sh are installed")
+    child.expect("sh is installed")
 }
 
 /// Returns true if this machine can mount. Otherwise it records the test as skipped, with the
