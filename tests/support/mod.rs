@@ -18,6 +18,7 @@ pub mod server;
 pub mod upload;
 pub mod watchdog;
 pub mod websocket;
+mod workers;
 pub mod world;
 
 #[allow(unused_imports, reason = "each test binary uses only some of it")]

@@ -4,8 +4,10 @@ use super::eventually;
 use std::fs::{self, DirEntry};
 use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::mpsc::{self, Receiver};
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Timeout for collecting the output of a process that has exited. All output is in the pipe by
@@ -188,11 +190,7 @@ pub fn signal(id: i32, signal: i32) {
 #[track_caller]
 pub fn freeze(id: i32) {
     signal(id, libc::SIGSTOP);
-    let is_stopped = |thread: DirEntry| {
-        let stat = fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
-        stat.rsplit_once(") ")
-            .is_some_and(|(_, fields)| fields.starts_with('T'))
-    };
+    let is_stopped = |thread: DirEntry| thread_state(thread.path()) == Some('T');
     let threads = || {
         fs::read_dir(format!("/proc/{id}/task"))
             .expect("the process exists")
@@ -202,6 +200,34 @@ pub fn freeze(id: i32) {
         eventually(|| threads().all(is_stopped)),
         "the process does not stop"
     );
+}
+
+/// Returns the state of the thread with this directory in `/proc`, as in ps(1).
+pub fn thread_state(thread: impl AsRef<Path>) -> Option<char> {
+    let stat = fs::read_to_string(thread.as_ref().join("stat")).ok()?;
+    stat.rsplit(')').next()?.trim_start().chars().next()
+}
+
+/// Runs `work`, which must block, in its own thread. Returns once the thread is blocked.
+#[track_caller]
+pub fn spawn_blocked<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> JoinHandle<T> {
+    let (started, is_started) = mpsc::channel();
+    let worker = std::thread::spawn(move || {
+        let thread = rustix::thread::gettid().as_raw_nonzero();
+        started
+            .send(format!("/proc/self/task/{thread}"))
+            .expect("the test waits");
+        work()
+    });
+
+    let thread = is_started.recv().expect("the thread starts");
+    assert!(
+        eventually(|| matches!(thread_state(&thread), Some('S' | 'D'))),
+        "the thread did not block"
+    );
+    worker
 }
 
 /// Reaps `child` in a thread, so that callers can wait for it with a timeout.

@@ -251,6 +251,10 @@ impl Shared {
                 self.changed.wait(&mut limits);
             }
             drop(limits);
+            // The other end may have closed the connection during the pause, and receives nothing more.
+            if !self.streams.lock().iter().any(|end| Arc::ptr_eq(end, to)) {
+                break;
+            }
             transferred.fetch_add(len as u64, Ordering::Relaxed);
 
             if to_device {
@@ -276,8 +280,6 @@ impl Shared {
                 break;
             }
         }
-        self.closed_connections
-            .fetch_add(u64::from(!to_device), Ordering::Relaxed);
         let _ = from.shutdown(Shutdown::Both);
         let _ = to.shutdown(Shutdown::Both);
         // Close both sockets. While one stays open, its peer may block sending data that is never
@@ -285,6 +287,9 @@ impl Shared {
         self.streams
             .lock()
             .retain(|end| !Arc::ptr_eq(end, from) && !Arc::ptr_eq(end, to));
+        if !to_device {
+            self.closed_connections.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     /// Corrupts the file content in the next `bytes` of a response, if that is turned on. Content

@@ -1,28 +1,23 @@
 //! A server, a device that mounts its drive, and a proxy between them.
 
+use super::clock::MachineClock;
 use super::proxy::Proxy;
 use super::server::{Server, TestEnv};
-use super::{missing_requirement, retry_on_errno, skip};
+use super::{eventually, missing_requirement, skip};
 use larder_testkit::Random;
 use std::cell::RefCell;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::mpsc;
 use std::time::Duration;
 
 /// One mebibyte.
 pub const MIB: u64 = 1 << 20;
 /// Time limit for the longest tests, in seconds.
 const TEST_TIMEOUT_SECS: u64 = 900;
-/// Traffic counts as finished after this many consecutive idle intervals. A single longer interval
-/// could be fooled by a stall of the whole machine.
-const IDLE_INTERVALS: usize = 5;
-/// Length of one idle interval.
-const IDLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Arguments that shorten the read deadline, for tests that expect reads to time out. Other tests
-/// keep the default, which a busy machine may need.
-pub const SHORT_READ_DEADLINE: [&str; 2] = ["--reader-deadline", "5"];
+/// Arguments for a read deadline that outlasts every test. A call that returns has therefore not
+/// waited for the deadline, however slow the machine is.
+pub const ENDLESS_READ_DEADLINE: [&str; 2] = ["--reader-deadline", "3600"];
 
 /// A server, a device, and the proxy between them.
 pub struct RemoteWorld {
@@ -33,6 +28,7 @@ pub struct RemoteWorld {
     server: Option<Server>,
     /// The proxy.
     pub proxy: Proxy,
+    clock: Option<MachineClock>,
     random: RefCell<Random>,
 }
 
@@ -42,10 +38,15 @@ impl RemoteWorld {
         Self::with_mount_args(&[])
     }
 
-    /// Like [`RemoteWorld::new`], but reads time out after 5 s. For tests in which reads cannot
-    /// succeed.
-    pub fn with_short_read_deadline() -> Option<RemoteWorld> {
-        Self::with_mount_args(&SHORT_READ_DEADLINE)
+    /// Like [`RemoteWorld::with_mount_args`], with a [clock](Self::clock) for the device.
+    pub fn with_clock(arguments: &[&str]) -> Option<RemoteWorld> {
+        let world = Self::with_mount_args(arguments)?;
+        let (clock, device) = MachineClock::install(world.device);
+        Some(RemoteWorld {
+            device,
+            clock: Some(clock),
+            ..world
+        })
     }
 
     /// Like [`RemoteWorld::new`], with extra arguments for `larder mount`.
@@ -89,6 +90,7 @@ impl RemoteWorld {
             server_env,
             server: Some(server),
             proxy,
+            clock: None,
             random,
         })
     }
@@ -134,22 +136,29 @@ impl RemoteWorld {
         self.server = Some(server);
     }
 
-    /// Waits until traffic to the device has stopped, and returns the number of bytes so far.
+    /// Waits until the device's background workers are idle, and returns the number of bytes that it
+    /// has received so far.
+    #[track_caller]
     pub fn wait_until_idle(&self) -> u64 {
-        let (_sender, never) = mpsc::channel::<()>();
-        let mut before = self.proxy.bytes_to_devices();
-        let mut idle_intervals = 0;
-        while idle_intervals < IDLE_INTERVALS {
-            let _ = never.recv_timeout(IDLE_INTERVAL);
-            let current = self.proxy.bytes_to_devices();
-            idle_intervals = if current == before {
-                idle_intervals + 1
-            } else {
-                0
-            };
-            before = current;
-        }
-        before
+        self.device.wait_until_idle();
+        self.proxy.bytes_to_devices()
+    }
+
+    /// Returns the device's clock.
+    pub fn clock(&self) -> &MachineClock {
+        self.clock
+            .as_ref()
+            .expect("the world was created with a clock")
+    }
+
+    /// Lets one [`ENDLESS_READ_DEADLINE`] after another pass, until `done` is true.
+    #[track_caller]
+    pub fn expire_deadlines_until(&self, mut done: impl FnMut() -> bool) {
+        let is_done = eventually(|| {
+            self.clock().advance(Duration::from_secs(3600));
+            done()
+        });
+        assert!(is_done, "nothing timed out\n{}", self.device.log());
     }
 
     /// Returns a path in the mount.
@@ -162,12 +171,11 @@ impl RemoteWorld {
         fs::read(self.file(name))
     }
 
-    /// Reads a file on a device that has a short read deadline and a reachable server. Retries on
-    /// timeout, because a stall of the machine can still make a read miss its deadline.
+    /// Asserts that reading a file times out, without waiting for the deadline in real time.
     #[track_caller]
-    pub fn read_with_retry(&self, name: &str) -> Vec<u8> {
-        let read = retry_on_errno(&[libc::ETIMEDOUT], || self.read(name));
-        read.unwrap_or_else(|e| panic!("{name}: {e}\n{}", self.device.log()))
+    pub fn assert_read_times_out(&self, name: &str) {
+        let read = self.clock().fast_forward(|| self.read(name));
+        assert_eq!(errno(read), Some(libc::ETIMEDOUT), "{name}");
     }
 
     /// Stops the device and the server, and checks their logs for panics.

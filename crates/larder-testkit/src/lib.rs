@@ -11,7 +11,7 @@
 //!   a prerequisite is missing.
 //! - Conformance: [`backup_loss`] checks that a backup in any object store survives the loss of
 //!   each object.
-//! - Helpers: [`load`] has time limits that tolerate a busy machine, [`log`] captures log output,
+//! - Helpers: [`cpu`] calibrates CPU time budgets to this machine, [`log`] captures log output,
 //!   [`free_port`] reserves a port, and [`million`] fills a very large folder.
 //!
 //! # Example
@@ -29,9 +29,9 @@
 
 pub mod backup_loss;
 pub mod bucket;
+pub mod cpu;
 pub mod faulty;
 mod fuzz;
-pub mod load;
 pub mod log;
 pub mod million;
 pub mod objects;

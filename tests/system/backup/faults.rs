@@ -276,13 +276,12 @@ pub(super) fn lost_objects_are_reported_and_do_not_trap_the_drive() {
     let home = backup_env(&["--backup", &url, "--backup-local-size", "64MiB"]);
     let film = Random::seeded().bytes(10 * MIB);
     let server = home.start();
-    put(&mut server.client(), "film", &film);
+    // A part ends wherever the log does when the backup runs, so keep it from splitting the film.
+    home.with_worker_held("larder-backup", || put(&mut server.client(), "film", &film));
     let lose_offloaded = || {
         backup(&home, "run");
         backup(&home, "offload");
         let size = |name: &String| objects.body(name).map_or(0, |body| body.len());
-        // The size of a part depends on when it was sent, but most of the film is in parts of over
-        // 1 MiB.
         for name in objects
             .names("")
             .iter()

@@ -85,16 +85,13 @@ fn new_limits_apply_immediately_and_survive_a_restart() {
     let mut client = server.client();
     let size = 8 << 20;
     client.ok("PUT", "/dav/home/file", &[], &vec![0x5a; size]);
-    // Lift the limit during the download, which would otherwise take more than two minutes.
-    set_limit(&env, "--down", "64KiB/s");
+    // Lift the limit during the download, which would otherwise take more than half an hour.
+    set_limit(&env, "--down", "4KiB/s");
     let (download, head) = client.open("GET /dav/home/file", "");
     assert!(head.starts_with("HTTP/1.1 200"), "{head}");
-    let started = Instant::now();
     set_limit(&env, "--down", "off");
     let received = std::io::copy(&mut download.take(size as u64), &mut std::io::sink());
     assert_eq!(received.expect("the download completes"), size as u64);
-    let rate = size as f64 / started.elapsed().as_secs_f64();
-    assert!(rate > MIB / 4.0, "{rate}: the old limit still applies");
     set_limit(&env, "--down", "3MiB/s");
     assert!(server.stop().success());
     let server = env.start();

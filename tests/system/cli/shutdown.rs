@@ -1,18 +1,12 @@
 //! Tests a clean shutdown: uploads are not cut off, no data is lost, and nothing is left to repair.
 
+use crate::support::clock::MachineClock;
 use crate::support::http;
 use crate::support::process::{on_terminal, signal};
 use crate::support::server::{LineProcess, Server, TestEnv};
 use crate::support::{eventually, missing_requirement, skip};
-use larder_testkit::load::retry_if_too_slow;
 use std::io::{BufReader, Write};
 use std::net::TcpStream;
-use std::time::Duration;
-
-/// How long a server waits, after a signal, for the first request on a new connection.
-const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// The grace period for in-flight requests.
-const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// Waits until a server has closed its listening socket. Connects one at a time: many connections
 /// at once would make the server close idle ones from the same address.
@@ -23,24 +17,20 @@ fn wait_until_not_listening(server: &Server) {
 }
 
 /// Reads a response, which must be successful.
-fn read_success(stream: &mut BufReader<TcpStream>) -> Result<(), String> {
-    let response =
-        http::read_response(stream, false).map_err(|error| format!("no response: {error}"))?;
-    if response.is_success() {
-        Ok(())
-    } else {
-        Err(format!("{} {}", response.status, response.text()))
-    }
+#[track_caller]
+fn read_success(stream: &mut BufReader<TcpStream>) {
+    let response = http::read_response(stream, false).expect("the server responds");
+    assert!(
+        response.is_success(),
+        "{} {}",
+        response.status,
+        response.text()
+    );
 }
 
 /// Starts an upload, signals the server to stop, and sends the rest once the server no longer
 /// accepts connections.
-fn upload_during_shutdown(
-    server: &Server,
-    signal_number: i32,
-    path: &str,
-    body: &[u8],
-) -> Result<(), String> {
+fn upload_during_shutdown(server: &Server, signal_number: i32, path: &str, body: &[u8]) {
     let mut stream = http::connect(server.address()).expect("the client connects");
     let host = server.address();
     let length = body.len();
@@ -56,20 +46,21 @@ fn upload_during_shutdown(
         .expect("the data is sent");
     signal(server.id(), signal_number);
     wait_until_not_listening(server);
-    // Ignore write errors: if the server has closed the connection, reading the response fails too.
-    let _ = stream.get_mut().write_all(rest);
-    read_success(&mut stream)
+    stream.get_mut().write_all(rest).expect("the rest is sent");
+    read_success(&mut stream);
 }
 
 #[test]
 fn open_connections_get_a_response_during_shutdown() {
-    let (env, server, streams) = retry_if_too_slow(FIRST_REQUEST_TIMEOUT, || {
-        let env = TestEnv::new();
-        let server = env.start();
-        // Open two connections: the server has accepted one before the signal, and the other may
-        // still be in the kernel's accept queue.
-        let mut streams =
-            [(); 2].map(|()| http::connect(server.address()).expect("the client connects"));
+    let (clock, env) = MachineClock::install(TestEnv::new());
+    let server = env.start();
+    // Open two connections: the server has accepted one before the signal, and the other may still
+    // be in the kernel's accept queue.
+    let mut streams =
+        [(); 2].map(|()| http::connect(server.address()).expect("the client connects"));
+
+    // After a signal, the server waits only 2 s for the first request on a connection.
+    clock.slow_motion(|| {
         signal(server.id(), libc::SIGTERM);
         wait_until_not_listening(&server);
         let head = format!(
@@ -77,12 +68,12 @@ fn open_connections_get_a_response_during_shutdown() {
             server.address()
         );
         for stream in &mut streams {
-            // Ignore write errors: if the server has closed the connection, reading the response
-            // fails too.
-            let _ = stream.get_mut().write_all(head.as_bytes());
+            stream
+                .get_mut()
+                .write_all(head.as_bytes())
+                .expect("the request is sent");
         }
-        streams.iter_mut().try_for_each(read_success)?;
-        Ok((env, server, streams))
+        streams.iter_mut().for_each(read_success);
     });
     assert!(server.wait().success());
     drop(streams);
@@ -100,21 +91,20 @@ fn running_uploads_and_unsynced_writes_survive_shutdown() {
     let env = TestEnv::new()
         .with_mount(300)
         .with_args(&["--log", "larder_store=info"]);
+    let (clock, env) = MachineClock::install(env);
     let body: Vec<u8> = (0..2_000_000u32).flat_map(u32::to_le_bytes).collect();
     for (round, signal_number) in [libc::SIGTERM, libc::SIGINT].into_iter().enumerate() {
         let uploaded = format!("/dav/home/uploaded{round}");
         let written = format!("written{round}");
-        let log_offset = retry_if_too_slow(GRACE_PERIOD, || {
-            let server = env.start();
-            let log_offset = env.log().len();
-            let mut file = std::fs::File::create(env.mount_point().join(&written))
-                .expect("created in the mount");
-            file.write_all(&body[..300_000])
-                .expect("written and not synced");
-            upload_during_shutdown(&server, signal_number, &uploaded, &body)?;
-            assert!(server.wait().success());
-            Ok(log_offset)
-        });
+        let server = env.start();
+        let log_offset = env.log().len();
+        let mut file =
+            std::fs::File::create(env.mount_point().join(&written)).expect("created in the mount");
+        file.write_all(&body[..300_000])
+            .expect("written and not synced");
+        clock.slow_motion(|| upload_during_shutdown(&server, signal_number, &uploaded, &body));
+        assert!(server.wait().success());
+        drop(file);
 
         let server = env.start();
         let log = env.log();

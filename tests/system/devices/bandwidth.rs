@@ -5,8 +5,7 @@
 
 use crate::support::eventually;
 use crate::support::rates::{MIB, Transfer, assert_rate_limited};
-use crate::support::remote::{RemoteWorld, errno, names};
-use larder_testkit::load::{assert_fastest_within, assert_within};
+use crate::support::remote::{ENDLESS_READ_DEADLINE, RemoteWorld, errno, names};
 use rustix::io::Errno;
 use serde_json::Value;
 use std::cell::Cell;
@@ -131,7 +130,7 @@ fn device_uploads_respect_the_limit() {
 
 #[test]
 fn fetch_has_its_own_limit_and_reads_take_priority() {
-    let Some(world) = RemoteWorld::new() else {
+    let Some(world) = RemoteWorld::with_clock(&[]) else {
         return;
     };
     let big = world.random_bytes(24 * MIB_BYTES);
@@ -153,12 +152,8 @@ fn fetch_has_its_own_limit_and_reads_take_priority() {
     let requested_at = Instant::now();
     let before = done_mib();
     assert!(world.read("other").expect("the file is read") == other);
-    // At the fetch's rate limit, this read would take 16 s.
-    assert_within(
-        requested_at.elapsed(),
-        Duration::from_secs(8),
-        "a read during a slow fetch",
-    );
+    // At the fetch's rate limit, this read would have lasted for 16 MiB of the fetch.
+    assert!(done_mib() - before < 15.0, "the read was limited too");
     assert!(eventually(|| done_mib() - before > 6.0), "{}", state());
     // A chunk counts only once it is complete, so some of these chunks may have started earlier.
     let transferred = done_mib() - before;
@@ -167,59 +162,31 @@ fn fetch_has_its_own_limit_and_reads_take_priority() {
         transferred / elapsed.as_secs_f64() < 1.5,
         "{transferred} MiB in {elapsed:?} with a limit of 1 MiB/s"
     );
-    // A new request without a limit continues at full speed at once.
-    let started = Instant::now();
-    run_json(&world, "fetch", "big", &[]);
-    assert!(eventually(|| state()["state"] == "done"), "{}", state());
-    assert_within(
-        started.elapsed(),
-        Duration::from_secs(8),
-        "the rest of the fetch, some 17 MiB",
-    );
+    // A new request without a limit lifts the limit, under which the rest would take half an hour.
+    world.clock().slow_motion(|| {
+        run_json(&world, "fetch", "big", &[]);
+        assert!(eventually(|| state()["state"] == "done"), "{}", state());
+    });
     assert!(world.read("big").expect("the file is read") == big);
     world.shut_down(device);
 }
 
 #[test]
-fn a_new_limit_applies_within_a_tenth_of_a_second() {
+fn new_limit_applies_to_a_running_fetch_and_survives_a_restart() {
     let Some(world) = RemoteWorld::new() else {
         return;
     };
     let device = world.mount();
-    let round = Cell::new(0);
-    let mut delays = Vec::new();
-    for _ in 0..4 {
-        limit(&world, &["--down", "64KiB/s"]);
-        // Use a new file, so that none of its data is cached on the device.
-        let big = &new_files(&world, &round, 1, 32 * MIB_BYTES)[0];
-        run_json(&world, "fetch", big, &[]);
-        let bytes_at_start = world.proxy.bytes_to_devices();
-        assert!(eventually(
-            || world.proxy.bytes_to_devices() > bytes_at_start
-        ));
-        // Measure before the command, because much of the file may arrive before the command exits.
-        let before = world.proxy.bytes_to_devices();
-        limit(&world, &["--down", "off"]);
-        // A busy machine slows down all traffic, so compare the first 4 MiB with the next 4 MiB.
-        let [first, next] = [4, 8].map(|mib| {
-            let started = Instant::now();
-            assert!(eventually(
-                || world.proxy.bytes_to_devices() - before > mib * MIB_BYTES
-            ));
-            started.elapsed()
-        });
-        delays.push(first.saturating_sub(3 * next));
-        // Canceling may fail, because all of the file may have arrived by now.
-        let cancelled = world.device.run(
-            &["admin", "cancel", &world.file(big).display().to_string()],
-            60,
-        );
-        let is_stopped =
-            cancelled.code() == 0 || cancelled.stderr.contains("nothing is being fetched");
-        assert!(is_stopped, "{cancelled}");
-    }
-    let fastest = delays.into_iter().min().expect("there are measurements");
-    assert_within(fastest, Duration::from_millis(100), "lifting a limit");
+    // At this rate, the fetch would take more than eight minutes.
+    limit(&world, &["--down", "64KiB/s"]);
+    let big = &new_files(&world, &Cell::new(0), 1, 32 * MIB_BYTES)[0];
+    let state = || run_json(&world, "status", big, &[])["fetches"][0].clone();
+    run_json(&world, "fetch", big, &[]);
+    let before = world.proxy.bytes_to_devices();
+    assert!(eventually(|| world.proxy.bytes_to_devices() > before));
+
+    limit(&world, &["--down", "off"]);
+    assert!(eventually(|| state()["state"] == "done"), "{}", state());
     assert_eq!(limit(&world, &[])["down"], "off");
     let rejected = world.device.run(
         &[
@@ -257,30 +224,22 @@ fn a_new_limit_applies_within_a_tenth_of_a_second() {
 }
 
 /// Takes the device offline while a read is waiting for the server, which must fail the read.
-/// Returns how long the read takes to fail.
-fn time_to_fail_waiting_read(world: &RemoteWorld) -> Duration {
-    limit(world, &["--online"]);
-    world.wait_until_idle();
-    world.proxy.pause_at(Some(world.proxy.bytes_to_devices()));
-    let elapsed = std::thread::scope(|scope| {
-        let file = world.file("elsewhere");
-        let reader = scope.spawn(move || (errno(fs::read(file)), Instant::now()));
-        assert!(eventually(|| world.proxy.is_paused()));
-        assert_eq!(limit(world, &["--offline"])["link"], "offline");
-        let offline_at = Instant::now();
-        let (error, failed_at) = reader.join().expect("no panic");
-        assert_eq!(error, Some(Errno::TIMEDOUT.raw_os_error()));
-        failed_at.saturating_duration_since(offline_at)
-    });
+fn go_offline_during_a_read(world: &RemoteWorld) {
+    world.proxy.pause_at(Some(world.wait_until_idle()));
+    let file = world.file("elsewhere");
+    let reader = std::thread::spawn(move || errno(fs::read(file)));
+    assert!(eventually(|| world.proxy.is_paused()));
+
+    assert_eq!(limit(world, &["--offline"])["link"], "offline");
+    assert_eq!(reader.join().expect("no panic"), Some(libc::ETIMEDOUT));
+
     world.proxy.pause_at(None);
-    // Data sent earlier may still be in flight.
     world.wait_until_idle();
-    elapsed
 }
 
 #[test]
 fn an_offline_device_sends_no_request() {
-    let Some(world) = RemoteWorld::new() else {
+    let Some(world) = RemoteWorld::with_mount_args(&ENDLESS_READ_DEADLINE) else {
         return;
     };
     let cached = world.random_bytes(3 * MIB_BYTES);
@@ -289,22 +248,9 @@ fn an_offline_device_sends_no_request() {
     world.put("elsewhere", &uncached);
     let device = world.mount();
     assert!(world.read("here").expect("the file is read") == cached);
-    assert_fastest_within(Duration::from_millis(100), "failing a waiting read", || {
-        time_to_fail_waiting_read(&world)
-    });
+    go_offline_during_a_read(&world);
     let requests = world.proxy.requests();
-    assert_fastest_within(
-        Duration::from_millis(500),
-        "a read without the server",
-        || {
-            let started = Instant::now();
-            assert_eq!(
-                errno(world.read("elsewhere")),
-                Some(Errno::TIMEDOUT.raw_os_error())
-            );
-            started.elapsed()
-        },
-    );
+    assert_eq!(errno(world.read("elsewhere")), Some(libc::ETIMEDOUT));
     run_json(&world, "fetch", "elsewhere", &[]);
     fs::write(world.file("written"), b"later").expect("the file is written");
     assert!(world.read("here").expect("the file is read") == cached);

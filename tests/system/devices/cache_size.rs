@@ -4,9 +4,8 @@
 #![cfg(target_os = "linux")]
 
 use crate::support::eventually;
-use crate::support::remote::{MIB, RemoteWorld, SHORT_READ_DEADLINE, names};
+use crate::support::remote::{MIB, RemoteWorld, names};
 use crate::support::world::push;
-use larder_testkit::load::is_busy;
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
@@ -16,9 +15,6 @@ const LIMIT: u64 = 64 * MIB;
 /// Allowance for data fetched during an eviction: an eighth of the limit, plus eight in-flight
 /// requests.
 const SLACK: u64 = LIMIT / 8 + 8 * MIB;
-/// The allowance on a busy machine. It is larger because fetched data waits at most 2 s for an
-/// eviction, and is then stored anyway.
-const BUSY_SLACK: u64 = 2 * LIMIT;
 /// Additional disk space: the log's 32 MiB reserve, and the index.
 const OVERHEAD: u64 = 32 * MIB + 8 * MIB;
 /// Disk space that does not count toward the limit: the active segment's 256 KiB of padding or
@@ -64,36 +60,34 @@ fn put_files(world: &RemoteWorld, count: u64) -> Vec<(String, Vec<u8>)> {
 
 #[test]
 fn only_the_least_recently_used_files_are_evicted() {
-    let Some(world) = RemoteWorld::with_mount_args(&ARGUMENTS) else {
+    let Some(world) = RemoteWorld::with_clock(&ARGUMENTS) else {
         return;
     };
     let files = put_files(&world, 15);
     let device = world.mount();
-    let is_within_limit =
-        |total: u64, log: u64, slack: u64| log < LIMIT + slack && total < LIMIT + slack + OVERHEAD;
     let mut peak = 0;
     let mut peak_log = 0;
-    let mut was_busy = false;
-    for (name, body) in &files {
-        let file = File::open(world.file(name)).expect("the file opens");
-        let mut buffer = vec![0; 2 * MIB as usize];
-        for (i, expected) in body.chunks(buffer.len()).enumerate() {
-            file.read_exact_at(&mut buffer, i as u64 * 2 * MIB)
-                .expect("the data is read");
-            assert!(buffer == expected, "{name}");
-            peak = peak.max(disk_usage(&world.device.data_dir()));
-            peak_log = peak_log.max(disk_usage(&world.device.data_dir().join("segments")));
-            // Check the load now, because the machine may be idle again by the end of the test.
-            was_busy = was_busy || (!is_within_limit(peak, peak_log, SLACK) && is_busy());
+    // Fetched data waits at most 2 s for an eviction, which a busy machine can exceed.
+    world.clock().slow_motion(|| {
+        for (name, body) in &files {
+            let file = File::open(world.file(name)).expect("the file opens");
+            let mut buffer = vec![0; 2 * MIB as usize];
+            for (i, expected) in body.chunks(buffer.len()).enumerate() {
+                file.read_exact_at(&mut buffer, i as u64 * 2 * MIB)
+                    .expect("the data is read");
+                assert!(buffer == expected, "{name}");
+                peak = peak.max(disk_usage(&world.device.data_dir()));
+                peak_log = peak_log.max(disk_usage(&world.device.data_dir().join("segments")));
+            }
         }
-    }
-    println!("at most {peak} bytes, {peak_log} of them in the log");
-    let slack = if was_busy { BUSY_SLACK } else { SLACK };
+    });
     assert!(
-        is_within_limit(peak, peak_log, slack),
+        peak_log < LIMIT + SLACK && peak < LIMIT + SLACK + OVERHEAD,
         "{peak} bytes, {peak_log} of them in the log"
     );
+
     assert!(eventually(|| log_is_within_limit(&world)));
+    world.wait_until_idle();
     for (name, expected) in [("00", "Online-only"), ("14", "Available on this device")] {
         assert_eq!(state(&world, name), expected, "{name}");
     }
@@ -116,16 +110,14 @@ fn only_the_least_recently_used_files_are_evicted() {
 
 #[test]
 fn unsent_changes_are_never_evicted() {
-    let Some(world) =
-        RemoteWorld::with_mount_args(&[&ARGUMENTS[..], &SHORT_READ_DEADLINE].concat())
-    else {
+    let Some(world) = RemoteWorld::with_clock(&ARGUMENTS) else {
         return;
     };
     let files = put_files(&world, 3);
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()).len(), 3);
     for (name, body) in &files[..2] {
-        assert!(world.read_with_retry(name) == *body);
+        assert!(world.read(name).expect("the file is read") == *body);
     }
     world.proxy.redirect(None);
     let written: Vec<_> = (0..5)
@@ -138,7 +130,7 @@ fn unsent_changes_are_never_evicted() {
         eventually(|| state(&world, "00") == "Online-only"),
         "the file was not evicted"
     );
-    let _ = world.read("02");
+    world.assert_read_times_out("02");
     for (name, _) in &written {
         assert_eq!(state(&world, name), "Available on this device", "{name}");
     }

@@ -8,7 +8,6 @@ use crate::support::proxy::Proxy;
 use crate::support::remote::{MIB, RemoteWorld, errno, names};
 use crate::support::server::{PASSWORD, TestEnv};
 use crate::support::{eventually, missing_requirement, skip, within};
-use larder_testkit::load::assert_within;
 use rustix::io::Errno;
 use serde_json::Value;
 use std::fs;
@@ -51,19 +50,9 @@ fn status(world: &RemoteWorld, name: &str) -> Value {
         .json(&["status", &world.file(name).display().to_string()], 30)
 }
 
-#[track_caller]
-fn assert_read_times_out(world: &RemoteWorld, name: &str) {
-    let started = Instant::now();
-    assert_eq!(
-        errno(world.read(name)),
-        Some(Errno::TIMEDOUT.raw_os_error())
-    );
-    assert_within(started.elapsed(), Duration::from_secs(15), "a read");
-}
-
 #[test]
 fn device_respects_retry_after() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+    let Some(world) = RemoteWorld::with_clock(&[]) else {
         return;
     };
     let big = world.random_bytes(8 * MIB);
@@ -80,16 +69,16 @@ fn device_respects_retry_after() {
             body.len()
         )
     });
-    let busy_since = Instant::now();
+    let busy_since = world.clock().now();
     world.proxy.redirect(Some(busy));
     world
         .device
         .run(&["fetch", &world.file("big").display().to_string()], 30)
         .ok();
-    assert_read_times_out(&world, "big");
+    world.assert_read_times_out("big");
     // Reads, fetches and the change feed each retry after two seconds.
     let requests = requests.load(Ordering::Relaxed);
-    let max_requests = (3 * busy_since.elapsed().as_secs()).max(40);
+    let max_requests = (3 * (world.clock().now() - busy_since).as_secs()).max(40);
     assert!(
         (2..=max_requests).contains(&requests),
         "{requests} requests, but at most {max_requests} are allowed"
@@ -219,7 +208,7 @@ fn first_mount_accepts_changes_once_it_is_granted_ids() {
 
 #[test]
 fn slow_drip_server_delays_reads_only_until_the_deadline() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+    let Some(world) = RemoteWorld::with_clock(&[]) else {
         return;
     };
     let big = world.random_bytes(8 * MIB);
@@ -238,10 +227,8 @@ fn slow_drip_server_delays_reads_only_until_the_deadline() {
         }
     });
     world.proxy.redirect(Some(dripping));
-    assert_read_times_out(&world, "big");
-    let started = Instant::now();
+    world.assert_read_times_out("big");
     assert!(world.device.json(&["status"], 30)["mounts"].is_array());
-    assert_within(started.elapsed(), Duration::from_secs(2), "the status");
     world.proxy.redirect(Some(world.server().address()));
     assert!(
         eventually(|| world.read("big").is_ok_and(|bytes| bytes == big)),

@@ -4,7 +4,7 @@
 #![cfg(target_os = "linux")]
 
 use crate::support::eventually;
-use crate::support::remote::{MIB, RemoteWorld, SHORT_READ_DEADLINE, errno, names};
+use crate::support::remote::{MIB, RemoteWorld, errno, names};
 use crate::support::server::Server;
 use rustix::io::Errno;
 use serde_json::Value;
@@ -17,8 +17,8 @@ use std::time::{Duration, Instant};
 /// the chunks of all concurrent requests.
 const SLACK_BYTES: u64 = 16 * MIB;
 
-/// Minimum time that a read waits on a device with the short read deadline.
-const MIN_READ_WAIT: Duration = Duration::from_secs(4);
+/// The default of `--reader-deadline`.
+const READ_DEADLINE: Duration = Duration::from_secs(30);
 
 /// Runs `larder ARGUMENTS PATH`, which must succeed. Returns its JSON output.
 #[track_caller]
@@ -102,7 +102,7 @@ fn assert_cached(world: &RemoteWorld, name: &str, bytes: &[u8]) {
 
 #[test]
 fn paused_fetch_transfers_nothing() {
-    let Some(world) = RemoteWorld::new() else {
+    let Some(world) = RemoteWorld::with_clock(&[]) else {
         return;
     };
     let (big, device) = fetch_halfway(&world, 64 * MIB);
@@ -114,9 +114,8 @@ fn paused_fetch_transfers_nothing() {
     );
     world.proxy.pause_at(None);
     let before = world.wait_until_idle();
-    let (_sender, never) = mpsc::channel::<()>();
-    let _ = never.recv_timeout(Duration::from_secs(3));
-    let transferred = world.proxy.bytes_to_devices() - before;
+    world.clock().advance(Duration::from_secs(10));
+    let transferred = world.wait_until_idle() - before;
     assert!(transferred < 8 << 10, "{transferred} bytes while paused");
     let paused = fetch(&world, "big");
     let percent = paused["percent"].as_u64().expect("the value is a number");
@@ -198,7 +197,7 @@ fn fetch_survives_a_device_crash() {
     world.device.run(&["pause", "--up"], 30).ok();
     device.kill();
     world.proxy.pause_at(None);
-    let before = world.wait_until_idle();
+    let before = world.proxy.bytes_to_devices();
     let device = world.mount();
     wait_for_state(&world, "big", "done");
     let transferred = world.proxy.bytes_to_devices() - before;
@@ -307,7 +306,6 @@ fn reads_take_priority_over_fetches() {
         32
     );
     assert!(eventually(|| world.proxy.is_paused()));
-    world.wait_until_idle();
     let requests = world.proxy.requests();
     let path = world.file("wanted");
     let reader = std::thread::spawn(move || fs::read(path));
@@ -476,9 +474,7 @@ fn stalled_fetch_fails_after_its_ttl() {
 
 #[test]
 fn reads_of_paused_files_can_be_set_to_wait() {
-    let Some(world) = RemoteWorld::with_mount_args(
-        &[&["--paused-reads", "wait"][..], &SHORT_READ_DEADLINE].concat(),
-    ) else {
+    let Some(world) = RemoteWorld::with_clock(&["--paused-reads", "wait"]) else {
         return;
     };
     let file = world.random_bytes(MIB);
@@ -488,28 +484,19 @@ fn reads_of_paused_files_can_be_set_to_wait() {
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["file", "other"]);
     world.device.run(&["pause", "--all"], 30).ok();
-    let started = Instant::now();
-    assert_eq!(
-        errno(world.read("file")),
-        Some(Errno::TIMEDOUT.raw_os_error())
-    );
-    assert!(started.elapsed() > MIN_READ_WAIT, "{:?}", started.elapsed());
+    let started = world.clock().now();
+    world.assert_read_times_out("file");
+    assert!(world.clock().now() - started >= READ_DEADLINE);
     run_json(&world, &["fetch"], "file");
     run_json(&world, &["pause"], "file");
     world.device.run(&["resume", "--all"], 30).ok();
-    assert!(world.read_with_retry("other") == other);
+    assert!(world.read("other").expect("the file is read") == other);
     assert_eq!(state(&world, "file"), "paused");
     let path = world.file("file");
-    let started = Instant::now();
     let reader = std::thread::spawn(move || fs::read(path));
     run_json(&world, &["resume"], "file");
     let read = reader.join().expect("no panic");
-    // On a busy machine, the resume may come after the read's deadline.
-    assert!(
-        read.is_ok() || started.elapsed() > MIN_READ_WAIT,
-        "the read did not wait for the resume: {read:?}"
-    );
-    assert!(read.unwrap_or_else(|_| world.read_with_retry("file")) == file);
+    assert!(read.expect("the read waits for the resume") == file);
     world.shut_down(device);
 }
 

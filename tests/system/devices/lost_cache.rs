@@ -6,18 +6,14 @@
 use crate::support;
 use crate::support::disk::{GROWN_DISK_MIB, SmallDisk};
 use crate::support::eventually;
-use crate::support::remote::{MIB, RemoteWorld, SHORT_READ_DEADLINE, names};
+use crate::support::remote::{MIB, RemoteWorld, names};
 use crate::support::server::Server;
 use crate::support::world::push;
-use larder_testkit::load::assert_within;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::Path;
 use std::time::{Duration, Instant};
-
-/// Maximum time of a call on an idle machine. Reads wait for 5 s at most.
-const MAX_CALL_TIME: Duration = Duration::from_secs(20);
 
 /// Contents by name.
 type Files = BTreeMap<String, Vec<u8>>;
@@ -34,22 +30,20 @@ fn put_files(world: &RemoteWorld, prefix: &str, count: u64, bytes: u64) -> Files
 fn assert_contents(world: &RemoteWorld, files: &Files) {
     for (name, body) in files {
         assert!(
-            world.read_with_retry(name) == *body,
+            world.read(name).expect("the file is read") == *body,
             "{name} has the wrong content"
         );
     }
 }
 
-/// Reads all files. Each read must return the right content, or an error in time.
+/// Reads all files. Each read must return the right content or an error.
 #[track_caller]
 fn assert_no_corrupt_reads(world: &RemoteWorld, files: &Files) {
     for (name, body) in files {
-        let started = Instant::now();
         match world.read(name) {
             Ok(bytes) => assert!(bytes == *body, "{name} has the wrong content"),
             Err(error) => println!("{name}: {error}"),
         }
-        assert_within(started.elapsed(), MAX_CALL_TIME, name);
     }
 }
 
@@ -181,7 +175,7 @@ fn device_does_not_mount_until_its_segments_return() {
 #[test]
 fn cache_deleted_while_mounted_serves_no_corrupt_data() {
     for part in PARTS {
-        let Some(world) = RemoteWorld::with_short_read_deadline() else {
+        let Some(world) = RemoteWorld::new() else {
             return;
         };
         let mut files = put_files(&world, "there", 4, 3 * MIB);
@@ -201,11 +195,9 @@ fn cache_deleted_while_mounted_serves_no_corrupt_data() {
         assert_no_corrupt_reads(&world, &files);
         // If fsync succeeded, the data must survive a kill.
         world.proxy.redirect(None);
-        let started = Instant::now();
         let during = world.random_bytes(MIB);
         let written = write(&world, "during", &during);
         println!("without {part:?}: {written:?}");
-        assert_within(started.elapsed(), MAX_CALL_TIME, "a write");
         device.kill();
         world.device.assert_no_panic();
         world.proxy.redirect(Some(world.server().address()));
@@ -232,8 +224,7 @@ fn full_cache_disk_loses_nothing_and_recovers() {
     }
     // The cache size is larger than the disk.
     let cache = ["--cache-size", "1GiB", "--cache-mib", "8"];
-    let Some(world) = RemoteWorld::with_mount_args(&[&cache[..], &SHORT_READ_DEADLINE].concat())
-    else {
+    let Some(world) = RemoteWorld::with_mount_args(&cache) else {
         return;
     };
     let disk = SmallDisk::mount(world.device.data_dir());

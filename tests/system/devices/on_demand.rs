@@ -9,13 +9,13 @@ mod replaced;
 pub mod toolchain;
 
 use crate::support::eventually;
-use crate::support::process::{freeze, signal};
-use crate::support::remote::{MIB, RemoteWorld, errno, names};
-use larder_testkit::load::assert_within;
+use crate::support::process::{freeze, signal, spawn_blocked};
+use crate::support::remote::{ENDLESS_READ_DEADLINE, MIB, RemoteWorld, errno, names};
 use rustix::io::Errno;
 use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 #[test]
@@ -267,7 +267,7 @@ fn a_read_resumes_when_the_server_returns() {
 
 #[test]
 fn offline_reads_succeed_only_for_cached_files() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+    let Some(world) = RemoteWorld::with_clock(&[]) else {
         return;
     };
     let cached = world.random_bytes(3 * MIB);
@@ -276,23 +276,14 @@ fn offline_reads_succeed_only_for_cached_files() {
     world.put("elsewhere", &uncached);
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()).len(), 2);
-    assert!(world.read_with_retry("here") == cached);
+    assert!(world.read("here").expect("the file is read") == cached);
     world.proxy.redirect(None);
     device.stop();
     // The device also starts while the server is offline.
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), ["elsewhere", "here"]);
     assert!(world.read("here").expect("the file is read") == cached);
-    let started = Instant::now();
-    assert_eq!(
-        errno(world.read("elsewhere")),
-        Some(Errno::TIMEDOUT.raw_os_error())
-    );
-    assert_within(
-        started.elapsed(),
-        Duration::from_secs(20),
-        "a read without the server",
-    );
+    world.assert_read_times_out("elsewhere");
     world.proxy.redirect(Some(world.server().address()));
     // After the server has been unresponsive, reads wait for it only briefly, so retry.
     let is_back = || world.read("elsewhere").is_ok_and(|bytes| bytes == uncached);
@@ -305,9 +296,15 @@ fn offline_reads_succeed_only_for_cached_files() {
     world.shut_down(device);
 }
 
+/// Starts a read that has to wait for the server. The thread returns the read's errno.
+fn spawn_read(world: &RemoteWorld, name: &str) -> JoinHandle<Option<i32>> {
+    let mut file = File::open(world.file(name)).expect("the file opens");
+    spawn_blocked(move || errno(file.read(&mut [0; 4096])))
+}
+
 #[test]
 fn cached_metadata_stays_responsive_while_reads_block() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+    let Some(world) = RemoteWorld::with_clock(&ENDLESS_READ_DEADLINE) else {
         return;
     };
     (0..100).for_each(|i| world.put(&format!("{i:02}"), &world.random_bytes(MIB / 4)));
@@ -315,33 +312,21 @@ fn cached_metadata_stays_responsive_while_reads_block() {
     assert_eq!(names(&world.device.mount_point()).len(), 100);
     world.proxy.redirect(None);
     let readers: Vec<_> = (0..48)
-        .map(|i| {
-            let file = world.file(&format!("{i:02}"));
-            std::thread::spawn(move || errno(fs::read(file)))
-        })
+        .map(|i| spawn_read(&world, &format!("{i:02}")))
         .collect();
-    let started = Instant::now();
-    while started.elapsed() < Duration::from_secs(2) {
-        let probe_start = Instant::now();
-        assert_eq!(names(&world.device.mount_point()).len(), 100);
-        assert_eq!(
-            fs::metadata(world.file("99"))
-                .expect("metadata is cached")
-                .len(),
-            MIB / 4
-        );
-        rustix::fs::statvfs(world.device.mount_point()).expect("statvfs(2) answers");
-        assert_within(
-            probe_start.elapsed(),
-            Duration::from_secs(1),
-            "cached metadata",
-        );
-    }
+
+    assert_eq!(names(&world.device.mount_point()).len(), 100);
+    let metadata = fs::metadata(world.file("99")).expect("metadata is cached");
+    assert_eq!(metadata.len(), MIB / 4);
+    rustix::fs::statvfs(world.device.mount_point()).expect("statvfs(2) answers");
+    assert!(
+        !readers.iter().any(JoinHandle::is_finished),
+        "a read did not block"
+    );
+
+    world.expire_deadlines_until(|| readers.iter().all(JoinHandle::is_finished));
     for reader in readers {
-        assert_eq!(
-            reader.join().expect("no panic"),
-            Some(Errno::TIMEDOUT.raw_os_error())
-        );
+        assert_eq!(reader.join().expect("no panic"), Some(libc::ETIMEDOUT));
     }
     world.proxy.redirect(Some(world.server().address()));
     world.shut_down(device);
@@ -349,7 +334,7 @@ fn cached_metadata_stays_responsive_while_reads_block() {
 
 #[test]
 fn unresponsive_server_delays_reads_only_until_the_deadline() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+    let Some(world) = RemoteWorld::with_clock(&[]) else {
         return;
     };
     world.put("file", &world.random_bytes(4 * MIB));
@@ -358,41 +343,26 @@ fn unresponsive_server_delays_reads_only_until_the_deadline() {
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()).len(), 3);
     freeze(world.server().id());
-    let started = Instant::now();
-    assert_eq!(
-        errno(world.read("file")),
-        Some(Errno::TIMEDOUT.raw_os_error())
-    );
-    assert_within(
-        started.elapsed(),
-        Duration::from_secs(15),
-        "a read from an unresponsive server",
-    );
+    world.assert_read_times_out("file");
     // Reads that wait for the server must not delay the shutdown.
     let waiting = ["other", "third"].map(|name| {
         let file = world.file(name);
         std::thread::spawn(move || fs::read(file).is_err())
     });
     assert!(world.device.json(&["status"], 30)["mounts"].is_array());
-    let started = Instant::now();
     device.stop();
-    assert_within(
-        started.elapsed(),
-        Duration::from_secs(12),
-        "stopping the device",
-    );
     for reader in waiting {
         assert!(reader.join().expect("no panic"), "the read did not fail");
     }
     signal(world.server().id(), libc::SIGCONT);
     let device = world.mount();
-    assert_eq!(world.read_with_retry("file").len(), 4 << 20);
+    assert_eq!(world.read("file").expect("the file is read").len(), 4 << 20);
     world.shut_down(device);
 }
 
 #[test]
 fn unresponsive_server_delays_applications_only_once() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+    let Some(world) = RemoteWorld::with_clock(&ENDLESS_READ_DEADLINE) else {
         return;
     };
     let all_names = ["0", "1", "2", "3"];
@@ -402,29 +372,21 @@ fn unresponsive_server_delays_applications_only_once() {
     let device = world.mount();
     assert_eq!(names(&world.device.mount_point()), all_names);
     freeze(world.server().id());
-    let started = Instant::now();
-    let readers = all_names.iter().cycle().take(16).map(|name| {
-        let file = world.file(name);
-        std::thread::spawn(move || errno(fs::read(file)))
-    });
-    for reader in readers.collect::<Vec<_>>() {
-        assert_eq!(
-            reader.join().expect("no panic"),
-            Some(Errno::TIMEDOUT.raw_os_error())
-        );
+    let readers: Vec<_> = all_names
+        .repeat(4)
+        .into_iter()
+        .map(|name| spawn_read(&world, name))
+        .collect();
+    world.expire_deadlines_until(|| readers.iter().any(JoinHandle::is_finished));
+
+    // From here on, a read that waited for its own deadline would hang.
+    for reader in readers {
+        assert_eq!(reader.join().expect("no panic"), Some(libc::ETIMEDOUT));
     }
     for name in all_names {
-        assert_eq!(
-            errno(world.read(name)),
-            Some(Errno::TIMEDOUT.raw_os_error())
-        );
+        assert_eq!(errno(world.read(name)), Some(libc::ETIMEDOUT));
     }
-    // The total must be less than twice the read deadline of 5 s.
-    assert_within(
-        started.elapsed(),
-        Duration::from_secs(9),
-        "twenty reads from an unresponsive server",
-    );
+
     signal(world.server().id(), libc::SIGCONT);
     assert!(eventually(|| all_names
         .iter()

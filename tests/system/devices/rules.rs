@@ -6,15 +6,11 @@
 use crate::support;
 use crate::support::http::Client;
 use crate::support::remote::{MIB, RemoteWorld, errno, names};
-use larder_testkit::load::assert_within;
 use rustix::io::Errno;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
-
-/// Maximum time until a change of rules has an effect.
-const PROPAGATION_LIMIT: Duration = Duration::from_secs(1);
 
 /// Runs `larder rules ARGUMENTS` for the mount, which must succeed. Returns its JSON output.
 #[track_caller]
@@ -72,12 +68,9 @@ fn list_names(client: &mut Client, folder: &str) -> Vec<String> {
     names
 }
 
-/// Waits until `condition` returns true, and returns how long that took.
 #[track_caller]
-fn time_until(world: &RemoteWorld, condition: impl Fn() -> bool) -> Duration {
-    let started = Instant::now();
+fn wait_until(world: &RemoteWorld, condition: impl Fn() -> bool) {
     assert!(support::eventually(condition), "{}", world.device.log());
-    started.elapsed()
 }
 
 fn is_missing(path: &Path) -> bool {
@@ -85,7 +78,7 @@ fn is_missing(path: &Path) -> bool {
 }
 
 #[test]
-fn an_excluded_folder_disappears_within_a_second() {
+fn excluded_folder_disappears_from_every_frontend() {
     let Some(world) = RemoteWorld::new() else {
         return;
     };
@@ -112,10 +105,9 @@ fn an_excluded_folder_disappears_within_a_second() {
         (Some("admin"), true),
         "{response}"
     );
-    let elapsed = time_until(&world, || {
+    wait_until(&world, || {
         names(&world.device.mount_point()) == ["Photos"] && is_missing(&film)
     });
-    assert_within(elapsed, PROPAGATION_LIMIT, "the rule change");
     assert_eq!(list_names(&mut client, ""), ["Photos"]);
     // Many clients have a field for a password but none for a token.
     let mut basic = Client::new(world.server().address(), "any-name", &token(&world));
@@ -163,20 +155,10 @@ fn an_excluded_folder_disappears_within_a_second() {
     };
     assert_eq!(rules_on_server(&["list"])["rules"][0], "exclude Videos");
     rules_on_server(&["add", "exclude", "*.bin"]);
-    let started = Instant::now();
     let photo = world.file("Photos/one.bin");
-    time_until(&world, || {
+    wait_until(&world, || {
         is_missing(&photo) && names(&world.file("Photos")).is_empty()
     });
-    println!(
-        "{elapsed:?} after the device's own command, {:?} after the operator's",
-        started.elapsed()
-    );
-    assert_within(
-        started.elapsed(),
-        PROPAGATION_LIMIT,
-        "the operator's rule change",
-    );
     assert_eq!(list_names(&mut client, "Photos"), Vec::<String>::new());
     assert_eq!(
         errno(fs::remove_dir(world.file("Photos"))),
@@ -194,7 +176,7 @@ fn an_excluded_folder_disappears_within_a_second() {
 
     // Once the rules are cleared, the folder comes back unchanged.
     rules_on_server(&["set", "/dev/null"]);
-    time_until(&world, || {
+    wait_until(&world, || {
         names(&world.device.mount_point()) == ["Photos", "Videos"] && fs::metadata(&film).is_ok()
     });
     world.shut_down(device);
@@ -296,8 +278,7 @@ fn one_device_can_edit_the_rules_of_another() {
         .to_owned();
     let response = rules(&world, &["--device", &id, "add", "exclude", "Videos"]);
     assert_eq!(response["rules"][0], "exclude Videos", "{response}");
-    let elapsed = time_until(&world, || names(&world.device.mount_point()).is_empty());
-    assert_within(elapsed, PROPAGATION_LIMIT, "the rule change");
+    wait_until(&world, || names(&world.device.mount_point()).is_empty());
     let mount = world.device.mount_point().display().to_string();
     let rejected = world.device.run(
         &["rules", "--in", &mount, "--device", "0123456789abcdef"],

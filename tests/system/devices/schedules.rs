@@ -7,7 +7,6 @@ use crate::support::process::signal;
 use crate::support::server::{LineProcess, TestEnv};
 use crate::support::{eventually, missing_requirement, skip};
 use larder_drive::Clock;
-use larder_testkit::load::assert_fastest_within;
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -136,21 +135,14 @@ fn a_device_syncs_its_folders_on_schedule() {
     assert!(serving.line(60).starts_with("Ready"));
     let exists = |path: &str| content(&mut server.client(), path).is_some();
     assert!(eventually(|| exists("/dav/home/live/letter")));
-    let sync = |name: &str| {
-        let started = Instant::now();
+    // The initial run may still be in progress, and pick up the first file.
+    for name in ["first", "second"] {
         std::fs::write(device.path("live").join(name), "text").expect("the file is written");
         assert!(
             eventually(|| exists(&format!("/dav/home/live/{name}"))),
             "{name} was not synced"
         );
-        started.elapsed()
-    };
-    // The initial run may still be in progress during the first attempt.
-    let mut attempts = 0;
-    assert_fastest_within(Duration::from_secs(2), "a run after a change", || {
-        attempts += 1;
-        sync(&format!("more-{attempts}"))
-    });
+    }
     signal(serving.id(), libc::SIGTERM);
     assert!(serving.exit_status().success());
     assert!(server.stop().success());

@@ -6,11 +6,10 @@
 mod changes;
 
 use crate::support;
-use crate::support::process::{self, freeze, signal};
-use crate::support::remote::{MIB, RemoteWorld, errno, names};
+use crate::support::process::{self, freeze, signal, spawn_blocked, thread_state};
+use crate::support::remote::{ENDLESS_READ_DEADLINE, MIB, RemoteWorld, errno, names};
 use crate::support::server::{Server, TestEnv};
 use crate::support::{missing_requirement, skip};
-use larder_testkit::load::assert_within;
 use std::fs::{self, File};
 use std::io::Write;
 use std::os::unix::fs::FileExt;
@@ -115,32 +114,6 @@ fn assert_nothing_stuck(process: i32) {
     );
 }
 
-/// Returns the state of a thread, as in ps(1).
-fn thread_state(thread: &str) -> Option<char> {
-    let stat = fs::read_to_string(format!("{thread}/stat")).ok()?;
-    stat.rsplit(')').next()?.trim_start().chars().next()
-}
-
-/// Runs `work`, which must block on the server, in its own thread. Returns once the thread is
-/// blocked.
-#[track_caller]
-fn spawn_blocked<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    let (started, is_started) = std::sync::mpsc::channel();
-    let worker = std::thread::spawn(move || {
-        let thread = rustix::thread::gettid().as_raw_nonzero();
-        started
-            .send(format!("/proc/self/task/{thread}"))
-            .expect("the test waits");
-        work()
-    });
-    let thread = is_started.recv().expect("the thread starts");
-    assert!(
-        support::eventually(|| matches!(thread_state(&thread), Some('S' | 'D'))),
-        "the thread did not block"
-    );
-    worker
-}
-
 /// Reads a file in a thread, retrying after each timeout until the read returns anything else.
 /// Returns once the read is blocked.
 #[track_caller]
@@ -151,25 +124,21 @@ fn spawn_blocked_reader(path: PathBuf) -> JoinHandle<()> {
 
 /// Number of changes on the server, each of which adds a file or replaces a file's content.
 const CHANGES: usize = 100;
-/// Maximum time until a device shows those changes, on an idle machine.
-const PROPAGATION_LIMIT: Duration = Duration::from_secs(1);
-/// Maximum time for a process to exit after SIGTERM on an idle machine.
-const EXIT_LIMIT: Duration = Duration::from_secs(5);
 
-/// Asserts that a device, which got SIGTERM at `signaled_at`, exits within the promised time.
+/// Asserts that a device exits after it got SIGTERM.
 #[track_caller]
-fn assert_exits_in_time(device: &Server, signaled_at: Instant) {
+fn assert_exits(device: &Server) {
     assert!(
         support::eventually(|| !device.is_alive()),
         "{:?}",
         stuck_threads(device.id())
     );
-    assert_within(signaled_at.elapsed(), EXIT_LIMIT, "the device's shutdown");
 }
 
 #[test]
 fn changes_appear_while_reads_wait() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--paused-reads", "wait"]) else {
+    let arguments = [["--paused-reads", "wait"], ENDLESS_READ_DEADLINE].concat();
+    let Some(world) = RemoteWorld::with_mount_args(&arguments) else {
         return;
     };
     let file_name = |number: usize| format!("f{number:03}");
@@ -211,23 +180,20 @@ fn changes_appear_while_reads_wait() {
         names(&world.device.mount_point()).len() == CHANGES
             && (0..CHANGES).all(|n| size(n) == 1000 + n as u64)
     };
-    let changed = Instant::now();
     assert!(
         support::eventually(all_visible),
         "{:?}",
         (0..CHANGES).map(size).collect::<Vec<_>>()
     );
-    assert_within(changed.elapsed(), PROPAGATION_LIMIT, "showing the changes");
     assert!(
         waiting.iter().all(|reader| !reader.is_finished()),
         "a reader did not wait"
     );
     assert_nothing_stuck(device.id());
 
-    let signaled_at = Instant::now();
     signal(device.id(), libc::SIGTERM);
     drop(writing);
-    assert_exits_in_time(&device, signaled_at);
+    assert_exits(&device);
     assert!(
         support::eventually(|| waiting.iter().all(|reader| reader.is_finished())),
         "a reader hangs"
@@ -236,9 +202,8 @@ fn changes_appear_while_reads_wait() {
 }
 
 #[test]
-fn device_exits_in_time_while_reads_are_blocked() {
-    // The read deadline is much longer than the device may take to exit.
-    let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", "100"]) else {
+fn device_exits_while_reads_are_blocked() {
+    let Some(world) = RemoteWorld::with_mount_args(&ENDLESS_READ_DEADLINE) else {
         return;
     };
     world.put("f", &world.random_bytes(MIB));
@@ -254,9 +219,8 @@ fn device_exits_in_time_while_reads_are_blocked() {
     assert_eq!(world.read("g").expect("the file is read"), b"written here");
     assert!(readers.iter().all(|reader| !reader.is_finished()));
     assert_nothing_stuck(device.id());
-    let signaled_at = Instant::now();
     signal(device.id(), libc::SIGTERM);
-    assert_exits_in_time(&device, signaled_at);
+    assert_exits(&device);
     assert!(
         support::eventually(|| readers.iter().all(|reader| reader.is_finished())),
         "a reader hangs"
@@ -407,7 +371,7 @@ fn failing_disk_is_reported_and_blocks_nothing() {
 
 #[test]
 fn half_written_files_neither_delay_shutdown_nor_get_lost() {
-    let Some(world) = RemoteWorld::with_short_read_deadline() else {
+    let Some(world) = RemoteWorld::with_mount_args(&ENDLESS_READ_DEADLINE) else {
         return;
     };
     let old = world.random_bytes(4 * MIB);
@@ -433,9 +397,8 @@ fn half_written_files_neither_delay_shutdown_nor_get_lost() {
     longer
         .write_all_at(b"at the end", 5 * MIB)
         .expect("bytes were accepted");
-    let signaled_at = Instant::now();
     signal(device.id(), libc::SIGTERM);
-    assert_exits_in_time(&device, signaled_at);
+    assert_exits(&device);
     let log = world.device.log();
     assert!(log.contains("changed (kept 1)"), "{log}");
     drop((changed, longer, device));
@@ -446,15 +409,7 @@ fn half_written_files_neither_delay_shutdown_nor_get_lost() {
         names(&world.device.mount_point()),
         ["changed", "changed (kept 1)", "longer"]
     );
-    // Retry, because a read fails if the machine stalls for longer than the mount's read deadline.
-    let read = |name| {
-        let mut content = None;
-        support::eventually(|| {
-            content = world.read(name).ok();
-            content.is_some()
-        });
-        content.expect("the file is read")
-    };
+    let read = |name| world.read(name).expect("the file is read");
     assert!(read("longer") == [&old[..], &vec![0; offset], b"at the end"].concat());
     assert!(read("changed") == old);
     let kept = read("changed (kept 1)");

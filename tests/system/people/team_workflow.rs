@@ -304,7 +304,7 @@ impl World {
             self.device.log()
         );
         for request in running {
-            request.closed_after(removed_at);
+            request.assert_closed(removed_at);
         }
         for path in [
             "/dav/tools/mount",

@@ -2,10 +2,10 @@
 //! files.
 
 use crate::support;
+use crate::support::clock::MachineClock;
 use crate::support::http::Client;
 use crate::support::server::{PASSWORD, TestEnv};
 use larder_testkit::Random;
-use larder_testkit::load::retry_if_too_slow;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::Read;
@@ -21,8 +21,6 @@ const FILES: u64 = 60;
 const MAX_FILE_BYTES: u64 = 1_500_000;
 /// Timeout for a command on a drive of this size, in seconds.
 const TIMEOUT_SECS: u64 = 120;
-/// How long a starting server waits for a command that has the drive open.
-const LOCK_WAIT: Duration = Duration::from_secs(10);
 /// Number and size of the garbage files, which together exceed one log segment.
 const GARBAGE_FILES: usize = 36;
 const GARBAGE_FILE_BYTES: usize = 8 << 20;
@@ -253,22 +251,20 @@ fn scribble(path: &Path, random: &mut Random) {
 
 #[test]
 fn a_server_waits_for_a_command_that_has_the_drive_open() {
-    let env = TestEnv::new();
+    let (clock, env) = MachineClock::install(TestEnv::new());
     env.start().stop();
-    retry_if_too_slow(LOCK_WAIT, || {
-        let lock = File::open(env.data_dir().join("lock")).expect("the lock file opens");
-        lock.lock().expect("no other process holds the lock");
-        std::thread::scope(|scope| {
-            let starting = scope.spawn(|| env.try_start());
+    let lock = File::open(env.data_dir().join("lock")).expect("the lock file opens");
+    lock.lock().expect("no other process holds the lock");
+
+    std::thread::scope(|scope| {
+        let starting = scope.spawn(|| env.start());
+        // The server gives up after 10 s.
+        clock.slow_motion(|| {
             let has_finished = support::within(Duration::from_secs(1), || starting.is_finished());
+            assert!(!has_finished, "the server does not wait");
             drop(lock);
-            let started = starting.join().expect("the thread did not panic");
-            match started {
-                Ok(server) if !has_finished => Ok(server.stop()),
-                Ok(_) => panic!("the server does not wait"),
-                Err(error) => Err(format!("the server gives up: {error}\n{}", env.log())),
-            }
-        })
+        });
+        starting.join().expect("the server starts").stop();
     });
 }
 

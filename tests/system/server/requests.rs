@@ -1,15 +1,12 @@
 //! Tests HTTP behavior that WebDAV clients depend on: responses to rejected uploads, and the
 //! folders above a drive.
 
+use crate::support::clock::MachineClock;
 use crate::support::http::{self, TestResponse};
 use crate::support::server::TestEnv;
-use larder_testkit::load::retry_if_too_slow;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
-
-/// How long the server waits for more data from a rejected upload.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Sends the whole request before reading the response, as KIO does.
 ///
@@ -88,7 +85,7 @@ fn a_short_rejected_upload_keeps_its_connection() {
 
 #[test]
 fn large_rejected_upload_still_gets_its_response() {
-    let env = TestEnv::new();
+    let (clock, env) = MachineClock::install(TestEnv::new());
     let server = env.start();
     let authorization = format!("Authorization: {}\r\n", server.client().authorization());
     let body = vec![7; 40 << 20];
@@ -97,10 +94,11 @@ fn large_rejected_upload_still_gets_its_response() {
         ("/dav/home/no/such/f", &authorization, 409),
         ("/elsewhere", &authorization, 405),
     ] {
-        let rejected = retry_if_too_slow(DRAIN_TIMEOUT, || {
-            let mut stream = http::connect(server.address()).expect("the server accepts");
-            put(&mut stream, path, extra_headers, &body).map_err(|error| format!("{path}: {error}"))
-        });
+        let mut stream = http::connect(server.address()).expect("the server accepts");
+        // The server reads a rejected body for only 2 s.
+        let rejected = clock
+            .slow_motion(|| put(&mut stream, path, extra_headers, &body))
+            .expect("the server responds");
         assert_eq!(
             (rejected.status, rejected.header("connection")),
             (status, Some("close")),
@@ -125,14 +123,15 @@ fn large_rejected_upload_still_gets_its_response() {
 
 #[test]
 fn a_rejected_upload_is_not_cut_off_while_it_is_sent() {
-    let env = TestEnv::new();
+    let (clock, env) = MachineClock::install(TestEnv::new());
     let server = env.start();
     let blocks = 64;
     let length = blocks << 20;
     let head =
         format!("PUT /dav/home/f HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n");
     let block = vec![7; 1 << 20];
-    retry_if_too_slow(DRAIN_TIMEOUT, || {
+    // The server reads a rejected body for only 2 s.
+    clock.slow_motion(|| {
         let mut stream = http::connect(server.address()).expect("the server accepts");
         stream
             .get_mut()
@@ -145,8 +144,10 @@ fn a_rejected_upload_is_not_cut_off_while_it_is_sent() {
         );
         // KIO gives up when the server closes its side before the whole body is sent.
         for number in 0..blocks {
-            let sent = stream.get_mut().write_all(&block);
-            sent.map_err(|error| format!("after {number} MiB: {error}"))?;
+            stream
+                .get_mut()
+                .write_all(&block)
+                .expect("the data is sent");
             stream
                 .get_mut()
                 .set_nonblocking(true)
@@ -155,15 +156,16 @@ fn a_rejected_upload_is_not_cut_off_while_it_is_sent() {
                 .get_mut()
                 .read(&mut [0])
                 .map_err(|error| error.kind());
-            if read_result != Err(ErrorKind::WouldBlock) {
-                return Err(format!("after {number} MiB: {read_result:?}"));
-            }
+            assert_eq!(
+                read_result,
+                Err(ErrorKind::WouldBlock),
+                "after {number} MiB"
+            );
             stream
                 .get_mut()
                 .set_nonblocking(false)
                 .expect("socket mode was changed");
         }
-        Ok(())
     });
     server.stop();
     env.assert_no_panic();

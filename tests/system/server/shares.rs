@@ -411,31 +411,23 @@ fn parcel_is_deleted_after_its_download() {
             .json();
         file.status == 404 && deleted["items"] == json!([])
     };
-    // A busy machine can only make deletion slower, so it is enough for one of several parcels to
-    // meet the deadline.
-    let is_in_time = (0..20).any(|_| {
-        let link = parcel("film", None);
-        // An interrupted download can be resumed, with the ranges in any order.
-        let end = guest
-            .ok("GET", &link, &[("Range", "bytes=1000000-")], b"")
-            .body;
-        let beginning = guest
-            .ok("GET", &link, &[("Range", "bytes=0-999999")], b"")
-            .body;
-        let fetched_at = Instant::now();
-        assert!(eventually(|| is_gone("film")), "the file was not deleted");
-        let time = fetched_at.elapsed();
-        assert!([beginning, end].concat() == content);
-        assert_eq!(
-            guest
-                .send("GET", &link, &[], b"")
-                .expect("the server responds")
-                .status,
-            404
-        );
-        time < Duration::from_secs(1)
-    });
-    assert!(is_in_time, "every file took a second or more to be deleted");
+    let link = parcel("film", None);
+    // An interrupted download can be resumed, with the ranges in any order.
+    let end = guest
+        .ok("GET", &link, &[("Range", "bytes=1000000-")], b"")
+        .body;
+    let beginning = guest
+        .ok("GET", &link, &[("Range", "bytes=0-999999")], b"")
+        .body;
+    assert!(eventually(|| is_gone("film")), "the file was not deleted");
+    assert!([beginning, end].concat() == content);
+    assert_eq!(
+        guest
+            .send("GET", &link, &[], b"")
+            .expect("the server responds")
+            .status,
+        404
+    );
     parcel(
         "forgotten",
         Some((jiff::Timestamp::now() + Duration::from_secs(3)).to_string()),

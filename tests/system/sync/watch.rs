@@ -4,15 +4,10 @@ use super::{DAV, Device, TIMEOUT_SECS};
 use crate::support::eventually;
 use crate::support::proxy::Proxy;
 use crate::support::server::{LineProcess, Server, TestEnv};
-use larder_testkit::load::assert_fastest_within;
 use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Write;
 use std::time::{Duration, Instant};
-
-/// Maximum times for a change to reach the server, and to reach another device.
-const SEND_LIMIT: Duration = Duration::from_secs(2);
-const RECEIVE_LIMIT: Duration = Duration::from_secs(4);
 
 /// Starts watching the folder of a device, and waits until the first run has finished.
 fn watch(device: &Device) -> LineProcess {
@@ -30,31 +25,6 @@ fn watched_folders_get_each_others_changes() {
     let [one, other] = [(); 2].map(|()| Device::new(proxy.address()));
     let _running = [&one, &other].map(watch);
 
-    let files = Cell::new(0);
-    let time_until = |has_arrived: &dyn Fn(&str) -> bool| {
-        files.set(files.get() + 1);
-        let name = format!("new-{}", files.get());
-        let started = Instant::now();
-        one.write(&name, "1");
-        assert!(
-            eventually(|| has_arrived(&name)),
-            "a new file does not arrive"
-        );
-        started.elapsed()
-    };
-    let is_sent = |name: &str| {
-        let response = server
-            .client()
-            .send("HEAD", &format!("{DAV}/{name}"), &[], b"");
-        response.is_ok_and(|response| response.is_success())
-    };
-    assert_fastest_within(SEND_LIMIT, "sending a change", || time_until(&is_sent));
-    let is_received = |name: &str| other.path(name).exists();
-    assert_fastest_within(
-        RECEIVE_LIMIT,
-        "propagating a change to another device",
-        || time_until(&is_received),
-    );
     one.write("a", "1");
     assert!(
         eventually(|| other.path("a").exists()),

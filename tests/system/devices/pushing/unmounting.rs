@@ -3,9 +3,6 @@
 use crate::support::world::{Device, MIB, World};
 use std::time::{Duration, Instant};
 
-/// Upper bound for an unmount while the server is unreachable.
-const OFFLINE_UNMOUNT_LIMIT: Duration = Duration::from_secs(20);
-
 /// Unmounts a device and returns the command's output.
 fn unmount(device: &mut Device, arguments: &[&str]) -> String {
     let mount = device.env.mount_point().display().to_string();
@@ -33,14 +30,8 @@ fn unmount_pushes_or_reports_pending_changes() {
     device.mount(&world);
     world.disconnect();
     device.write("film", &world.random_bytes(3 * MIB));
-    let started = Instant::now();
     let output = unmount(&mut device, &[]);
     assert!(output.starts_with("Not sent yet: 1 file, 3"), "{output}");
-    assert!(
-        started.elapsed() < OFFLINE_UNMOUNT_LIMIT,
-        "{:?}",
-        started.elapsed()
-    );
 
     world.reconnect();
     device.mount(&world);

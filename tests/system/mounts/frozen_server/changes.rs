@@ -1,10 +1,9 @@
 //! Tests that changes which are blocked on a device's frozen server do not delay other requests to
 //! the mount.
 
-use super::{freeze, spawn_blocked};
 use crate::support::eventually;
-use crate::support::process::signal;
-use crate::support::remote::{MIB, RemoteWorld, errno, names};
+use crate::support::process::{freeze, signal, spawn_blocked};
+use crate::support::remote::{ENDLESS_READ_DEADLINE, MIB, RemoteWorld, errno, names};
 use rustix::fs::copy_file_range;
 use std::fs::{self, File};
 use std::io;
@@ -14,14 +13,10 @@ use std::thread::JoinHandle;
 
 /// Number of changes of each kind. It exceeds the number of request threads in a mount.
 const CHANGES_PER_KIND: usize = 12;
-/// How long changes wait for the server, in seconds. All of them start within this time, even on a
-/// busy machine.
-const READER_DEADLINE_SECS: &str = "15";
 
 #[test]
 fn blocked_changes_do_not_delay_a_listing() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", READER_DEADLINE_SECS])
-    else {
+    let Some(world) = RemoteWorld::with_clock(&ENDLESS_READ_DEADLINE) else {
         return;
     };
     // The manifest of a file of this length has a page of its own, which every change has to fetch.
@@ -70,6 +65,7 @@ fn blocked_changes_do_not_delay_a_listing() {
         changes.iter().all(|change| !change.is_finished()),
         "the listing waited for a change"
     );
+    world.expire_deadlines_until(|| changes.iter().all(JoinHandle::is_finished));
     for change in changes {
         assert_eq!(
             errno(change.join().expect("no panic")),
@@ -87,8 +83,7 @@ fn blocked_changes_do_not_delay_a_listing() {
 
 #[test]
 fn blocked_creates_do_not_delay_a_listing() {
-    let Some(world) = RemoteWorld::with_mount_args(&["--reader-deadline", READER_DEADLINE_SECS])
-    else {
+    let Some(world) = RemoteWorld::with_clock(&ENDLESS_READ_DEADLINE) else {
         return;
     };
     let targets: Vec<String> = (0..CHANGES_PER_KIND)
@@ -130,6 +125,7 @@ fn blocked_creates_do_not_delay_a_listing() {
         waiting.iter().all(|creation| !creation.is_finished()),
         "the listing waited for a new file"
     );
+    world.expire_deadlines_until(|| waiting.iter().all(JoinHandle::is_finished));
     for creation in waiting {
         assert_eq!(
             errno(creation.join().expect("no panic")),

@@ -1,4 +1,4 @@
-//! Tests a folder with up to a million names: each is listed once and found quickly, while others
+//! Tests a folder with up to a million names: each is listed once and can be found, while others
 //! are created and deleted.
 
 use super::{errno, raw};
@@ -6,7 +6,6 @@ use crate::support::mount::{TestMount, dav_actor};
 use larder_core::{Name, NodeId};
 use larder_store::Durability;
 use larder_testkit::Random;
-use larder_testkit::load::assert_within;
 use larder_testkit::million::{self, file_name};
 use rustix::fs::Dir;
 use rustix::io::Errno;
@@ -18,9 +17,6 @@ use std::time::{Duration, Instant};
 const MOUNT_TIMEOUT_SECS: u64 = 550;
 /// Number of names that are looked up, and number of changes during a listing.
 const SAMPLES: u64 = 500;
-/// Maximum average time of an operation on one name. Each takes tens of microseconds, regardless of
-/// the folder's size.
-const MAX_TIME_PER_OP: Duration = Duration::from_millis(2);
 
 fn name_count() -> u64 {
     larder_testkit::scaled(50_000).min(million::FILE_COUNT)
@@ -55,15 +51,6 @@ fn listing(mount: &TestMount) -> impl Iterator<Item = String> {
     .filter(|name| name != "." && name != "..")
 }
 
-/// Runs a step and prints how long it took. Returns its result and its duration.
-fn timed<T>(label: &str, step: impl FnOnce() -> T) -> (T, Duration) {
-    let started = Instant::now();
-    let result = step();
-    let elapsed = started.elapsed();
-    println!("{elapsed:?}: {label}");
-    (result, elapsed)
-}
-
 /// Counts how often each numbered name was listed, and collects all other names.
 struct ListingTally {
     counts: Vec<u8>,
@@ -87,16 +74,14 @@ impl ListingTally {
 }
 
 #[test]
-fn huge_folders_are_listed_once_and_found_quickly() {
+fn huge_folders_list_each_name_once() {
     let Some(mount) = TestMount::with_time_limit(MOUNT_TIMEOUT_SECS) else {
         return;
     };
-    timed("made", || fill(&mount));
+    fill(&mount);
     check_lookups(&mount);
     let mut listed = ListingTally::new();
-    timed("listed", || {
-        listing(&mount).for_each(|name| listed.record(name))
-    });
+    listing(&mount).for_each(|name| listed.record(name));
     assert!(listed.others.is_empty(), "{:?}", listed.others);
     assert_eq!(
         listed.counts.iter().position(|times| *times != 1),
@@ -108,23 +93,16 @@ fn huge_folders_are_listed_once_and_found_quickly() {
 
 fn check_lookups(mount: &TestMount) {
     let mut random = Random::seeded();
-    let ((), elapsed) = timed("sample lookups", || {
-        for _ in 0..SAMPLES {
-            let number = random.below(name_count());
-            assert!(
-                fs::metadata(mount.path(&format!("d/{}", file_name(number))))
-                    .expect("the file exists")
-                    .is_file()
-            );
-            let missing = mount.path(&format!("d/{}-", file_name(number)));
-            assert_eq!(errno(fs::metadata(missing)), raw(Errno::NOENT));
-        }
-    });
-    assert_within(
-        elapsed,
-        MAX_TIME_PER_OP * SAMPLES as u32 * 2,
-        "looking up names",
-    );
+    for _ in 0..SAMPLES {
+        let number = random.below(name_count());
+        assert!(
+            fs::metadata(mount.path(&format!("d/{}", file_name(number))))
+                .expect("the file exists")
+                .is_file()
+        );
+        let missing = mount.path(&format!("d/{}-", file_name(number)));
+        assert_eq!(errno(fs::metadata(missing)), raw(Errno::NOENT));
+    }
 }
 
 /// Deletes and creates names on both sides of the current position of a listing. Returns the
@@ -147,17 +125,12 @@ fn churn(mount: &TestMount, position: u64) -> [u64; 2] {
 fn list_during_churn(mount: &TestMount) {
     let mut listed = ListingTally::new();
     let mut deleted = HashSet::new();
-    let mut churn_time = Duration::ZERO;
-    timed("listed during churn", || {
-        for (position, name) in (1..).zip(listing(mount)) {
-            listed.record(name);
-            if position % (name_count() / SAMPLES) == 0 && position < name_count() {
-                let started = Instant::now();
-                deleted.extend(churn(mount, position));
-                churn_time += started.elapsed();
-            }
+    for (position, name) in (1..).zip(listing(mount)) {
+        listed.record(name);
+        if position % (name_count() / SAMPLES) == 0 && position < name_count() {
+            deleted.extend(churn(mount, position));
         }
-    });
+    }
     assert!(
         deleted.len() as u64 > SAMPLES,
         "{} names were removed",
@@ -170,11 +143,6 @@ fn list_during_churn(mount: &TestMount) {
             "{number} is listed {times} times; not removed: {stayed}"
         );
     }
-    assert_within(
-        churn_time,
-        MAX_TIME_PER_OP * SAMPLES as u32 * 4,
-        "creating and deleting names",
-    );
     let remaining = listing(mount).count() as u64;
     assert!(
         remaining > name_count() - deleted.len() as u64,

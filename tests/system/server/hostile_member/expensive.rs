@@ -5,7 +5,6 @@ use super::amplification::{entry, push_entries};
 use super::locks::{EXCLUSIVE, lock};
 use super::target::Target;
 use crate::support::http::{Client, JSON};
-use larder_testkit::load::assert_within;
 use std::time::{Duration, Instant};
 
 /// Number of nested folders.
@@ -19,8 +18,8 @@ const LINKS: usize = 40;
 const LISTS: usize = 1000;
 /// Number of shared locks on one folder, and of files in it.
 const LOCKS: usize = 100;
-/// Maximum latency of one of these requests on an idle machine.
-const MAX_LATENCY: Duration = Duration::from_secs(1);
+/// Maximum CPU time that the server may spend on one of these requests.
+const CPU_BUDGET: Duration = Duration::from_secs(1);
 
 /// Creates nested folders, all with the same name, as one of the editor's devices. Returns the
 /// deepest path.
@@ -37,23 +36,19 @@ fn deep_folder(target: &Target, name: &str) -> String {
     format!("/dav/home/{}", format!("{name}/").repeat(DEPTH))
 }
 
-/// Sends a request and asserts that the response arrives in time. Returns its status and body.
-fn timed_request(
+/// Sends a request, which must stay within [`CPU_BUDGET`]. Returns its status and body.
+fn cheap_request(
+    target: &Target,
     client: &mut Client,
     method: &str,
     path: &str,
     headers: &[(&str, &str)],
 ) -> (u16, String) {
-    let started = Instant::now();
-    let response = client
-        .send(method, path, headers, b"")
-        .expect("the server responds");
-    println!(
-        "{method}: {} after {:?}",
-        response.status,
-        started.elapsed()
-    );
-    assert_within(started.elapsed(), MAX_LATENCY, method);
+    let response = target.assert_cpu_budget(CPU_BUDGET, || {
+        client
+            .send(method, path, headers, b"")
+            .expect("the server responds")
+    });
     (response.status, response.text())
 }
 
@@ -78,7 +73,7 @@ fn rules_are_matched_once_per_component_of_a_deep_path() {
         ("PROPFIND", "1", 207),
     ] {
         assert_eq!(
-            timed_request(&mut device, method, &deep, &[("Depth", depth)]).0,
+            cheap_request(&target, &mut device, method, &deep, &[("Depth", depth)]).0,
             status,
             "{method}"
         );
@@ -118,7 +113,7 @@ fn symlinks_and_if_conditions_share_one_step_limit() {
     let mut viewer = target.viewer();
     // Use UNLOCK, because read-only requests ignore the If header.
     let headers = [("Lock-Token", "<a>"), ("If", lists.trim())];
-    let (status, text) = timed_request(&mut viewer, "UNLOCK", "/dav/home/", &headers);
+    let (status, text) = cheap_request(&target, &mut viewer, "UNLOCK", "/dav/home/", &headers);
     assert_eq!(status, 400, "{text}");
     assert!(text.contains("use fewer conditions in If"), "{text}");
     target.attack(|target| {
@@ -150,7 +145,8 @@ fn ancestor_locks_are_checked_once_per_listing() {
         })
         .collect();
     let mut viewer = target.viewer();
-    let (status, listed) = timed_request(&mut viewer, "PROPFIND", &deep, &[("Depth", "1")]);
+    let (status, listed) =
+        cheap_request(&target, &mut viewer, "PROPFIND", &deep, &[("Depth", "1")]);
     assert_eq!(status, 207);
     let root = format!("<D:lockroot><D:href>{deep}</D:href></D:lockroot>");
     assert_eq!(

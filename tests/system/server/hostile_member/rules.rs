@@ -3,7 +3,6 @@
 
 use super::target::Target;
 use crate::support::http::JSON;
-use larder_testkit::load::assert_within;
 use std::io::Write;
 use std::time::{Duration, Instant};
 
@@ -12,8 +11,8 @@ use std::time::{Duration, Instant};
 const RULES: usize = 88;
 /// Number of files in a folder, with names of 244 bytes.
 const FILES: usize = 1000;
-/// Maximum time to list the folder on an idle machine.
-const MAX_LISTING_TIME: Duration = Duration::from_millis(200);
+/// Maximum CPU time that the server may spend on one listing.
+const CPU_BUDGET_PER_LISTING: Duration = Duration::from_millis(200);
 /// Number of concurrent listings. The server detects a disconnect only when it first writes to the
 /// connection, so each abandoned listing still costs one batch of entries.
 const LISTINGS: usize = 8;
@@ -42,20 +41,14 @@ fn expensive_device_rules_do_not_delay_others() {
         .expect("the server responds");
     assert_eq!(rejected.status, 400);
     device.ok("PUT", url, &[JSON], update(RULES).as_bytes());
-    let mut listing = || {
-        let started = Instant::now();
-        let listed = device
-            .ok("PROPFIND", "/dav/home/big/", &[("Depth", "1")], b"")
-            .text();
-        assert_eq!(listed.matches("<D:response>").count(), FILES + 1);
-        started.elapsed()
-    };
-    let fastest = (0..5)
-        .map(|_| listing())
-        .min()
-        .expect("there is at least one listing");
-    println!("{fastest:?} for {FILES} names and {RULES} rules");
-    assert_within(fastest, MAX_LISTING_TIME, "a listing");
+    target.assert_cpu_budget(5 * CPU_BUDGET_PER_LISTING, || {
+        for _ in 0..5 {
+            let listed = device
+                .ok("PROPFIND", "/dav/home/big/", &[("Depth", "1")], b"")
+                .text();
+            assert_eq!(listed.matches("<D:response>").count(), FILES + 1);
+        }
+    });
     let authorization = device.authorization().to_owned();
     target.attack(|target| {
         let address = target.server.address();

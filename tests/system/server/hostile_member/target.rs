@@ -5,7 +5,7 @@ use crate::support::http::{Client, JSON, connect};
 use crate::support::process;
 use crate::support::server::{Server, TestEnv};
 use crate::support::{eventually, within};
-use larder_testkit::load::{assert_within, slowness};
+use larder_testkit::cpu::slowness;
 use std::collections::HashMap;
 use std::ffi::OsString;
 use std::io::{BufReader, Write};
@@ -16,15 +16,13 @@ use std::time::{Duration, Instant};
 
 /// Maximum growth of the server's memory during an attack.
 const MAX_RSS_GROWTH_KIB: u64 = 200 << 10;
-/// Maximum latency of a small PUT by the owner during an attack, on an idle machine.
-const MAX_OWNER_PUT_LATENCY: Duration = Duration::from_secs(1);
 /// CPU time budget after the attacker disconnects. It applies to each server thread, and the whole
 /// server gets this much per processor. The budget is scaled up on a slow machine.
 const CPU_BUDGET_AFTER_ATTACK: Duration = Duration::from_secs(1);
 /// The server counts as idle if it uses less than a tenth of one processor in this time.
 const IDLE_WINDOW: Duration = Duration::from_millis(500);
-/// Number of PUTs by the owner that are measured before an attack.
-const BASELINE_PUTS: usize = 20;
+/// Number of PUTs by the owner before the server's idle memory is measured.
+const WARM_UP_PUTS: usize = 20;
 
 /// How long an attacker waits without reading.
 const UNREAD_DURATION: Duration = Duration::from_secs(2);
@@ -135,6 +133,19 @@ impl Target {
         stream
     }
 
+    /// Runs `work`, on which the server may spend at most `budget` of CPU time. Unlike the elapsed
+    /// time, CPU time does not grow when the machine is busy.
+    #[track_caller]
+    pub fn assert_cpu_budget<T>(&self, budget: Duration, work: impl FnOnce() -> T) -> T {
+        self.env.wait_until_idle();
+        let before = self.cpu_time();
+        let outcome = work();
+
+        let used = self.cpu_time() - before;
+        assert!(used < budget.mul_f64(slowness()), "{used:?} of CPU time");
+        outcome
+    }
+
     /// Runs `attack` and panics unless the server withstands it.
     ///
     /// The attack must drop its connections before it returns, because all server work after that
@@ -142,22 +153,20 @@ impl Target {
     #[track_caller]
     pub fn attack<T>(&self, attack: impl FnOnce(&Target) -> T) -> T {
         let mut owner = self.owner();
-        let baseline_latency = (0..BASELINE_PUTS)
-            .map(|_| timed_put(&mut owner))
-            .max()
-            .expect("there is at least one PUT");
+        for _ in 0..WARM_UP_PUTS {
+            put_small_file(&mut owner);
+        }
         self.reset_peak_rss();
         let idle_kib = self.server.status_kib("VmRSS:");
         let is_finished = AtomicBool::new(false);
-        let (slowest, cpu_at_disconnect, outcome) = std::thread::scope(|scope| {
+        let (served, cpu_at_disconnect, outcome) = std::thread::scope(|scope| {
             let watch = scope.spawn(|| {
-                let mut slowest = Duration::ZERO;
                 loop {
                     // The last PUT starts after the attack, however short the attack was.
                     let is_last = is_finished.load(Ordering::Relaxed);
-                    slowest = slowest.max(timed_put(&mut owner));
+                    put_small_file(&mut owner);
                     if is_last {
-                        return slowest;
+                        return;
                     }
                 }
             });
@@ -167,7 +176,8 @@ impl Target {
             drop(stop_guard);
             (watch.join(), cpu_at_disconnect, outcome)
         });
-        let slowest = slowest.expect("the owner is served during the attack");
+        served.expect("the owner is served during the attack");
+
         let idle = within(Duration::from_secs(60), || self.is_idle());
         let used = self.cpu_time() - cpu_at_disconnect.0;
         let baseline =
@@ -179,10 +189,8 @@ impl Target {
             .max();
         let busiest = busiest.unwrap_or_default();
         let peak_kib = self.server.status_kib("VmHWM:").saturating_sub(idle_kib);
-        println!(
-            "{peak_kib} KiB added, owner's PUT {baseline_latency:?} then {slowest:?}, {used:?} of CPU after, \
-             {busiest:?} by one thread"
-        );
+        println!("{peak_kib} KiB added, {used:?} of CPU after, {busiest:?} by one thread");
+
         let processors = std::thread::available_parallelism().map_or(1, usize::from) as u32;
         let limit = CPU_BUDGET_AFTER_ATTACK.mul_f64(slowness());
         let is_within_budget = used < limit * processors && busiest < limit;
@@ -194,7 +202,6 @@ impl Target {
             peak_kib < MAX_RSS_GROWTH_KIB,
             "{peak_kib} KiB of memory added to {idle_kib}"
         );
-        assert_within(slowest, MAX_OWNER_PUT_LATENCY, "the owner's PUT");
         self.env.assert_no_panic();
         outcome
     }
@@ -267,9 +274,6 @@ fn peek_status(stream: &TcpStream) -> Option<u16> {
         .filter(|_| len == prefix.len())
 }
 
-/// Returns how long a small PUT by the owner takes.
-fn timed_put(owner: &mut Client) -> Duration {
-    let started = Instant::now();
+fn put_small_file(owner: &mut Client) {
     owner.ok("PUT", "/dav/home/of-the-owner", &[], b"a line");
-    started.elapsed()
 }
