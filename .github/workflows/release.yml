@@ -13,6 +13,9 @@ jobs:
   ci:
     uses: ./.github/workflows/ci.yml
 
+  system:
+    uses: ./.github/workflows/system.yml
+
   build:
     timeout-minutes: 90
     runs-on: ubuntu-24.04
@@ -34,7 +37,7 @@ jobs:
 
   publish:
     if: github.ref_type == 'tag'
-    needs: [ci, build]
+    needs: [ci, system, build]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

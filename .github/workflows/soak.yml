@@ -10,11 +10,7 @@ permissions:
 
 jobs:
   soak:
-    # GitHub stops a job after six hours, so the tests are split.
-    strategy:
-      fail-fast: false
-      matrix:
-        part: [1, 2, 3, 4]
+    timeout-minutes: 300
     runs-on: ubuntu-24.04
     container:
       image: rust:1.95-bookworm
@@ -23,4 +19,4 @@ jobs:
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
-      - run: tests/run soak --partition hash:${{ matrix.part }}/4
+      - run: tests/run soak

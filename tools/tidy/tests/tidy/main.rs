@@ -1,6 +1,7 @@
 //! Repository checks that the compiler does not cover: crate layering, module cycles, a comment on
-//! every dependency, and dead links.
+//! every dependency, dead links, and the list of tests in the merge gate.
 
+mod gate;
 mod modules;
 mod pages;
 mod source;
@@ -116,4 +117,10 @@ fn docs_mentioned_in_code_exist() {
 #[test]
 fn docs_have_no_dead_links() {
     fail_on(pages::dead_links(root()));
+}
+
+#[test]
+fn gate_tests_every_feature() {
+    fail_on(gate::untested_features(root()));
+    fail_on(gate::unknown_tests(root()));
 }
