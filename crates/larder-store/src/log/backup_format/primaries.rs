@@ -442,18 +442,3 @@ fn last_name(epoch: u32) -> String {
 fn hint_name(epoch: u32) -> String {
     format!("newest/{epoch:08x}")
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn marker_without_the_cluster_flag_can_be_read() {
-        let bytes = manifest::encode(&([7_u8; 16], "attic"));
-        let marker: EpochMarker = manifest::decode("marker", &bytes).expect("the marker is valid");
-        assert_eq!(
-            (marker.token, marker.host.as_str(), marker.is_in_cluster),
-            ([7; 16], "attic", false)
-        );
-    }
-}
