@@ -1,4 +1,4 @@
-//! Calibrates budgets of CPU time to the speed of this machine.
+//! Measures CPU time, which unlike elapsed time does not grow on a busy machine.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub fn slowness() -> f64 {
 }
 
 /// Returns the CPU time of this thread. Source: clock_gettime(2), CLOCK_THREAD_CPUTIME_ID.
-fn thread_cpu_time() -> Duration {
+pub fn thread_cpu_time() -> Duration {
     let mut time = libc::timespec {
         tv_sec: 0,
         tv_nsec: 0,

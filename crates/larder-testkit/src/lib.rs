@@ -11,7 +11,7 @@
 //!   a prerequisite is missing.
 //! - Conformance: [`backup_loss`] checks that a backup in any object store survives the loss of
 //!   each object.
-//! - Helpers: [`cpu`] calibrates CPU time budgets to this machine, [`log`] captures log output,
+//! - Helpers: [`cpu`] measures CPU time, [`log`] captures log output,
 //!   [`free_port`] reserves a port, and [`million`] fills a very large folder.
 //!
 //! # Example

@@ -4,8 +4,8 @@ use larder_core::{DrivePath, Name, NodeKind};
 use larder_policy::selective_sync::{
     Decision, FolderRules, MAX_COST, MAX_RULES, Pattern, Placement, Rule, Rules,
 };
+use larder_testkit::cpu::thread_cpu_time;
 use proptest::prelude::*;
-use std::time::Instant;
 
 fn rules(text: &str) -> Rules {
     text.parse().expect(text)
@@ -371,9 +371,9 @@ fn huge_patterns_are_rejected_as_new_rules_and_work_as_stored_ones() {
     }
 }
 
-/// Also prints the measured time.
+/// Prints the CPU time. The limit is generous, so that the test passes on a slow machine.
 #[test]
-fn the_maximum_number_of_rules_can_be_used() {
+fn thousand_rules_decide_in_less_than_a_millisecond() {
     let rules: Vec<Rule> = (0..MAX_RULES)
         .map(|number| match number % 20 {
             0 => rule(&format!("*-{number}.bak"), Placement::Excluded),
@@ -383,30 +383,30 @@ fn the_maximum_number_of_rules_can_be_used() {
             ),
         })
         .collect();
-    let start = Instant::now();
+    let start = thread_cpu_time();
     let rules = Rules::new(rules).expect("the maximum number of rules is allowed");
-    let compiled_us = start.elapsed().as_micros();
+    let compiled_us = (thread_cpu_time() - start).as_micros();
     let at = path("Projects/customer-77/reports/2024/march/numbers.ods");
     let decided_us = fastest_us(|| assert_eq!(rules.placement(&at, NodeKind::File).rule, None));
     println!(
         "{MAX_RULES} rules compiled in {compiled_us} us; a path of 6 names decided in {decided_us} us"
     );
+    assert!(decided_us < 1000.0, "{decided_us} us");
 }
 
-/// Returns the time of the fastest of 100 calls, to exclude interruptions by other processes.
+/// Returns the CPU time of the fastest of 100 calls.
 fn fastest_us(mut call: impl FnMut()) -> f64 {
     let times = (0..100).map(|_| {
-        let start = Instant::now();
+        let start = thread_cpu_time();
         call();
-        start.elapsed().as_secs_f64() * 1e6
+        (thread_cpu_time() - start).as_secs_f64() * 1e6
     });
     times.fold(f64::INFINITY, f64::min)
 }
 
-/// Also prints the measured time, which is about 26,000 µs for a matcher that tries every position
-/// of a name for every rule.
+/// Prints the CPU time. The limit is generous, so that the test passes on a slow machine.
 #[test]
-fn patterns_that_nearly_match_do_not_match() {
+fn patterns_that_nearly_match_cost_no_more_than_others() {
     let near = format!("{}b", "a".repeat(40));
     for (written, name) in [
         (format!("exclude **/*{near}\n"), "a".repeat(244)),
@@ -430,6 +430,9 @@ fn patterns_that_nearly_match_do_not_match() {
             "{count} rules {}: a name decided in {decided_us} us",
             written.trim()
         );
+        // This took 26,000 µs with an earlier matcher that tried every position of a name for every
+        // rule.
+        assert!(decided_us < 8000.0, "{decided_us} us");
     }
 }
 

@@ -8,8 +8,9 @@ use larder_policy::plan::{
     Urgency,
 };
 use larder_policy::{Amount, Tick, TransferScope, TransferState};
+use larder_testkit::cpu::thread_cpu_time;
 use std::collections::VecDeque;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -394,16 +395,16 @@ fn full_planner_rejects_bulk_work_but_accepts_readers() {
     assert_eq!(world.planner.stats().jobs, 2);
 }
 
-/// Prints the measured times. So that the test passes on a busy machine, the limit is a hundred
-/// times the measured time and applies to the median of many batches.
+/// Prints the CPU times. So that the test passes on a slow machine, the limit is a hundred
+/// times the CPU time and applies to the median of many batches.
 #[test]
 #[ignore = "slow; tests/run runs it"]
-fn a_million_queued_chunks_are_served_by_priority() {
+fn choosing_among_a_million_chunks_takes_under_100_us() {
     const CHUNKS: u32 = 1_000_000;
     const CHOICES: u32 = 100_000;
     const BATCH: u32 = 1000;
     let mut planner = Planner::new(PlannerSettings::default());
-    let start = Instant::now();
+    let start = thread_cpu_time();
     let mut now = Tick(1);
     for (job, first) in (0..CHUNKS).step_by(1000).enumerate() {
         let urgency = if job % 11 == 0 {
@@ -418,9 +419,9 @@ fn a_million_queued_chunks_are_served_by_priority() {
             )
             .expect("there is room");
     }
-    let queued_ms = start.elapsed().as_millis();
+    let queued_ms = (thread_cpu_time() - start).as_millis();
     let mut batch_means_ns = Vec::new();
-    let mut start = Instant::now();
+    let mut start = thread_cpu_time();
     let mut last = (10, 0);
     let mut in_flight = VecDeque::new();
     for choice in 1..=CHOICES {
@@ -446,24 +447,24 @@ fn a_million_queued_chunks_are_served_by_priority() {
             )
             .expect("the event is accepted");
         if choice % BATCH == 0 {
-            batch_means_ns.push(start.elapsed().as_nanos() / u128::from(BATCH));
-            start = Instant::now();
+            batch_means_ns.push((thread_cpu_time() - start).as_nanos() / u128::from(BATCH));
+            start = thread_cpu_time();
         }
     }
     batch_means_ns.sort_unstable();
     let choice_ns = batch_means_ns[batch_means_ns.len() / 2];
-    let start = Instant::now();
+    let start = thread_cpu_time();
     planner
         .handle(now, PlannerEvent::Pause(TransferScope::All))
         .expect("the event is accepted");
-    let pause_us = start.elapsed().as_micros();
-    let start = Instant::now();
+    let pause_us = (thread_cpu_time() - start).as_micros();
+    let start = thread_cpu_time();
     for job in 0..u64::from(CHUNKS / 1000) {
         planner
             .handle(now, PlannerEvent::Cancel(JobId(job)))
             .expect("the event is accepted");
     }
-    let cancel_ms = start.elapsed().as_millis();
+    let cancel_ms = (thread_cpu_time() - start).as_millis();
     println!(
         "{CHUNKS} queued in {queued_ms} ms; chosen, moved and counted in {choice_ns} ns a chunk;"
     );
@@ -471,6 +472,7 @@ fn a_million_queued_chunks_are_served_by_priority() {
         "all paused in {pause_us} us, all cancelled in {cancel_ms} ms; first left: {:?}",
         chunk(last.1)
     );
+    assert!(choice_ns < 100_000, "{choice_ns} ns a choice");
     assert_eq!(planner.stats().chunks, 0);
 }
 
