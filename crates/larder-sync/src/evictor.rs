@@ -244,43 +244,56 @@ impl Stoppable for EvictionTask {
     }
 }
 
+/// What the eviction thread remembers, to avoid scans that cannot free anything.
+struct LastEviction {
+    /// What the last eviction had to keep; `None` if it has to be repeated in any case.
+    protected_set: Option<ProtectedSet>,
+    /// Until this time, only a writer's request starts an eviction.
+    idle_until: Instant,
+}
+
 impl EvictionTask {
     fn run(&self) {
-        let mut last_protected_set = None;
-        let mut idle_until = Instant::now();
+        let mut last = LastEviction {
+            protected_set: None,
+            idle_until: Instant::now(),
+        };
+
         while let Some(reason) = self.capacity.next_request(CHECK_INTERVAL) {
             let _span = tracing::debug_span!("evict").entered();
-            let start = Instant::now();
-            let outcome = self.store.log_bytes().and_then(|log_bytes| {
-                if reason == EvictionReason::Idle
-                    && (log_bytes <= self.capacity.limit_bytes() || start < idle_until)
-                {
-                    return Ok(());
-                }
-                let protected_set = self.protected_set()?;
-                let is_unchanged = last_protected_set
-                    .as_ref()
-                    .is_some_and(|last| protected_set.is_same(last));
-                // A fetch checks the log's size before it stores its chunks, so the last fetch can
-                // exceed the limit without requesting an eviction.
-                if reason != EvictionReason::Idle
-                    || !is_unchanged
-                    || self.capacity.needs_eviction(log_bytes)
-                {
-                    last_protected_set = self
-                        .free_space(reason, &protected_set)?
-                        .then_some(protected_set);
-                    idle_until = Instant::now() + start.elapsed() * IDLE_FACTOR;
-                }
-                Ok(())
-            });
-            if let Err(error) = outcome {
+            if let Err(error) = self.evict_if_needed(reason, &mut last) {
                 tracing::warn!(%error, "eviction failed");
                 self.capacity.finish_eviction(None);
-                last_protected_set = None;
-                idle_until = Instant::now() + CHECK_INTERVAL * IDLE_FACTOR;
+                last.protected_set = None;
+                last.idle_until = Instant::now() + CHECK_INTERVAL * IDLE_FACTOR;
             }
         }
+    }
+
+    /// Evicts if a writer has asked for it, or if more may have become evictable since `last`.
+    fn evict_if_needed(&self, reason: EvictionReason, last: &mut LastEviction) -> Result<()> {
+        let start = Instant::now();
+        let log_bytes = self.store.log_bytes()?;
+        let is_requested = reason != EvictionReason::Idle;
+        if !is_requested && (log_bytes <= self.capacity.limit_bytes() || start < last.idle_until) {
+            return Ok(());
+        }
+
+        let protected_set = self.protected_set()?;
+        let is_unchanged = last
+            .protected_set
+            .as_ref()
+            .is_some_and(|last| protected_set.is_same(last));
+        // A fetch checks the log's size before it stores its chunks, so the last fetch can exceed
+        // the limit without requesting an eviction.
+        if !is_requested && is_unchanged && !self.capacity.needs_eviction(log_bytes) {
+            return Ok(());
+        }
+
+        let is_complete = self.free_space(reason, &protected_set)?;
+        last.protected_set = is_complete.then_some(protected_set);
+        last.idle_until = Instant::now() + start.elapsed() * IDLE_FACTOR;
+        Ok(())
     }
 
     fn protected_set(&self) -> Result<ProtectedSet> {

@@ -125,6 +125,7 @@ impl FollowTask {
         let mut retry = Retry::new(MAX_SYNC_DELAY);
         let mut has_rules = false;
         let mut is_rejected = false;
+
         while !*self.stopped.lock() {
             let Err(error) = self.follow(has_rules) else {
                 retry.succeeded();
@@ -132,12 +133,14 @@ impl FollowTask {
                 is_rejected = false;
                 continue;
             };
+
             has_rules = false;
             *self.last_error.lock() = Some(error.to_string());
             let mut stopped = self.stopped.lock();
             if *stopped {
                 return;
             }
+
             let is_first_failure = retry.failures() == 0;
             if is_first_failure {
                 self.disconnects.fetch_add(1, Ordering::Relaxed);
@@ -145,15 +148,17 @@ impl FollowTask {
             if let Some(fetcher) = self.deps.drive.fetcher() {
                 fetcher.record_unreachable(is_first_failure);
             }
+
             // Warn once per disconnect, and once more if the server then rejects this device, which
             // means that it has to log in again.
-            let was_rejected =
-                std::mem::replace(&mut is_rejected, error.kind() == ErrorKind::Denied);
+            let was_rejected = is_rejected;
+            is_rejected = error.kind() == ErrorKind::Denied;
             if is_first_failure || (is_rejected && !was_rejected) {
                 tracing::warn!(%error, "connection to the server lost");
             }
-            self.wake
-                .wait_for(&mut stopped, self.retry_delay(&mut retry, Some(&error)));
+
+            let delay = self.retry_delay(&mut retry, Some(&error));
+            self.wake.wait_for(&mut stopped, delay);
         }
     }
 

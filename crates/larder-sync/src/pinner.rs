@@ -122,6 +122,7 @@ impl ScanQueue {
                 state.needs_full_scan = true;
             }
         }
+
         // Wake the thread only if there is work for it. Waking it for each of thousands of changes
         // would cost as much as the changes themselves.
         let is_idle = !state.needs_full_scan && state.nodes.is_empty();
@@ -150,21 +151,22 @@ impl ScanQueue {
                 }];
                 return Some(ScanTask::FullScan);
             }
-            let next = match state.nodes.pop_front() {
-                Some(node) => Some(ScanTask::Node(node)),
-                None if state.failed.len() < MAX_FAILED_TASKS => {
-                    pending_folders.pop().map(ScanTask::Folder)
-                }
-                None => None,
-            };
-            if next.is_some() {
-                return next;
+
+            if let Some(node) = state.nodes.pop_front() {
+                return Some(ScanTask::Node(node));
             }
-            let pause_end = state.retry_at.filter(|at| Instant::now() < *at);
+            if state.failed.len() < MAX_FAILED_TASKS
+                && let Some(folder) = pending_folders.pop()
+            {
+                return Some(ScanTask::Folder(folder));
+            }
+
             if state.failed.is_empty() {
                 self.changed.wait(&mut state);
-            } else if let Some(end) = pause_end {
-                self.changed.wait_until(&mut state, end);
+            } else if let Some(retry_at) = state.retry_at
+                && Instant::now() < retry_at
+            {
+                self.changed.wait_until(&mut state, retry_at);
             } else {
                 state.retry_at = None;
                 return state.failed.pop_front();

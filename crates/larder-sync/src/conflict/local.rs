@@ -38,7 +38,9 @@ pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location
             if entry.node.id == node.id {
                 return Ok((folder, entry.name));
             }
-            folders.extend(entry.node.is_folder().then_some(entry.node.id));
+            if entry.node.is_folder() {
+                folders.push(entry.node.id);
+            }
         }
     }
     Ok((NodeId::ROOT, Name::new(node.id.to_string())?))

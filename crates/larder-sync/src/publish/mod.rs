@@ -269,14 +269,10 @@ impl PublishState {
         let watcher = FolderWatcher::start(&self.changes);
         let mut changed_folders = ChangedFolders::All;
         let mut retry = Retry::new(MAX_SYNC_DELAY);
+
         while !self.changes.is_stopped() {
             let outcome = tracing::debug_span!("publish").in_scope(|| {
-                let outcome = self
-                    .register_preexisting_files()
-                    .and_then(|()| PublishScan::new(self, &watcher, &changed_folders));
-                let outcome = outcome
-                    .and_then(PublishScan::run)
-                    .and_then(|()| self.register_preexisting_files());
+                let outcome = self.scan_once(&watcher, &changed_folders);
                 self.record_outcome(&outcome, changed_folders == ChangedFolders::All);
                 outcome
             });
@@ -288,6 +284,7 @@ impl PublishState {
                     .pause(retry.next_delay(self.deps.drive.jitter()));
                 continue;
             }
+
             retry.succeeded();
             let period = if watcher.is_limited() {
                 UNWATCHED_SCAN_INTERVAL
@@ -296,6 +293,12 @@ impl PublishState {
             };
             changed_folders = self.changes.wait(period).unwrap_or(ChangedFolders::All);
         }
+    }
+
+    fn scan_once(&self, watcher: &FolderWatcher, changed_folders: &ChangedFolders) -> Result<()> {
+        self.register_preexisting_files()?;
+        PublishScan::new(self, watcher, changed_folders)?.run()?;
+        self.register_preexisting_files()
     }
 
     /// Registers this device as the host of files that were already in the project before it

@@ -115,6 +115,7 @@ impl Pusher {
             }),
             wakeup: WaitQueue::new(),
         });
+
         let weak = Arc::downgrade(&shared);
         shared.mirror.set_queue_listener(Box::new(move || {
             if let Some(shared) = weak.upgrade() {
@@ -122,11 +123,13 @@ impl Pusher {
                 // than for each of thousands of new files.
                 let mut state = shared.state.lock();
                 state.queue_times.add(Instant::now());
-                if !std::mem::replace(&mut state.has_new_entries, true) {
+                if !state.has_new_entries {
+                    state.has_new_entries = true;
                     shared.wakeup.notify_all();
                 }
             }
         }));
+
         let worker = Worker::spawn("larder-push", &shared, |task| task.run(uploader))?;
         Ok(Self { shared, worker })
     }
@@ -281,9 +284,11 @@ impl PushTask {
                 self.chunk_upload.drive.unsaved().retry();
                 saved_at = Instant::now();
             }
+
             // Any index error is reported by the next step.
             drop(self.update_queue_times());
             self.forward_requests(&mut uploader);
+
             match uploader.step(Instant::now()) {
                 StepOutcome::Sent => {
                     if uploader.schedule.deferral_reason().is_none() {
