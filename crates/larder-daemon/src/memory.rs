@@ -1,7 +1,8 @@
 //! Finds out how much memory this process may use, and divides it between caches and thumbnail
 //! decoders.
 //!
-//! See `docs/decisions/0751-size-caches-and-decoders-by-memory.md`.
+//! The sizes follow the total memory rather than the free memory, so that they do not depend on
+//! what else was running at startup.
 
 use std::path::Path;
 

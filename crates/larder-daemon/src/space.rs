@@ -3,7 +3,8 @@
 //! A measurement reads the whole index, so it runs only when someone asks for it, only if the drive
 //! has changed, and in the background. The last result is kept in memory.
 //!
-//! See `docs/decisions/0630-measure-space-on-demand.md`.
+//! Running totals would need a reference count per chunk and category, which can become wrong.
+//! Figures from garbage collection would be up to a day old.
 
 use larder_core::{Result, Stop};
 use larder_drive::Worker;

@@ -1,7 +1,9 @@
 //! Reports the progress of a slow start, such as an index rebuild or a restore, to the log and to
 //! systemd.
 //!
-//! See `docs/decisions/0750-long-starts.md`.
+//! A rebuild can take hours and starts over if interrupted, so any fixed timeout would make some
+//! drive restart forever. The timeout is extended even without progress, because a restart does not
+//! help a disk that is retrying a bad sector.
 
 use crate::sd_notify;
 use larder_core::stop::{Progress, Stop};

@@ -3,8 +3,6 @@
 //!
 //! The encryption key is derived from the root hash of the content, so the root hash must never be
 //! sent in plaintext.
-//!
-//! See `docs/decisions/0580-focused-sync-in-the-planner.md`.
 
 use crate::{Cancel, MAX_FETCH_CHUNKS};
 use bytes::Bytes;

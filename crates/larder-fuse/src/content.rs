@@ -2,7 +2,9 @@
 //! are handled in the `operation` module, because the thread that receives the last missing chunk
 //! sends the reply.
 //!
-//! See `docs/decisions/0521-o-append-always-appends.md`.
+//! A write with `O_APPEND` always goes to the end of the file. The kernel computes the offset from
+//! its cached size, so trusting it could overwrite what another frontend has stored. A write with
+//! `RWF_NOAPPEND` looks the same, and therefore appends too.
 
 use crate::attributes::CallingProcess;
 use crate::errno::{self, Failure, FuseResult};

@@ -5,7 +5,8 @@
 //! and is reported once if it fills the bucket. Occasional edits and steady clean-ups drain away,
 //! however long they continue.
 //!
-//! See `docs/decisions/0640-detect-bursts-by-counting-old-files.md`.
+//! Content is not inspected, because photos and archives already look random, and deletions have no
+//! content. A burst blocks nobody, because deleting a large folder on purpose looks the same.
 
 use crate::Tick;
 use larder_core::{DAY_NS, Node, NodeId, SECOND_NS, Timestamp};

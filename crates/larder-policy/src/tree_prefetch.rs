@@ -10,8 +10,7 @@
 //! contains all of its reads, have one of the same extensions, and are large only if the run has
 //! read a large file.
 //!
-//! [`ReadAhead`](crate::ReadAhead) does the same job within a file. See
-//! `docs/decisions/0655-prefetch-across-files.md`.
+//! [`ReadAhead`](crate::ReadAhead) does the same job within a file.
 
 use crate::Tick;
 use larder_core::{Name, NodeId};

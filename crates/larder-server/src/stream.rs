@@ -24,7 +24,8 @@ use tokio::time::{Instant, Sleep};
 /// The minimum number of bytes that a peer must send per timeout period while it is in the middle
 /// of a message. A slower peer is treated as stalled.
 const MIN_PROGRESS_BYTES: usize = 1024;
-/// How long a paused transfer is kept open. See `docs/decisions/0707-paused-transfers.md`.
+/// How long a paused transfer is kept open. Many video players stop reading when paused, and never
+/// reconnect. Only a few transfers may pause, because each one holds part of the memory budget.
 const MAX_PAUSE: Duration = Duration::from_secs(3600);
 
 /// How long to keep draining a rejected message. Closing a socket with unread data resets the

@@ -1,5 +1,8 @@
 //! Compresses single chunks with Zstandard (RFC 8878). The log and the device protocol use the same
 //! format, so that a server can send a chunk as it is stored.
+//!
+//! An uploaded chunk is never stored as the device compressed it. The hash does not cover the
+//! compressed form, so one user could choose the bytes that other users' devices receive.
 
 use larder_core::{Error, Result};
 use parking_lot::Mutex;

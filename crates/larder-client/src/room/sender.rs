@@ -4,7 +4,8 @@
 //! to that, and an encrypted transfer only counts as delivered once its receiver has signed a
 //! receipt.
 //!
-//! See `docs/decisions/0540-sender-waits-for-a-complete-download.md`.
+//! The sender keeps running when a receiver fails, because its user has often walked away. The
+//! receiver can then try again with the same code.
 
 use super::code::{RoomCode, Statement, part_context};
 use super::outgoing::OutgoingFiles;

@@ -7,8 +7,6 @@
 //! | file | content |
 //! |---|---|
 //! | `~/.config/larder/schedules.json` | the allowed schedules |
-//!
-//! See `docs/decisions/0302-approve-schedules-on-the-device.md`.
 
 use crate::state_file::save_json;
 use larder_core::{Error, Result};

@@ -5,7 +5,7 @@
 //! digits, as in `caf\u{fffd}E9`. Valid UTF-8 is left unchanged unless it could be mistaken for
 //! such an escape.
 //!
-//! See `docs/decisions/0507-lossless-names-in-json.md`.
+//! Lone surrogates, as Python uses them, would be rejected by many JSON parsers.
 
 use std::borrow::Cow;
 use std::fmt::Write;

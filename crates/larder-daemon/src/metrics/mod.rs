@@ -4,7 +4,8 @@
 //! temporary registry that exists only for that response. `docs/guide/monitoring.md` lists all
 //! metrics, and a test checks that list against the output.
 //!
-//! See `docs/decisions/0121-collect-metrics-on-scrape.md`.
+//! With plain counters, lower crates need no metrics library, and recording a duration takes no
+//! lock.
 
 mod labeled;
 

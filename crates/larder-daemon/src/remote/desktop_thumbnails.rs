@@ -1,5 +1,9 @@
 //! Puts the server's thumbnails into the desktop's cache, so that file managers show online-only
-//! photos without downloading them. See `docs/decisions/0708-desktop-thumbnails.md`.
+//! photos without downloading them.
+//!
+//! This happens when a thumbnailer tries to read a file. If listing a folder did it, `find` would
+//! request every thumbnail. A thumbnailer of our own would not work, because GNOME runs it without
+//! network access.
 
 use crate::config::paths;
 use larder_client::HttpOrigin;

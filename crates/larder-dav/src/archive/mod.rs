@@ -5,7 +5,8 @@
 //! - `layout` computes the position of every byte before any file is read.
 //! - `stream` produces the bytes, and `checksums` caches the checksums that it needs.
 //!
-//! See `docs/decisions/0193-deterministic-zip-archives.md`.
+//! Files are not compressed, so that every offset follows from the names and sizes. Photos and
+//! videos would barely shrink anyway.
 
 mod checksums;
 mod layout;

@@ -3,8 +3,6 @@
 //! Ranges are granted in sequence, and the sequence advances with time. If the clock was once years
 //! ahead, few ranges remain after the last granted one, and millions are unused before it. Those
 //! unused ranges are granted in a separate sequence, which also advances with time.
-//!
-//! See `docs/decisions/0376-id-ranges-follow-the-clock.md`.
 
 use super::parse_range;
 use larder_core::{Error, NodeId, RANGE_BITS, Result};

@@ -5,7 +5,8 @@
 //! as for any other fetch. It is best effort. Chunks that it does not deliver are then requested by
 //! id.
 //!
-//! See `docs/decisions/0580-focused-sync-in-the-planner.md`.
+//! Focused sync is used only when few chunks are missing. A peer responds with everything that it
+//! has, so several peers cannot share the work as they do for requests by id.
 
 use super::residency::{ScanResult, local_page};
 use super::scheduler::Call;

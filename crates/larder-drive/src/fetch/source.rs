@@ -83,8 +83,8 @@ impl ChunkSource for ServerChunks {
         }
 
         // The file may be a copy that has not been pushed yet. Its chunks are still available
-        // through the project's root. See
-        // `docs/decisions/0671-copy-online-only-files-by-reference.md`.
+        // through the project's root. The root serves only writers, who could already read any
+        // chunk of the project by committing a file that refers to it.
         let absent_ids: Vec<ChunkId> = absent.iter().map(|index| ids[*index]).collect();
         let retried = self
             .0

@@ -1,8 +1,6 @@
 //! Attributes and extended attributes in a mount. The owner, mode and times of a new file are
 //! buffered in `live_attrs` until its first commit, because tools that copy files set them one at a
 //! time.
-//!
-//! See `docs/decisions/0143-commit-attributes-with-content.md`.
 
 use super::live_attrs::Xattr;
 use super::working_file::WorkingFile;

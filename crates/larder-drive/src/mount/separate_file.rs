@@ -3,7 +3,8 @@
 //! If another device replaces a file that is open for writing in this mount, the writers continue
 //! with the old content. Their changes are never lost, and never overwrite the new content.
 //!
-//! See `docs/decisions/0042-open-writers-keep-their-content.md`.
+//! Committing to the original would make its path show the old content until the server responded,
+//! and every fsync would leave another conflict copy.
 
 use super::working_file::WorkingFile;
 use crate::acl;

@@ -2,8 +2,6 @@
 //!
 //! These are bind mounts of the first mount, so they share one page cache, one set of locks and one
 //! connection. With separate connections, applications would overwrite each other's writes.
-//!
-//! See `docs/decisions/0425-bind-mount-additional-mount-points.md`.
 
 use crate::FuseOptions;
 use crate::mount::mount_point::MountPoint;

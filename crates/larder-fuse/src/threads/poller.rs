@@ -1,7 +1,8 @@
 //! Polls for the next request after a reply, because waking an idle core can cost more than
 //! handling a request.
 //!
-//! See `docs/decisions/0681-poll-after-a-reply.md`.
+//! On one virtual machine, polling reduced a minimal server's time per request from over 59 µs to
+//! under 20 µs. With busy cores, however, polling without yielding was up to twice as slow.
 
 use larder_drive::Clock;
 use parking_lot::Mutex;

@@ -8,7 +8,8 @@
 //! Connection speed is measured between consecutive chunks of one response. That interval contains
 //! no round trip, so high latency is not mistaken for low bandwidth.
 //!
-//! See `docs/decisions/0166-urgent-chunks-preempt-others.md`.
+//! Merely not reading the other responses would tie up their threads until the server dropped them
+//! as stalled. Requesting one chunk at a time would always cost a round trip per chunk.
 
 use super::chunk::Chunk;
 use super::class::Class;

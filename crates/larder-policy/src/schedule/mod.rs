@@ -4,7 +4,8 @@
 //! local time is at or past the scheduled time. If a daylight saving transition skips that time,
 //! the run starts right after the gap. If the time occurs twice, the run starts only once.
 //!
-//! See `docs/decisions/0300-schedules-without-cron.md`.
+//! A cron library would not do, because its patterns cannot express "day 30, or the last day of a
+//! shorter month".
 
 mod days;
 mod timing;

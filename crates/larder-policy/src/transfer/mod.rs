@@ -18,7 +18,8 @@
 //! A device's fetches use the same [`TransferState`], together with a [`TransferScope`] and a
 //! [`TransferProgress`]. The order of their chunks is decided by [`plan`](crate::plan).
 //!
-//! See `docs/decisions/0310-transfer-state-machine.md`.
+//! Progress is what the receiver has verified. Counting sent bytes would miss the chunks that it
+//! already had, and include those that were lost or corrupt.
 
 mod deadline;
 mod file_transfer;

@@ -1,7 +1,6 @@
 //! Packs the files of a transfer into one zip archive, because a browser can only save a single
-//! file. The archive is generated as the content streams through, using the fixed layout from
-//! `docs/decisions/0193-deterministic-zip-archives.md`. *Content* means the files' bytes,
-//! concatenated without any zip records.
+//! file. The archive is generated as the content streams through, using the fixed layout of folder
+//! archives. *Content* means the files' bytes, concatenated without any zip records.
 //!
 //! The checksums need all bytes in order. A range that starts beyond what has been streamed so far,
 //! for example after a server restart, therefore first reads the bytes before it.

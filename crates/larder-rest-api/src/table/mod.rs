@@ -5,7 +5,8 @@
 //! for locks, `logins` for passkeys and login links, `rooms` for rooms, `sync` for uploads and
 //! devices, and `guests` for the guests of share links.
 //!
-//! See `docs/decisions/0181-rest-endpoint-table.md`.
+//! Each entry names its permitted callers, who are authorized before the handler runs. With routes
+//! and extractors, a handler that omitted the check would be open to anyone.
 
 mod guests;
 mod history;

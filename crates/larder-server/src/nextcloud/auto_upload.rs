@@ -2,8 +2,10 @@
 //! folder is kept in the user's private project.
 //!
 //! By default, iOS uploads photos to `/Photos`, and Android to `/InstantUpload` or its translation,
-//! so any name that is not a project is accepted. See
-//! `docs/decisions/0730-phone-uploads-go-to-the-private-project.md`.
+//! so any name that is not a project is accepted.
+//!
+//! Other clients are not redirected. A desktop client would not find its new folder in the next
+//! listing, and would delete the local copy.
 
 use super::urls::{self, FilesRoot};
 use crate::dav_projects::DavProjects;

@@ -4,7 +4,8 @@
 //! A new project may reuse the name of a deleted one. The deleted project then gets a numeric
 //! suffix, which it keeps after a restore for as long as the other project exists.
 //!
-//! See `docs/decisions/0176-per-member-project-names.md`.
+//! Each member has their own name for a project. If names were unique per server, choosing one
+//! would reveal whether someone else already uses it.
 
 use super::Access;
 use crate::access::{HOME, ResolvedProject};
@@ -373,8 +374,7 @@ impl Access {
 
     /// Like [`Access::available_label`], but also avoids the name of a top-level folder in the
     /// user's private project. The user's phone may be uploading to that folder, and would upload
-    /// to this project instead. See
-    /// `docs/decisions/0730-phone-uploads-go-to-the-private-project.md`.
+    /// to this project instead.
     pub(crate) fn label_for_splitting(
         &self,
         user: &str,

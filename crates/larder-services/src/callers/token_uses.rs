@@ -1,7 +1,5 @@
 //! Records the last use of tokens and sessions. Uses are kept in memory and stored together once a
 //! day, so that the polls of idle clients do not wake the disk.
-//!
-//! See `docs/decisions/0680-an-idle-drive-writes-once-a-day.md`.
 
 use super::Callers;
 use crate::callers::Caller;

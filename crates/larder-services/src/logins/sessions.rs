@@ -7,7 +7,7 @@
 //! A *brief* session is meant for an application that stores the cookie on disk. It expires after
 //! 10 minutes, because removing that application's device would not revoke it.
 //!
-//! See `docs/decisions/0201-browser-sessions.md`.
+//! Sessions have records because signed cookies could not be revoked individually.
 
 use super::Logins;
 use crate::callers::{Caller, Credentials, RECENT_LOGIN_WINDOW};

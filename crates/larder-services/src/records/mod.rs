@@ -7,7 +7,8 @@
 //!
 //! Callers decide who may change a record, and what else must change with it.
 //!
-//! See `docs/decisions/0171-users-are-versioned-records.md`.
+//! Users and memberships are all in the server's catalog, so that permissions can be checked
+//! without opening a project.
 
 mod account;
 mod audit;

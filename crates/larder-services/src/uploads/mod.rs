@@ -10,7 +10,8 @@
 //! The guests of a share link upload as one user, named after the link. `shares` applies the link's
 //! limits.
 //!
-//! See `docs/decisions/0186-publish-uploads-in-one-commit.md`.
+//! Parts cannot be in the server's catalog, because their chunks would then belong to `home`, whose
+//! members could reference them.
 
 mod creation;
 mod file_hasher;

@@ -5,7 +5,7 @@
 //! only. This happens when another commit overtook it, the clock was set back, or a device supplied
 //! its own timestamps.
 //!
-//! See `docs/decisions/0470-look-up-authors-by-time.md`.
+//! Storing the author in each node and version would enlarge all of their records.
 
 use super::keys;
 use super::txn::Txn;

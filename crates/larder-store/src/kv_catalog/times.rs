@@ -4,8 +4,6 @@
 //! (POSIX.1-2024, XBD 4.12). A device therefore sends the timestamps that its change set, and the
 //! server accepts them if the node's ctime on the server is the one the device last saw. The
 //! history is always ordered by commit time, whatever timestamps a device sends.
-//!
-//! See `docs/decisions/0030-preserve-device-timestamps.md`.
 
 use super::txn::{AcceptedTimes, Txn};
 use crate::catalog::{MAX_CLOCK_SKEW_NS, NodeTimes};

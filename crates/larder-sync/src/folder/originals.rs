@@ -1,7 +1,10 @@
 //! Deletes the originals of uploaded files, after comparing them with the bytes that the server
 //! returns.
 //!
-//! See `docs/decisions/0760-move-reads-back-before-deleting.md`.
+//! A commit proves only that the server's index lists every chunk, and a deduplicated chunk may
+//! have been damaged long ago. Linux cannot delete a file conditionally, so a write between the
+//! last check and the deletion is lost, as with `mv`. Renaming the file first would narrow that
+//! race, but a crash would leave it under a temporary name.
 
 use super::entry::{EntryStat, LocalEntry};
 use super::root::LocalRoot;

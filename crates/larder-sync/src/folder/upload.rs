@@ -3,6 +3,9 @@
 //!
 //! Nothing is recorded on disk. An interrupted upload resumes because the server keeps the chunks
 //! that it has received. A move is an upload that deletes the originals after each batch.
+//!
+//! A one-way folder sync could not do this job, because it would put a marker and a trash into a
+//! folder that may be read-only, and would obey `.larderignore`.
 
 use super::content::{ChunkBatch, ComparedFile, known_chunks, missing};
 use super::entry::{EntryStat, xattrs};

@@ -5,8 +5,6 @@
 //! the backup and still be valid, although the pushed changes are lost. The feed position after the
 //! newest acknowledged changes is therefore recorded too, until the feed has been read up to that
 //! point.
-//!
-//! See `docs/decisions/0403-remember-the-acknowledged-cursor.md`.
 
 use super::catalog::Mirror;
 use super::reconcile_progress::ReconcileProgress;

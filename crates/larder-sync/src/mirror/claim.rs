@@ -6,8 +6,6 @@
 //!
 //! When a mirror is opened, all entries count as claimed, because a device restored from a backup
 //! has no record of what it sent after that backup.
-//!
-//! See `docs/decisions/0409-treat-outbox-as-sent-on-startup.md`.
 
 use super::catalog::Mirror;
 use crate::outbox::record_sent;

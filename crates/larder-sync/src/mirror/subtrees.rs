@@ -1,8 +1,10 @@
 //! Loads the listings of many folders with one request.
 //!
 //! This only saves requests. Whenever a listing may be older than what the mirror knows, it is
-//! dropped, and the folder is later listed on its own. See
-//! `docs/decisions/0661-list-subtrees-in-pages.md`.
+//! dropped, and the folder is later listed on its own.
+//!
+//! Requests name folders by id, so the server keeps no state. A cursor into the tree would miss a
+//! folder that is moved from after the cursor to before it.
 
 use super::catalog::Mirror;
 use super::update::ServerUpdate;

@@ -1,7 +1,5 @@
 //! Preserves the timestamps that local changes gave to nodes, and remembers the server's ctime for
 //! those nodes.
-//!
-//! See `docs/decisions/0030-preserve-device-timestamps.md`.
 
 use super::keys;
 use larder_core::{MAX_CLOCK_SKEW_NS, Node, NodeId, Result, Timestamp};

@@ -8,8 +8,7 @@
 //! - `known_folder` detects when the local folder has been replaced by a different one.
 //! - `content` reads the chunks that others request, and `records` stores the published items.
 //!
-//! See `docs/design/published-folders.md` and
-//! `docs/decisions/0373-publishers-report-file-hashes.md`.
+//! See `docs/design/published-folders.md`.
 
 mod content;
 mod in_place;

@@ -2,7 +2,8 @@
 // channel, and then the relay from the same offset if the channel fails. A file that does not match the signed
 // hash is never saved.
 //
-// See `docs/decisions/0560-single-sink-for-direct-transfers.md`.
+// The partial file is in the origin private file system, because it has to survive a reload. A file
+// from `showSaveFilePicker` and a download that a service worker feeds do not.
 
 import { createEffect, createRoot, createSignal } from "solid-js";
 import type { Schemas } from "../../api/types";

@@ -8,7 +8,8 @@
 //! - `headers` parses the file formats, and `exif` the Exif data inside them.
 //! - `timeline` orders all photos and videos of a project by date.
 //!
-//! See `docs/decisions/0720-read-the-date-taken-on-the-server.md`.
+//! Headers are parsed outside the decoders' sandbox, which would take a process per file and cannot
+//! seek to the end of a video. The location is never read, because guests see this metadata too.
 
 mod exif;
 mod headers;

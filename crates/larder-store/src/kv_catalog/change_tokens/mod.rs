@@ -6,7 +6,8 @@
 //! batches of a few thousand. After a restart, the feed is replayed from the persisted position,
 //! and the same folders get newer tokens.
 //!
-//! See `docs/decisions/0220-lazy-folder-change-tokens.md`.
+//! Updating all ancestors in each commit would make every write pay for something that few clients
+//! read.
 
 use super::{KvCatalog, keys};
 use crate::catalog::{Catalog, CatalogChange, Cursor};

@@ -4,7 +4,8 @@
 //! The in-memory [`LockTable`](crate::locks::LockTable) is updated together with the records in the
 //! index, while other commits are excluded.
 //!
-//! See `docs/decisions/0274-check-locks-in-the-commit.md`.
+//! Because the check is part of the commit, a name cannot come to refer to another node between the
+//! check and the change, and a crash cannot leave a lock on a deleted file.
 
 use super::keys;
 use super::txn::Txn;

@@ -12,7 +12,8 @@
 //! During bulk appends, blocks are also preallocated ahead of the records, which only saves CPU
 //! time. They are released when the padding is truncated.
 //!
-//! See `docs/decisions/0338-pre-written-zeros.md`.
+//! fallocate(2) cannot replace the zeros, because the first write to an allocated block also
+//! updates the journal.
 
 use crate::log::disk::DiskFile;
 use crate::log::format::position::LogPosition;

@@ -4,8 +4,6 @@
 //! has to wait for the backlog, so writers normally keep it short by syncing. While nobody commits,
 //! they leave it to the uploader instead, and the next sync skips whatever has reached the backup.
 //! This module only affects speed: a sync is correct whatever is decided here.
-//!
-//! See `docs/decisions/0690-large-uploads-bypass-the-database.md`.
 
 use super::uploader::BackupContext;
 use crate::log::engine::Engine;

@@ -2,7 +2,10 @@
 //! it.
 //!
 //! A replay needs only the header of each chunk, but a spinning disk may take a whole rotation for
-//! each small read. See `docs/decisions/0750-long-starts.md`.
+//! each small read.
+//!
+//! SSDs are treated the same way, because USB bridges and virtual disks do not reliably report
+//! whether they rotate.
 
 use crate::log::backup_format::split;
 use crate::log::format::position::LogPosition;

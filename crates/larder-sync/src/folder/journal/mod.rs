@@ -5,7 +5,7 @@
 //! transaction. Callers must make changes durable before recording them. The file format is defined
 //! in `record`.
 //!
-//! See `docs/decisions/0291-append-only-sync-state.md`.
+//! A database would gain nothing, because every run reads the entire state.
 
 mod hard_links;
 mod record;

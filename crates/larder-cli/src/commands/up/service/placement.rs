@@ -1,8 +1,12 @@
-//! Makes a drive available at the service's data directory. See decision 0745.
+//! Makes a drive available at the service's data directory.
 //!
 //! A drive on another disk stays there, and the data directory becomes a symlink to it. Any other
 //! drive moves into the data directory. Nothing is deleted: an empty drive that the service has
 //! created is renamed.
+//!
+//! A bind mount would hide that two paths are the same directory, so showing the data disk as a
+//! project could expose the drive's keys. A system-wide `data` setting would also redirect the
+//! drives of all other users.
 
 use super::system::{
     SERVICE_USER, check_reachable, create_on_other_disk, is_on_other_disk, mount_point, run,
