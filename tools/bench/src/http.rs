@@ -181,8 +181,9 @@ impl Connection {
             Body::Bytes(bytes) => bytes.len() as u64,
             Body::Generated { length, .. } => *length,
         };
-        // Larder's API and metrics are not under the WebDAV prefix.
-        let is_outside_webdav = path.starts_with("/api/") || path == "/metrics";
+        // Larder's API, share links and metrics are not under the WebDAV prefix.
+        let is_outside_webdav =
+            path.starts_with("/api/") || path.starts_with("/s/") || path == "/metrics";
         let prefix = if is_outside_webdav { "" } else { &self.prefix };
         let mut request = format!(
             "{method} {prefix}{path} HTTP/1.1\r\n{}{headers}",

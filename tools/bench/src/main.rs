@@ -18,6 +18,7 @@ mod table;
 mod throttle;
 mod work_backup;
 mod work_home;
+mod work_latency;
 mod work_mount;
 mod work_remote;
 mod work_rest;
@@ -115,6 +116,7 @@ fn measure(options: &Options) -> io::Result<()> {
             "start" => startup::run(options, &mut table),
             "growth" => work_backup::run(options, &mut table),
             "large" => work_backup::large::run(options, &mut table),
+            "latency" => work_latency::run(options, &mut table),
             _ => throttle::run(options, &mut table),
         };
         if let Err(error) = result {

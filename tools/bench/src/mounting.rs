@@ -142,6 +142,11 @@ impl Mounted {
         self.process.as_ref().map_or(0, Process::id)
     }
 
+    /// Sends SIGTERM to the process behind the mount, and waits until the process has exited.
+    pub fn terminate(&mut self) {
+        self.process = None;
+    }
+
     /// Arms the watchdog, which aborts the mount unless the next workload finishes within `limit`.
     pub fn arm_watchdog(&self, limit: Duration) {
         if let Some(watchdog) = &self.watchdog {

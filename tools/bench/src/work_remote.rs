@@ -82,7 +82,7 @@ pub fn run(options: &Options, table: &mut Table) -> io::Result<()> {
 }
 
 /// Uploads `len` incompressible bytes.
-fn put(server: &Server, path: &str, len: u64) -> io::Result<()> {
+pub fn put(server: &Server, path: &str, len: u64) -> io::Result<()> {
     let body = Body::Generated {
         length: len,
         fill: &mut |block| fill(fresh_seed(), block),
@@ -93,7 +93,8 @@ fn put(server: &Server, path: &str, len: u64) -> io::Result<()> {
         .map(drop)
 }
 
-fn make_folder(server: &Server, path: &str) -> io::Result<()> {
+/// Creates a folder on the server.
+pub fn make_folder(server: &Server, path: &str) -> io::Result<()> {
     Connection::connect(server)?
         .request("MKCOL", path, "", Body::Empty)?
         .success("MKCOL")

@@ -706,4 +706,52 @@ pub const ROWS: &[Row] = &[
         &[],
     ),
     row("large_kept", "read all others", "MiB/s", &[]),
+    row(
+        "latency_rule",
+        "a rule change on the server reaches a mount",
+        "ms",
+        &[Goal::AtMost(1000.0)],
+    ),
+    row(
+        "latency_changes",
+        "100 changes on the server show in a mount",
+        "ms",
+        &[Goal::AtMost(1000.0)],
+    ),
+    row(
+        "latency_revoke",
+        "a revoked device loses access",
+        "ms",
+        &[Goal::AtMost(1000.0)],
+    ),
+    row(
+        "latency_limit",
+        "lifting a bandwidth limit takes effect",
+        "ms",
+        &[Goal::AtMost(100.0)],
+    ),
+    row(
+        "latency_offline",
+        "an offline read of an uncached file fails",
+        "ms",
+        &[Goal::AtMost(500.0)],
+    ),
+    row(
+        "latency_exit",
+        "a device with blocked reads exits on SIGTERM",
+        "ms",
+        &[Goal::AtMost(5000.0)],
+    ),
+    row(
+        "latency_parcel",
+        "a parcel is deleted after its download",
+        "ms",
+        &[Goal::AtMost(1000.0)],
+    ),
+    row(
+        "latency_flood",
+        "the owner's slowest small PUT while a member floods the server",
+        "ms",
+        &[Goal::AtMost(1000.0)],
+    ),
 ];
