@@ -10,7 +10,6 @@ use larder_store::compression::decompress;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 const HOME: &str = "/api/v1/projects/home";
 /// First byte of a ping frame. The server pings when a WebSocket opens, and then every 15 s.

@@ -7,7 +7,6 @@ use crate::support::rates::{MIB, Transfer, assert_rate_limited};
 use crate::support::server::{PASSWORD, TestEnv};
 use std::io::Read;
 use std::net::SocketAddr;
-use std::time::Instant;
 
 fn set_limit(env: &TestEnv, direction: &str, rate: &str) {
     env.run(&["limit", direction, rate], 60).ok();

@@ -6,12 +6,11 @@
 use crate::support::eventually;
 use crate::support::rates::{MIB, Transfer, assert_rate_limited};
 use crate::support::remote::{ENDLESS_READ_DEADLINE, RemoteWorld, errno, names};
-use rustix::io::Errno;
 use serde_json::Value;
 use std::cell::Cell;
 use std::fs;
 use std::sync::Barrier;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 const MIB_BYTES: u64 = 1 << 20;
 

@@ -4,13 +4,11 @@
 #![cfg(target_os = "linux")]
 
 use crate::support::eventually;
-use crate::support::remote::{MIB, RemoteWorld, errno, names};
+use crate::support::remote::{MIB, RemoteWorld, names};
 use crate::support::server::Server;
-use rustix::io::Errno;
 use serde_json::Value;
 use std::cell::Cell;
 use std::fs;
-use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
 /// Allowance for bytes that are transferred twice. It is larger than the chunks of one request plus

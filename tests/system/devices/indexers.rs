@@ -11,7 +11,6 @@ use serde_json::Value;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
-use std::time::{Duration, Instant};
 
 /// Returns the path of a link to `cat` that makes it run under the process name `name`.
 fn cat_named(world: &RemoteWorld, name: &str) -> PathBuf {

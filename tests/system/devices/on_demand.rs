@@ -16,7 +16,6 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::os::unix::fs::FileExt;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 
 #[test]
 fn lists_all_files_but_fetches_only_what_is_read() {

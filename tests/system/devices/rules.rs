@@ -10,7 +10,6 @@ use rustix::io::Errno;
 use serde_json::Value;
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 /// Runs `larder rules ARGUMENTS` for the mount, which must succeed. Returns its JSON output.
 #[track_caller]

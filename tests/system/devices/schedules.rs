@@ -8,7 +8,6 @@ use crate::support::server::{LineProcess, TestEnv};
 use crate::support::{eventually, missing_requirement, skip};
 use larder_drive::Clock;
 use serde_json::{Value, json};
-use std::time::{Duration, Instant};
 
 const SECS_PER_DAY: i64 = 86_400;
 

@@ -16,7 +16,6 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
 
 /// Time limit of a mount in these tests, in seconds.
 const MOUNT_TIMEOUT_SECS: u64 = 280;

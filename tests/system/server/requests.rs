@@ -6,7 +6,6 @@ use crate::support::http::{self, TestResponse};
 use crate::support::server::TestEnv;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 /// Sends the whole request before reading the response, as KIO does.
 ///

@@ -4,10 +4,8 @@ use super::{DAV, Device, TIMEOUT_SECS};
 use crate::support::eventually;
 use crate::support::proxy::Proxy;
 use crate::support::server::{LineProcess, Server, TestEnv};
-use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Write;
-use std::time::{Duration, Instant};
 
 /// Starts watching the folder of a device, and waits until the first run has finished.
 fn watch(device: &Device) -> LineProcess {

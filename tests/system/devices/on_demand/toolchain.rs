@@ -4,14 +4,13 @@
 
 use crate::support::process::ok;
 use crate::support::remote::{MIB, RemoteWorld, names};
-use crate::support::server::Server;
 use crate::support::{copy_toolchain, eventually, missing_requirement, scaled, skip, within};
 use serde_json::Value;
-use std::fs::{self, File, OpenOptions};
+use std::fs::{File, OpenOptions};
 use std::io::{Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Size of the second large file, in bytes.
 const OTHER_BYTES: u64 = 128 * MIB;

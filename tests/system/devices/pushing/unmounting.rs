@@ -1,7 +1,6 @@
 //! Tests that `larder umount` sends pending changes, or reports what remains unsent.
 
 use crate::support::world::{Device, MIB, World};
-use std::time::{Duration, Instant};
 
 /// Unmounts a device and returns the command's output.
 fn unmount(device: &mut Device, arguments: &[&str]) -> String {

@@ -11,7 +11,6 @@ use rustix::fs::Dir;
 use rustix::io::Errno;
 use std::collections::HashSet;
 use std::fs::{self, File};
-use std::time::{Duration, Instant};
 
 /// Time limit of the mount, in seconds. A slow machine needs minutes for a million names.
 const MOUNT_TIMEOUT_SECS: u64 = 550;

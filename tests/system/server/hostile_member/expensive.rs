@@ -5,7 +5,7 @@ use super::amplification::{entry, push_entries};
 use super::locks::{EXCLUSIVE, lock};
 use super::target::Target;
 use crate::support::http::{Client, JSON};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Number of nested folders.
 const DEPTH: usize = 1000;
@@ -156,7 +156,8 @@ fn ancestor_locks_are_checked_once_per_listing() {
     );
     let if_header: String = tokens.iter().map(|token| format!("({token}) ")).collect();
     assert_eq!(
-        timed_request(
+        cheap_request(
+            &target,
             &mut editor,
             "PROPFIND",
             &deep,

@@ -4,7 +4,7 @@
 use super::target::Target;
 use crate::support::http::JSON;
 use std::io::Write;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Number of rules for a device. This is the maximum that the cost limit allows for the pattern
 /// below.
