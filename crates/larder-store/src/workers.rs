@@ -162,6 +162,13 @@ pub fn idle<T>(wait: impl FnOnce() -> T) -> T {
     outcome
 }
 
+/// Counts this thread's worker as busy during `wait`, even if it waits on a [`WaitQueue`]. This is
+/// for waits in the middle of an operation, where a worker may own locks and must not be held.
+pub(crate) fn busy<T>(wait: impl FnOnce() -> T) -> T {
+    let placeholder = Arc::<Activity>::default();
+    placeholder.run(wait)
+}
+
 /// Waits for a moment at which every worker is idle or held.
 ///
 /// # Errors

@@ -19,6 +19,7 @@ impl<Job: Send + 'static> Queue<Job> {
         let (sender, receiver) = sync_channel(QUEUE_CAPACITY);
         let queue = Arc::new(Queue(sender));
         let run = move |_: &Self| {
+            // Queued blocks do not make this worker busy, but closing their file waits for them.
             while let Ok(Some(job)) = workers::idle(|| receiver.recv()) {
                 process(job);
             }

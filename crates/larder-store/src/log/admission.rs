@@ -11,6 +11,7 @@ use crate::catalog::CatalogChange;
 use crate::kv::WriteBatch;
 use crate::kv_catalog::is_purge_mark;
 use crate::project_kv::key_in_project;
+use crate::workers;
 use larder_core::{Error, ErrorKind, Result};
 use std::sync::atomic::Ordering;
 
@@ -52,7 +53,7 @@ impl Engine {
             checkpointer.checkpoint_requested = true;
             self.checkpointer_changed.notify_all();
             while checkpointer.attempts == attempts && !checkpointer.closing {
-                self.checkpointer_changed.wait(&mut checkpointer);
+                workers::busy(|| self.checkpointer_changed.wait(&mut checkpointer));
             }
         }
     }

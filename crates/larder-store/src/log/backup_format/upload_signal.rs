@@ -1,7 +1,7 @@
 //! Lets writers ask the backup's thread for an upload, and wait for the result.
 
 use crate::log::format::position::LogPosition;
-use crate::workers::WaitQueue;
+use crate::workers::{self, WaitQueue};
 use parking_lot::Mutex;
 use std::time::Duration;
 
@@ -47,8 +47,10 @@ impl UploadSignal {
     /// Waits until the backup extends beyond `position`. Returns false after `timeout`.
     pub(crate) fn wait_stored_beyond(&self, position: LogPosition, timeout: Duration) -> bool {
         let mut state = self.state.lock();
-        self.changed
-            .wait_while_for(&mut state, |state| state.stored_end <= position, timeout);
+        workers::busy(|| {
+            self.changed
+                .wait_while_for(&mut state, |state| state.stored_end <= position, timeout);
+        });
         state.stored_end > position
     }
 
