@@ -299,9 +299,11 @@ impl<'a> Download<'a> {
         }
         for offset in &wanted.offsets {
             file.write_all_at(body, *offset).map_err(local_file_error)?;
-            self.done_bytes
-                .fetch_add(body.len() as u64, Ordering::Relaxed);
         }
+
+        // Count the chunk only now. After an error it is written to all of its offsets again.
+        let written_bytes = body.len() as u64 * wanted.offsets.len() as u64;
+        self.done_bytes.fetch_add(written_bytes, Ordering::Relaxed);
         Ok(())
     }
 }
@@ -339,6 +341,24 @@ fn local_file_error(error: std::io::Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn chunk_that_reached_only_some_of_its_offsets_is_not_done() {
+        let server = larder_testkit::Server::new();
+        let download = Download::new(&*server, NodeId(7), &ManifestRoot::default())
+            .expect("the manifest is valid");
+        let file = tempfile::tempfile().expect("the temporary file is created");
+        let wanted = MissingChunk {
+            id: ChunkId::from_body(b"twice"),
+            length: 5,
+            offsets: vec![0, u64::MAX],
+        };
+
+        download
+            .write(&wanted, b"twice", &file)
+            .expect_err("the second offset is invalid");
+        assert_eq!(download.done_bytes(), 0);
+    }
 
     #[test]
     fn writes_zeros_if_holes_are_unsupported() {
