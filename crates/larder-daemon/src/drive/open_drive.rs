@@ -119,16 +119,18 @@ impl OpenDrive {
         store: Arc<LogStore>,
         mirror: Option<(ProjectUrl, u64)>,
     ) -> Result<Self> {
-        let clock = Clock::system();
-        let catalog = Arc::new(KvCatalog::open(store.kv(), clock.now(), actor::ids())?);
+        // Check before `KvCatalog::open`, which may write.
+        let read_only = KvCatalog::open_for_salvage(store.kv());
         // Other errors must not keep a damaged drive from being opened for repair.
-        if let Err(error) = larder_services::reject_prerelease_drive(&*catalog)
+        if let Err(error) = larder_services::reject_prerelease_drive(&read_only)
             && error.kind() == ErrorKind::Unsupported
         {
             store.close()?;
             return Err(error);
         }
 
+        let clock = Clock::system();
+        let catalog = Arc::new(KvCatalog::open(store.kv(), clock.now(), actor::ids())?);
         let projects = Arc::new(Projects::open(
             catalog.clone(),
             store.clone(),
