@@ -332,6 +332,24 @@ fn gc_without_a_server_honors_the_retention_of_home() {
 }
 
 #[test]
+fn purge_does_not_mistake_a_project_for_a_folder_in_home() {
+    let env = TestEnv::new();
+    let server = env.start();
+    env.run(&["project", "add", "photos"], 60).ok();
+    let mut client = server.client();
+    client.ok("MKCOL", "/dav/home/photos", &[], b"");
+    client.ok("PUT", "/dav/home/photos/beach.jpg", &[], b"sand");
+    client.ok("DELETE", "/dav/home/photos/beach.jpg", &[], b"");
+
+    let rejected = env.run(&["deleted", "--purge", "photos"], 60);
+    assert!(
+        rejected.code() != 0 && rejected.stderr.contains("PROJECT/PATH"),
+        "{rejected}"
+    );
+    env.run(&["restore", "home/photos/beach.jpg"], 60).ok();
+}
+
+#[test]
 fn a_path_may_begin_with_its_project() {
     let env = TestEnv::new();
     let server = env.start();

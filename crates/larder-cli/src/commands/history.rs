@@ -312,8 +312,17 @@ impl PathHistory {
         }
         let ProjectPath { project, path, .. } = ProjectPath::parse(text)?;
         let server = ServerOption::default().find(context)?;
+        let api_path = match server.project_api_path(&project) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                let hint =
+                    "give a path in a mount, or start with a name from `larder project list`";
+                return Err(error.with_hint(hint));
+            }
+            found => found?,
+        };
+
         Ok(Some(Self {
-            api_path: server.project_api_path(&project)?,
+            api_path,
             server,
             project: Some(project),
             path,
@@ -413,6 +422,17 @@ impl PathHistory {
 /// Permanently removes deleted files and frees their space. Asks for confirmation on a terminal if
 /// this affects all projects.
 fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
+    // Without `--purge`, such a path starts with a project. It must not name something else here.
+    if let Some(path) = &path
+        && !is_local_path(&path.to_string_lossy())
+        && context.target(path)?.source.is_none()
+    {
+        return Err(
+            Error::invalid("`deleted --purge` does not accept PROJECT/PATH")
+                .with_hint("give a path in a mount, or /PATH for a path in the project home"),
+        );
+    }
+
     let (store, path) = match path {
         Some(path) => context
             .resolve(&path)
