@@ -151,6 +151,10 @@ mod tests {
             hosted.hash,
         );
         let stored = postcard::to_stdvec(&fields).expect("the fields encode");
+        let Op::SetRecord { value, .. } = hosted.to_op(&ManifestRoot::default()) else {
+            panic!("a record is stored");
+        };
+        assert_eq!(value.as_ref(), Some(&stored));
 
         assert_eq!(
             HostedContent::decode(&stored).expect("the record is valid"),

@@ -247,6 +247,7 @@ mod tests {
     #[test]
     fn waiting_for_another_caller_ends_at_the_deadline() {
         let single_flight = SingleFlight::with_deadline(Duration::from_millis(1));
+        assert_eq!(single_flight.max_wait, Duration::from_millis(1));
         let _flight = single_flight
             .acquire(NodeId::ROOT)
             .expect("no other caller is querying the folder");
