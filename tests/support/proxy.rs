@@ -251,7 +251,8 @@ impl Shared {
                 self.changed.wait(&mut limits);
             }
             drop(limits);
-            // The other end may have closed the connection during the pause, and receives nothing more.
+            // The other end may have closed the connection during the pause, and receives nothing
+            // more.
             if !self.streams.lock().iter().any(|end| Arc::ptr_eq(end, to)) {
                 break;
             }

@@ -136,8 +136,8 @@ impl RemoteWorld {
         self.server = Some(server);
     }
 
-    /// Waits until the device's background workers are idle, and returns the number of bytes that it
-    /// has received so far.
+    /// Waits until the device's background workers are idle, and returns the number of bytes that
+    /// it has received so far.
     #[track_caller]
     pub fn wait_until_idle(&self) -> u64 {
         self.device.wait_until_idle();

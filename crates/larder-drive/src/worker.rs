@@ -1,8 +1,8 @@
 //! Background threads. A [`Worker`] has a name and a stop signal. Its thread is joined when the
 //! worker is dropped, and a panic in the thread is logged.
 //!
-//! A worker waits on a [`workers::WaitQueue`] or inside [`workers::idle`]. At all other times, tests
-//! that wait for the background work to finish see it as busy.
+//! A worker waits on a [`workers::WaitQueue`] or inside [`workers::idle`]. At all other times,
+//! tests that wait for the background work to finish see it as busy.
 
 use larder_core::{Error, Result, Stop};
 use larder_store::workers;

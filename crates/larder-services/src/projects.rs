@@ -171,9 +171,8 @@ impl Projects {
         Ok(ProjectRecord::new(number, id, name))
     }
 
-    /// Returns the private project of `user`. The first admin starts
-    /// without one, so the first call creates it. This does not check whether a caller's
-    /// credentials cover the project.
+    /// Returns the private project of `user`. The first admin starts without one, so the first call
+    /// creates it. This does not check whether a caller's credentials cover the project.
     ///
     /// Returns `None` if the user has deleted or shared the project.
     ///

@@ -257,7 +257,8 @@ fn put_during_flood(fixture: &Fixture) -> io::Result<Duration> {
     })
 }
 
-/// Creates a deeply nested folder whose listing repeats every lock for every file. Returns its path.
+/// Creates a deeply nested folder whose listing repeats every lock for every file. Returns its
+/// path.
 fn make_expensive_folder(server: &Server) -> io::Result<String> {
     let mut folder = String::from("/");
     for _ in 0..FLOOD_DEPTH {

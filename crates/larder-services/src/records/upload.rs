@@ -57,8 +57,8 @@ pub enum UploadLayout {
     Fixed(u64),
     /// Parts of any size, each starting where the previous part ended.
     Sequential,
-    /// Numbered parts of any size, as sent by Nextcloud clients. [`Upload::metadata`] holds the name
-    /// under which the user looks up the upload.
+    /// Numbered parts of any size, as sent by Nextcloud clients. [`Upload::metadata`] holds the
+    /// name under which the user looks up the upload.
     Numbered,
 }
 
@@ -148,8 +148,7 @@ pub struct Upload {
     /// The state of the upload.
     pub state: UploadState,
     /// True for a partial upload, which will be concatenated with others and is never published
-    /// on
-    /// its own.
+    /// on its own.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "is_part")]
     pub is_partial: bool,
