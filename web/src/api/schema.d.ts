@@ -2802,8 +2802,8 @@ export interface components {
         /** @description An archive that can be downloaded. */
         ArchiveLink: {
             /**
-             * @description The path of the download URL on this server. It stays valid until the server restarts, or until 64
-             *     more archives have been requested.
+             * @description The path of the download URL on this server. It stays valid until the server restarts, or
+             *     until 64 more archives have been requested.
              */
             address: string;
         };
@@ -2832,21 +2832,21 @@ export interface components {
             upload_limit: string;
             /**
              * Format: u-int64
-             * @description The upload limit for the user's devices, in bytes per second. Null if there is no limit. If the limit
-             *     varies over time, this is its lowest value.
+             * @description The upload limit for the user's devices, in bytes per second. Null if there is no limit. If
+             *     the limit varies over time, this is its lowest value.
              */
             upload_speed_limit?: number | null;
             /**
-             * @description When the limits apply. Empty if they always apply, or if their schedule cannot be expressed as such a
-             *     list.
+             * @description When the limits apply. Empty if they always apply, or if their schedule cannot be expressed
+             *     as such a list.
              */
             windows: string[];
         };
         /** @description The author of a change. The names are those in use when the change was made. */
         ChangeAuthor: {
             /**
-             * @description The name of the device or app password. Null for a browser, and `server` for a change made on the
-             *     server's machine.
+             * @description The name of the device or app password. Null for a browser, and `server` for a change made
+             *     on the server's machine.
              */
             device?: string | null;
             /** @description The user name, or null if unknown. */
@@ -2875,7 +2875,10 @@ export interface components {
         ChangesToUndo: {
             /** @description Only changes by the user with this name. */
             by?: string | null;
-            /** @description Only changes made on the device with this name. An empty name selects changes made in a browser. */
+            /**
+             * @description Only changes made on the device with this name. An empty name selects changes made in a
+             *     browser.
+             */
             device?: string | null;
             /** @description Only changes at or under this path. */
             path?: string | null;
@@ -2913,8 +2916,8 @@ export interface components {
         /** @description A newly created invitation. */
         CreatedInvite: components["schemas"]["Invite"] & {
             /**
-             * @description The page where the invitation can be accepted. This is a URL, or a path if the server does not know
-             *     its public URL. It contains the secret token.
+             * @description The page where the invitation can be accepted. This is a URL, or a path if the server does
+             *     not know its public URL. It contains the secret token.
              */
             link: string;
             /** @description The secret token. It is only returned in this response. */
@@ -2947,7 +2950,10 @@ export interface components {
             /** @description The name that its creator chose. */
             name: string;
         };
-        /** @description The password, sent again from within a session. The server verifies it in the same way as for a login. */
+        /**
+         * @description The password, sent again from within a session. The server verifies it in the same way as for a
+         *     login.
+         */
         CurrentPassword: {
             /** @description A two-factor code or passkey signature, if the user's login requires one. */
             current_code?: string | null;
@@ -2967,7 +2973,8 @@ export interface components {
             id: string;
             /**
              * Format: u-int64
-             * @description The number of direct children that a folder had. Null for a file, or if there were more than 10,000.
+             * @description The number of direct children that a folder had. Null for a file, or if there were more than
+             *     10,000.
              */
             items?: number | null;
             /**
@@ -3013,7 +3020,8 @@ export interface components {
             id: string;
             /**
              * Format: date-time
-             * @description When the device was last online, accurate to a few minutes. Null if it has never been online.
+             * @description When the device was last online, accurate to a few minutes. Null if it has never been
+             *     online.
              */
             last_seen_at?: string | null;
             name: string;
@@ -3024,9 +3032,10 @@ export interface components {
             user: string;
         };
         /**
-         * @description An action that a user can trigger on a device. `pause` and `resume` apply to everything or to the download
-         *     of one file, and `cancel` cancels such a download. `free` frees the space used by content that does not
-         *     have to stay on the device. `keep_local`, `keep_server` and `keep_both` resolve a conflict.
+         * @description An action that a user can trigger on a device. `pause` and `resume` apply to everything or to
+         *     the download of one file, and `cancel` cancels such a download. `free` frees the space used by
+         *     content that does not have to stay on the device. `keep_local`, `keep_server` and `keep_both`
+         *     resolve a conflict.
          * @enum {string}
          */
         DeviceAction: "pause" | "resume" | "cancel" | "free" | "keep_local" | "keep_server" | "keep_both";
@@ -3040,11 +3049,17 @@ export interface components {
              */
             file?: number | null;
         };
-        /** @description The response to a report. If it contains commands, the device executes them and then reports again. */
+        /**
+         * @description The response to a report. If it contains commands, the device executes them and then reports
+         *     again.
+         */
         DeviceCommands: {
             /** @description The commands, oldest first. Each command is delivered only once. */
             commands: components["schemas"]["DeviceCommand"][];
-            /** @description Up to 100 files that the device should fetch, most urgent first. Every response lists them again. */
+            /**
+             * @description Up to 100 files that the device should fetch, most urgent first. Every response lists them
+             *     again.
+             */
             wanted?: components["schemas"]["WantedFile"][];
         };
         /** @description The status of a device in one project. */
@@ -3197,8 +3212,9 @@ export interface components {
         /** @description An audit log event. */
         Event: {
             /**
-             * @description The user who performed the action. Special values are `(operator)` for a command on the server's
-             *     machine, `(server)` for the server itself, and `(stranger)` for an unauthenticated client.
+             * @description The user who performed the action. Special values are `(operator)` for a command on the
+             *     server's machine, `(server)` for the server itself, and `(stranger)` for an unauthenticated
+             *     client.
              */
             actor: string;
             /** @description The client's IP address. Null for a command on the server's machine. */
@@ -3211,9 +3227,9 @@ export interface components {
             object: string;
             /**
              * Format: u-int64
-             * @description The number of earlier events of the same kind and by the same user that this entry also represents.
-             *     Once a non-admin user has caused 200 events in an hour, further events no longer get individual
-             *     entries.
+             * @description The number of earlier events of the same kind and by the same user that this entry also
+             *     represents. Once a non-admin user has caused 200 events in an hour, further events no longer
+             *     get individual entries.
              */
             others?: number;
             /** @enum {string} */
@@ -3222,11 +3238,14 @@ export interface components {
             project?: string | null;
             /**
              * Format: date-time
-             * @description When the change becomes permanent. It can be undone until then. Null for changes that do not delete
-             *     files.
+             * @description When the change becomes permanent. It can be undone until then. Null for changes that do not
+             *     delete files.
              */
             purged_at?: string | null;
-            /** @description Why a login failed, such as `wrong-password`. For a failed scheduled run, see `result` instead. */
+            /**
+             * @description Why a login failed, such as `wrong-password`. For a failed scheduled run, see `result`
+             *     instead.
+             */
             reason?: string | null;
             /** @description The request ID, as returned in the `X-Request-Id` response header. */
             request_id?: string | null;
@@ -3239,8 +3258,8 @@ export interface components {
              */
             time: string;
             /**
-             * @description The ID of the device, app password or session that the user authenticated with. Null if they used
-             *     their password.
+             * @description The ID of the device, app password or session that the user authenticated with. Null if they
+             *     used their password.
              */
             token_id?: string | null;
         };
@@ -3255,7 +3274,8 @@ export interface components {
             content?: string | null;
             /**
              * Format: u-int64
-             * @description Reject the change unless the file or folder has this version. Not allowed for `add` and `mkdir`.
+             * @description Reject the change unless the file or folder has this version. Not allowed for `add` and
+             *     `mkdir`.
              */
             if_version?: number | null;
             /** @description The modification time, for `add` and `update`. Defaults to the time of the change. */
@@ -3273,17 +3293,17 @@ export interface components {
             /** @description The ID or name of the destination project, if the new path is in another project. */
             to_project?: string | null;
             /**
-             * @description A fully received upload to use instead of `content`. It must have been started with `publish` set to
-             *     false, and this change completes it.
+             * @description A fully received upload to use instead of `content`. It must have been started with
+             *     `publish` set to false, and this change completes it.
              */
             upload_id?: string | null;
         };
         /** @description A batch of file changes. */
         FileChanges: {
             /**
-             * @description Whether to apply all changes in one commit, or none of them. If one change is rejected, the whole
-             *     request fails with its error. Only supported for `delete` and `rename` within the project, and no path
-             *     may be inside another.
+             * @description Whether to apply all changes in one commit, or none of them. If one change is rejected, the
+             *     whole request fails with its error. Only supported for `delete` and `rename` within the
+             *     project, and no path may be inside another.
              */
             atomic?: boolean | null;
             /** @description 1 to 1,000 changes, which are applied in order. */
@@ -3292,17 +3312,20 @@ export interface components {
         /** @description A file or a folder. */
         FileEntry: {
             /**
-             * @description The BLAKE3 hash of the content. Null for a folder, or if the server does not know the hash. For files
-             *     above roughly 100 KiB, the hash becomes available a few seconds after a change, or later for large
-             *     files. Files with more than 1 TiB of holes have no hash. For device-hosted content, this is the hash
-             *     that the device reported.
+             * @description The BLAKE3 hash of the content. Null for a folder, or if the server does not know the hash.
+             *     For files above roughly 100 KiB, the hash becomes available a few seconds after a change, or
+             *     later for large files. Files with more than 1 TiB of holes have no hash. For device-hosted
+             *     content, this is the hash that the device reported.
              */
             hash?: string | null;
             /** @description The devices that host the content, if the file was published from a device. */
             held_by: components["schemas"]["HoldingDevice"][];
             /** @description The ID within the project. It does not change when the file or folder is moved or renamed. */
             id: string;
-            /** @description The number of entries in a folder. Null for a file, or if the server does not know the count yet. */
+            /**
+             * @description The number of entries in a folder. Null for a file, or if the server does not know the count
+             *     yet.
+             */
             items?: number | null;
             /** @description The user who holds a lock on this entry, or null if it is not locked. */
             locked_by?: string | null;
@@ -3317,8 +3340,8 @@ export interface components {
             /** @description The last component of the path. Empty for the project root. */
             name: string;
             /**
-             * @description The caller's devices whose sync rules pin this entry. They may not have downloaded it yet. Omitted if
-             *     there are none, and in events.
+             * @description The caller's devices whose sync rules pin this entry. They may not have downloaded it yet.
+             *     Omitted if there are none, and in events.
              */
             on_devices?: components["schemas"]["PinningDevice"][];
             /** @description The path in the project, such as `Photos/beach.jpg`. */
@@ -3326,8 +3349,8 @@ export interface components {
             /** @description The caller's permissions: `read`, `write`. */
             permissions: string[];
             /**
-             * @description How much of the content is stored on the server: `available`, `partial` or `online-only`. The rest is
-             *     hosted on a device.
+             * @description How much of the content is stored on the server: `available`, `partial` or `online-only`.
+             *     The rest is hosted on a device.
              */
             residency: string;
             /**
@@ -3337,9 +3360,9 @@ export interface components {
             size: number;
             /**
              * Format: u-int64
-             * @description The total size of all files in a folder and its subfolders, in bytes. Only set when you request the
-             *     metadata of a single folder in its current state, and the folder holds at most 20,000 files and
-             *     folders. Null otherwise.
+             * @description The total size of all files in a folder and its subfolders, in bytes. Only set when you
+             *     request the metadata of a single folder in its current state, and the folder holds at most
+             *     20,000 files and folders. Null otherwise.
              */
             total_size?: number | null;
             /** @enum {string} */
@@ -3401,8 +3424,8 @@ export interface components {
             total_slices: number;
         };
         /**
-         * @description The result of one change. Fields are null if the change was rejected, or if it was applied by an earlier
-         *     request with the same Idempotency-Key.
+         * @description The result of one change. Fields are null if the change was rejected, or if it was applied by an
+         *     earlier request with the same Idempotency-Key.
          */
         FileResult: {
             /** @description The file's ID among the deleted files, which can be used to restore it. */
@@ -3443,7 +3466,8 @@ export interface components {
             now_at?: string | null;
             /**
              * Format: u-int64
-             * @description The version number, starting at 1 for the oldest. Numbers may change when old versions are deleted.
+             * @description The version number, starting at 1 for the oldest. Numbers may change when old versions are
+             *     deleted.
              */
             number: number;
             /**
@@ -3493,7 +3517,10 @@ export interface components {
         };
         /** @description One page of a folder listing. */
         FolderPage: {
-            /** @description The entries. Any page may have fewer than requested, or none at all, even if it is not the last. */
+            /**
+             * @description The entries. Any page may have fewer than requested, or none at all, even if it is not the
+             *     last.
+             */
             items: components["schemas"]["FileEntry"][];
             /** @description The cursor for the next page. Null on the last page. */
             next_cursor?: string | null;
@@ -3511,13 +3538,13 @@ export interface components {
         /** @description The results of a search. */
         FoundFiles: {
             /**
-             * @description The matches. Names that start with the search text come first, and within each group the most recently
-             *     changed come first.
+             * @description The matches. Names that start with the search text come first, and within each group the
+             *     most recently changed come first.
              */
             items: components["schemas"]["PlacedEntry"][];
             /**
-             * @description The total number of matches. Null if there are more than 2,000, in which case only the first 2,000
-             *     were ranked.
+             * @description The total number of matches. Null if there are more than 2,000, in which case only the first
+             *     2,000 were ranked.
              */
             total?: number | null;
         };
@@ -3572,8 +3599,8 @@ export interface components {
         /** @description An invitation to a project. */
         Invite: {
             /**
-             * @description The user who created the invitation, or `(operator)` if it was created by a command on the server's
-             *     machine.
+             * @description The user who created the invitation, or `(operator)` if it was created by a command on the
+             *     server's machine.
              */
             by: string;
             /**
@@ -3652,7 +3679,10 @@ export interface components {
              * @description The number of bytes checked.
              */
             checked: number;
-            /** @description Up to 20 of the damaged files, each as `PROJECT/PATH`. Only includes the caller's own projects. */
+            /**
+             * @description Up to 20 of the damaged files, each as `PROJECT/PATH`. Only includes the caller's own
+             *     projects.
+             */
             damaged: string[];
             /** @description The number of damaged files. */
             damaged_files: number;
@@ -3690,8 +3720,8 @@ export interface components {
         /** @description The result of a successful login. The response sets a cookie with the session's secret. */
         LoggedIn: {
             /**
-             * @description The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that changes
-             *     something.
+             * @description The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that
+             *     changes something.
              */
             csrf_token: string;
             /** @description The ID of the session. */
@@ -3699,9 +3729,15 @@ export interface components {
             /** @description The name of the user. */
             user: string;
         };
-        /** @description The credentials for a login. The server verifies them before passing the request to the API as that user. */
+        /**
+         * @description The credentials for a login. The server verifies them before passing the request to the API as
+         *     that user.
+         */
         Login: {
-            /** @description An authenticator app code, a recovery code or a passkey signature, if the user's login requires one. */
+            /**
+             * @description An authenticator app code, a recovery code or a passkey signature, if the user's login
+             *     requires one.
+             */
             code?: string | null;
             /** @description The password. */
             password: string;
@@ -3726,14 +3762,17 @@ export interface components {
         LoginProvider: {
             /** @description The display name. */
             label?: string | null;
-            /** @description The URL to open to start a login. Append `?to=` and a path to have the browser return there afterward. */
+            /**
+             * @description The URL to open to start a login. Append `?to=` and a path to have the browser return there
+             *     afterward.
+             */
             url?: string | null;
         };
         /** @description The user who is logged in. */
         Me: {
             /**
-             * @description The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that changes
-             *     something. Null outside a session.
+             * @description The CSRF token, which must be sent in the `X-CSRF-Token` header of every request that
+             *     changes something. Null outside a session.
              */
             csrf_token?: string | null;
             /** @description The name that other people see. It is the user name unless another one was chosen. */
@@ -3744,8 +3783,8 @@ export interface components {
             passkeys: number;
             /**
              * Format: u-int64
-             * @description The quota in bytes for the projects that the user pays for. Null if there is no quota, or if the
-             *     credentials are limited to one project.
+             * @description The quota in bytes for the projects that the user pays for. Null if there is no quota, or if
+             *     the credentials are limited to one project.
              */
             quota?: number | null;
             /** @enum {string} */
@@ -3773,8 +3812,8 @@ export interface components {
              */
             height?: number | null;
             /**
-             * @description When it was taken, such as `2019-07-11T12:00:00Z`. If the camera recorded no time zone, this is the
-             *     camera's local time, without the `Z`.
+             * @description When it was taken, such as `2019-07-11T12:00:00Z`. If the camera recorded no time zone, this
+             *     is the camera's local time, without the `Z`.
              */
             taken_at?: string | null;
             /**
@@ -3848,8 +3887,8 @@ export interface components {
         NewBandwidthLimits: {
             /**
              * Format: u-int64
-             * @description The download limit for the user's devices, in bytes per second. Must be at least 1,024. Use 0 or null
-             *     for no limit.
+             * @description The download limit for the user's devices, in bytes per second. Must be at least 1,024. Use
+             *     0 or null for no limit.
              */
             download_speed_limit?: number | null;
             /** @description Set to false to suspend the limits, and to true to apply them again. */
@@ -3866,13 +3905,13 @@ export interface components {
             throttle_start_hour?: number | null;
             /**
              * Format: u-int64
-             * @description The upload limit for the user's devices, in bytes per second. Must be at least 1,024. Use 0 or null
-             *     for no limit.
+             * @description The upload limit for the user's devices, in bytes per second. Must be at least 1,024. Use 0
+             *     or null for no limit.
              */
             upload_speed_limit?: number | null;
             /**
-             * @description When the limits apply, such as `mon-fri 08:00-18:00`, in the server's time zone. Without any windows,
-             *     they always apply.
+             * @description When the limits apply, such as `mon-fri 08:00-18:00`, in the server's time zone. Without any
+             *     windows, they always apply.
              */
             windows?: string[] | null;
         };
@@ -3894,8 +3933,8 @@ export interface components {
             /** @description The name or ID of the receiving device. Defaults to the device making the request. */
             device_id?: string | null;
             /**
-             * @description The expected BLAKE3 or SHA-256 hash of the file, as 64 hexadecimal digits. If the server does not know
-             *     the file's hash yet, it checks the hash when the transfer finishes.
+             * @description The expected BLAKE3 or SHA-256 hash of the file, as 64 hexadecimal digits. If the server
+             *     does not know the file's hash yet, it checks the hash when the transfer finishes.
              */
             file_hash?: string | null;
             /** @description The `id` of the file, as an alternative to `file_path`. */
@@ -3904,16 +3943,16 @@ export interface components {
             file_path?: string;
             /**
              * Format: u-int8
-             * @description The priority from 1 to 10, where 10 is the most urgent. With a priority, the receiving device's mount
-             *     fetches the file and reports the progress.
+             * @description The priority from 1 to 10, where 10 is the most urgent. With a priority, the receiving
+             *     device's mount fetches the file and reports the progress.
              */
             priority?: number | null;
             /** @enum {string|null} */
             request_mode?: "full" | "delta" | null;
             /**
              * Format: u-int64
-             * @description A timeout in milliseconds, after which the transfer fails even if it is making progress. If 0 or null,
-             *     the transfer only fails after 7 days without progress.
+             * @description A timeout in milliseconds, after which the transfer fails even if it is making progress. If
+             *     0 or null, the transfer only fails after 7 days without progress.
              */
             ttl_ms?: number | null;
         };
@@ -3973,8 +4012,8 @@ export interface components {
         /** @description A request to create a room. */
         NewRoom: {
             /**
-             * @description The secret that participants present in order to join: 16 to 128 characters. Larder's clients use 64
-             *     hexadecimal digits derived from the room code.
+             * @description The secret that participants present in order to join: 16 to 128 characters. Larder's
+             *     clients use 64 hexadecimal digits derived from the room code.
              */
             proof: string;
             /** @description The room ID, chosen by the client, such as `4827`: 1 to 64 letters, digits, `-` and `_`. */
@@ -4007,8 +4046,8 @@ export interface components {
             /** @description The name or ID of the device, or `current` for the device making the request. */
             device_id?: string | null;
             /**
-             * @description The folder on the device. Defaults to a folder in the home directory with the same name as the remote
-             *     folder.
+             * @description The folder on the device. Defaults to a folder in the home directory with the same name as
+             *     the remote folder.
              */
             local_path?: string | null;
             /** @description The project and a folder in it, such as `photos/2026`. Defaults to `home`. */
@@ -4035,8 +4074,8 @@ export interface components {
             /** @description The device's name or ID, or `current` for the device that sends the request. */
             device_id: string;
             /**
-             * @description The folders. If one is inside another, the inner folder's setting applies to it. Anything that is
-             *     not listed is hidden, unless the list is empty or enables `/`.
+             * @description The folders. If one is inside another, the inner folder's setting applies to it. Anything
+             *     that is not listed is hidden, unless the list is empty or enables `/`.
              */
             folders: components["schemas"]["SelectedFolder"][];
             /** @description The ID or name of the project. Defaults to `home`. */
@@ -4062,8 +4101,8 @@ export interface components {
             /** @enum {string|null} */
             kind?: "read" | "upload" | "both" | null;
             /**
-             * @description If true, creates a one-time link to a file. The file is deleted after one download or at `expires`,
-             *     which defaults to one hour from now.
+             * @description If true, creates a one-time link to a file. The file is deleted after one download or at
+             *     `expires`, which defaults to one hour from now.
              */
             parcel?: boolean | null;
             /** @description The password required to open the link, 8 to 1,024 bytes. */
@@ -4078,7 +4117,10 @@ export interface components {
         };
         /** @description New rate limits, which replace all previous ones. */
         NewSpeeds: {
-            /** @description Up to 168 windows. Where windows overlap, the last one applies. There is no limit outside the windows. */
+            /**
+             * @description Up to 168 windows. Where windows overlap, the last one applies. There is no limit outside
+             *     the windows.
+             */
             windows: components["schemas"]["SpeedWindow"][];
         };
         /** @description The secret for an authenticator app, which is only returned in this response. */
@@ -4098,20 +4140,22 @@ export interface components {
             /** @description The self-reported name of the uploading device. */
             device_id?: string | null;
             /**
-             * @description The SHA-256 or BLAKE3 hash of the file, as 64 hexadecimal digits. The file is only published if its
-             *     hash matches.
+             * @description The SHA-256 or BLAKE3 hash of the file, as 64 hexadecimal digits. The file is only published
+             *     if its hash matches.
              */
             file_hash?: string | null;
             /** @description The file name. */
             file_name: string;
             /**
-             * @description The destination folder. If it does not exist, it is created when the file is published. This can also
-             *     be the full path of the file, ending in `file_name`. A trailing slash always denotes a folder.
+             * @description The destination folder. If it does not exist, it is created when the file is published. This
+             *     can also be the full path of the file, ending in `file_name`. A trailing slash always
+             *     denotes a folder.
              */
             file_path?: string;
             /**
              * Format: u-int64
-             * @description The version of the file that the upload replaces, or 0 to require that the file does not exist.
+             * @description The version of the file that the upload replaces, or 0 to require that the file does not
+             *     exist.
              */
             if_version?: number | null;
             /**
@@ -4122,8 +4166,8 @@ export interface components {
             /** @description The project ID or name. Defaults to `home`. */
             project?: string | null;
             /**
-             * @description Set to false to publish the content later, by passing its `upload_id` in a file change request. By
-             *     default, the file appears as soon as all chunks have been received.
+             * @description Set to false to publish the content later, by passing its `upload_id` in a file change
+             *     request. By default, the file appears as soon as all chunks have been received.
              */
             publish?: boolean | null;
             /**
@@ -4172,7 +4216,10 @@ export interface components {
             expires_at: string;
             /** @description The upload ID: 32 hexadecimal digits. */
             id: string;
-            /** @description The path in the project. Empty for a partial upload that will be concatenated with others later. */
+            /**
+             * @description The path in the project. Empty for a partial upload that will be concatenated with others
+             *     later.
+             */
             path: string;
             /** @description The project ID. */
             project?: string | null;
@@ -4247,14 +4294,14 @@ export interface components {
         /** @description A request to log in with a passkey. */
         PasskeyLogin: {
             /**
-             * @description `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url, joined by dots. The same
-             *     string is also accepted in place of an authenticator app's code.
+             * @description `rawId`, `clientDataJSON`, `authenticatorData` and `signature` in base64url, joined by dots.
+             *     The same string is also accepted in place of an authenticator app's code.
              */
             signature: string;
         };
         /**
-         * @description The options that a browser needs to create a passkey. The passkey must be discoverable and must verify its
-         *     user.
+         * @description The options that a browser needs to create a passkey. The passkey must be discoverable and must
+         *     verify its user.
          */
         PasskeyOptions: {
             /** @description The `challenge`. */
@@ -4315,10 +4362,16 @@ export interface components {
              * @description The total size of all files under the folder, in bytes.
              */
             total_size: number;
-            /** @description False if the folder has too many files to count, in which case `total_size` is a lower bound. */
+            /**
+             * @description False if the folder has too many files to count, in which case `total_size` is a lower
+             *     bound.
+             */
             total_size_known: boolean;
         };
-        /** @description A new placement for a folder. Pattern rules, and rules for paths under the folder, remain in effect. */
+        /**
+         * @description A new placement for a folder. Pattern rules, and rules for paths under the folder, remain in
+         *     effect.
+         */
         PlacementChange: {
             /** @description The path in the project, or an empty string for the whole project. */
             path: string;
@@ -4354,15 +4407,15 @@ export interface components {
             history_days?: number | null;
             /**
              * Format: date-time
-             * @description When older history will be purged because `history_days` was lowered. Raising the value before then
-             *     keeps that history. Null if no purge is pending.
+             * @description When older history will be purged because `history_days` was lowered. Raising the value
+             *     before then keeps that history. Null if no purge is pending.
              */
             history_purged_at?: string | null;
             /** @description The project ID, which never changes. URLs accept either the ID or the name. */
             id: string;
             /**
-             * @description True if the project shows a folder on the server in place. Its files are read-only for every role, and
-             *     have no backup or earlier versions.
+             * @description True if the project shows a folder on the server in place. Its files are read-only for every
+             *     role, and have no backup or earlier versions.
              */
             in_place?: boolean;
             /** @description True if devices of different members may download from each other on a local network. */
@@ -4375,11 +4428,14 @@ export interface components {
             /** @description The project name as the caller sees it. */
             name: string;
             /**
-             * @description The user whose quota the project's files also count against. Null for `home`, and for projects
-             *     that were split from it.
+             * @description The user whose quota the project's files also count against. Null for `home`, and for
+             *     projects that were split from it.
              */
             payer?: string | null;
-            /** @description True for the project that was created with a user's account, as long as it has no other members. */
+            /**
+             * @description True for the project that was created with a user's account, as long as it has no other
+             *     members.
+             */
             private?: boolean;
             /**
              * Format: date-time
@@ -4408,8 +4464,8 @@ export interface components {
         ProjectChange: {
             /**
              * Format: u-int32
-             * @description How many days of history to keep. Null means the server's default. A lower value takes effect after
-             *     7 days.
+             * @description How many days of history to keep. Null means the server's default. A lower value takes
+             *     effect after 7 days.
              */
             history_days?: number | null;
             /**
@@ -4418,16 +4474,17 @@ export interface components {
              */
             if_version?: number | null;
             /**
-             * @description Whether devices of different members may download from each other on a local network. Any member can
-             *     then find out which files the others have opened, and the names and addresses of their devices.
+             * @description Whether devices of different members may download from each other on a local network. Any
+             *     member can then find out which files the others have opened, and the names and addresses of
+             *     their devices.
              */
             member_peers?: boolean | null;
             /** @description The new name. */
             name?: string | null;
             /**
              * Format: u-int64
-             * @description The maximum total size of the project's files in bytes. Null removes the limit. Only admins can change
-             *     it.
+             * @description The maximum total size of the project's files in bytes. Null removes the limit. Only admins
+             *     can change it.
              */
             quota?: number | null;
         };
@@ -4463,8 +4520,8 @@ export interface components {
             /** @description True if more events are available now. */
             more: boolean;
             /**
-             * @description True if events were lost, so that the client has to list the project again. Only used on a WebSocket:
-             *     a plain request gets status 409 instead.
+             * @description True if events were lost, so that the client has to list the project again. Only used on a
+             *     WebSocket: a plain request gets status 409 instead.
              */
             resync: boolean;
         };
@@ -4488,14 +4545,17 @@ export interface components {
         Provider: {
             /** @description The display name. */
             name: string;
-            /** @description The URL to open to start a login. Append `?to=` and a path to have the browser return there afterward. */
+            /**
+             * @description The URL to open to start a login. Append `?to=` and a path to have the browser return there
+             *     afterward.
+             */
             url: string;
         };
         /** @description An uploaded file. */
         PublishedFile: {
             /**
-             * @description The hash that was passed as `file_hash`, or null if none was. The file's metadata includes its BLAKE3
-             *     hash as soon as the server knows it.
+             * @description The hash that was passed as `file_hash`, or null if none was. The file's metadata includes
+             *     its BLAKE3 hash as soon as the server knows it.
              */
             hash?: string | null;
             /** @description The path in the project. */
@@ -4510,8 +4570,8 @@ export interface components {
         PurgedVersions: {
             /**
              * Format: u-int64
-             * @description The number of listed versions that remain, because they belong to other files that had this path and
-             *     were deleted or moved.
+             * @description The number of listed versions that remain, because they belong to other files that had this
+             *     path and were deleted or moved.
              */
             kept: number;
             /**
@@ -4585,7 +4645,10 @@ export interface components {
              * @description The average speed over the last ten seconds.
              */
             speed_bytes_per_sec: number;
-            /** @description The download status, with the same values as for transfers: `in_progress`, `pending` or `paused`. */
+            /**
+             * @description The download status, with the same values as for transfers: `in_progress`, `pending` or
+             *     `paused`.
+             */
             status: string;
             /**
              * Format: u-int64
@@ -4607,8 +4670,8 @@ export interface components {
         /** @description The metadata of a requested file. */
         RequestedFile: {
             /**
-             * @description The `file_hash` of the request, or else the BLAKE3 hash. Null if the server does not know that yet,
-             *     because the file was just written.
+             * @description The `file_hash` of the request, or else the BLAKE3 hash. Null if the server does not know
+             *     that yet, because the file was just written.
              */
             hash?: string | null;
             /** @description The media type, derived from the file name. */
@@ -4661,12 +4724,14 @@ export interface components {
             reverted: number;
             /**
              * Format: u-int64
-             * @description The number of files and folders inside it that stay deleted, because they were deleted at other times.
+             * @description The number of files and folders inside it that stay deleted, because they were deleted at
+             *     other times.
              */
             skipped: number;
             /**
              * Format: date-time
-             * @description When the restore started. To take it back, undo the caller's changes from `started_at` to `finished_at`.
+             * @description When the restore started. To take it back, undo the caller's changes from `started_at` to
+             *     `finished_at`.
              */
             started_at: string;
         };
@@ -4701,7 +4766,8 @@ export interface components {
         RoomAccept: {
             /**
              * Format: u-int64
-             * @description The next chunk to deliver over the WebSocket. Repeat the acceptance with it to get lost chunks again.
+             * @description The next chunk to deliver over the WebSocket. Repeat the acceptance with it to get lost
+             *     chunks again.
              * @default null
              */
             chunk_index?: number | null;
@@ -4723,7 +4789,10 @@ export interface components {
              */
             verifies?: boolean;
         };
-        /** @description The attributes of a single-file offer. They have their own signature, so that receivers can ignore them. */
+        /**
+         * @description The attributes of a single-file offer. They have their own signature, so that receivers can
+         *     ignore them.
+         */
         RoomAttributes: {
             executable: boolean;
             /**
@@ -4734,8 +4803,8 @@ export interface components {
             signature?: string | null;
         };
         /**
-         * @description How content reaches a receiver: as a download from `content_url`, or over its WebSocket as chunks in text
-         *     frames (`json`) or in `binary` frames.
+         * @description How content reaches a receiver: as a download from `content_url`, or over its WebSocket as
+         *     chunks in text frames (`json`) or in `binary` frames.
          * @enum {string}
          */
         RoomDelivery: "http" | "json" | "binary";
@@ -4747,7 +4816,10 @@ export interface components {
             participant_id: string;
             participants: components["schemas"]["RoomParticipant"][];
             room_id: string;
-            /** @description The offers made to everyone, and the transfers that this participant sends or receives, oldest first. */
+            /**
+             * @description The offers made to everyone, and the transfers that this participant sends or receives,
+             *     oldest first.
+             */
             transfers: components["schemas"]["RoomTransfer"][];
         };
         /** @description A file in a multi-file offer. */
@@ -4763,13 +4835,16 @@ export interface components {
             /** Format: u-int64 */
             size: number;
         };
-        /** @description The files of a transfer, in the order in which their content is sent. Empty for a single-file transfer. */
+        /**
+         * @description The files of a transfer, in the order in which their content is sent. Empty for a single-file
+         *     transfer.
+         */
         RoomFiles: {
             files: components["schemas"]["RoomFile"][];
         };
         /**
-         * @description A request to join a room. A client that sends its previous token in the header or cookie rejoins as the
-         *     same participant, even after a server restart.
+         * @description A request to join a room. A client that sends its previous token in the header or cookie rejoins
+         *     as the same participant, even after a server restart.
          */
         RoomJoin: {
             /** @description The display name shown to other participants. Defaults to the user name, or `Guest`. */
@@ -4777,8 +4852,8 @@ export interface components {
             proof: string;
         };
         /**
-         * @description An offer to send files. Repeating an offer with the same `transfer_id` only adds the hash, so the other
-         *     fields can then be omitted.
+         * @description An offer to send files. Repeating an offer with the same `transfer_id` only adds the hash, so
+         *     the other fields can then be omitted.
          */
         RoomOffer: {
             /** @default null */
@@ -4790,7 +4865,8 @@ export interface components {
              */
             chunk_size?: number | null;
             /**
-             * @description The hash of the content. Omit it to keep it from the server: receivers need only `hash_signature`.
+             * @description The hash of the content. Omit it to keep it from the server: receivers need only
+             *     `hash_signature`.
              * @default null
              */
             file_hash?: string | null;
@@ -4801,7 +4877,8 @@ export interface components {
              */
             file_size?: number;
             /**
-             * @description The name of the file, or of the offer as a whole if it has several files. Must not contain `/`.
+             * @description The name of the file, or of the offer as a whole if it has several files. Must not contain
+             *     `/`.
              * @default
              */
             filename?: string;
@@ -4830,8 +4907,8 @@ export interface components {
              */
             signature?: string | null;
             /**
-             * @description A UUID, which the server generates if this is omitted. With 32 hexadecimal digits instead, each
-             *     receiver of an offer to everyone gets a transfer with its own ID.
+             * @description A UUID, which the server generates if this is omitted. With 32 hexadecimal digits instead,
+             *     each receiver of an offer to everyone gets a transfer with its own ID.
              * @default null
              */
             transfer_id?: string | null;
@@ -4859,9 +4936,9 @@ export interface components {
              */
             bytes_transferred?: number | null;
             /**
-             * @description The reason for giving up, such as a full disk. This fails the transfer, even if it is already
-             *     `completed`. The sender can also report an error, either for a transfer or for an offer, which fails
-             *     all transfers of that offer.
+             * @description The reason for giving up, such as a full disk. This fails the transfer, even if it is
+             *     already `completed`. The sender can also report an error, either for a transfer or for an
+             *     offer, which fails all transfers of that offer.
              * @default null
              */
             error?: string | null;
@@ -4877,8 +4954,8 @@ export interface components {
             verified?: boolean;
         };
         /**
-         * @description A transfer in a room, or an offer made to everyone. Each participant who accepts such an offer gets a
-         *     separate transfer.
+         * @description A transfer in a room, or an offer made to everyone. Each participant who accepts such an offer
+         *     gets a separate transfer.
          */
         RoomTransfer: {
             /**
@@ -4916,8 +4993,8 @@ export interface components {
              */
             completed_at?: string | null;
             /**
-             * @description Where the receiver downloads the content after accepting. This is a path that starts with `/api`, so
-             *     prefix it with the server URL, including any base path.
+             * @description Where the receiver downloads the content after accepting. This is a path that starts with
+             *     `/api`, so prefix it with the server URL, including any base path.
              * @default null
              */
             content_url?: string | null;
@@ -5008,7 +5085,8 @@ export interface components {
             /** @enum {string} */
             status?: "pending" | "active" | "paused" | "completed" | "failed" | "cancelled" | "rejected";
             /**
-             * @description True if the transfer only stopped because it timed out. It resumes when the sender repeats the offer.
+             * @description True if the transfer only stopped because it timed out. It resumes when the sender repeats
+             *     the offer.
              * @default false
              */
             timed_out?: boolean;
@@ -5148,8 +5226,8 @@ export interface components {
             /** @description The number of entries in `folders`. */
             folders_configured: number;
             /**
-             * @description The device's other rules, such as `pin Photos` or `exclude *.iso`. They are applied after the folders,
-             *     and are preserved when the folders are replaced.
+             * @description The device's other rules, such as `pin Photos` or `exclude *.iso`. They are applied after
+             *     the folders, and are preserved when the folders are replaced.
              */
             other_rules: string[];
             /** @description Pin rules that this request removed, because it hides their paths. */
@@ -5162,8 +5240,8 @@ export interface components {
             /** @description The product name: `Larder`. */
             name: string;
             /**
-             * @description The URL at which other machines on the server's network reach it. Null if they cannot connect, and for
-             *     an anonymous client.
+             * @description The URL at which other machines on the server's network reach it. Null if they cannot
+             *     connect, and for an anonymous client.
              */
             network_url?: string | null;
             provider?: components["schemas"]["Provider"] | null;
@@ -5176,8 +5254,8 @@ export interface components {
         /** @description The server's status, for admins. */
         ServerStatus: {
             /**
-             * @description Activity over the last day, or since startup if that is shorter, in 15-minute intervals. The last
-             *     interval is still in progress.
+             * @description Activity over the last day, or since startup if that is shorter, in 15-minute intervals. The
+             *     last interval is still in progress.
              */
             activity: components["schemas"]["Activity"][];
             /**
@@ -5189,8 +5267,8 @@ export interface components {
             has_backup: boolean;
             last_scrub?: components["schemas"]["LastScrub"] | null;
             /**
-             * @description What the server lacks for thumbnails: the packages `ffmpeg` (videos), `heif-thumbnailer` (HEIC) and
-             *     `poppler-utils` (PDF), or the kernel feature `landlock` (all three).
+             * @description What the server lacks for thumbnails: the packages `ffmpeg` (videos), `heif-thumbnailer`
+             *     (HEIC) and `poppler-utils` (PDF), or the kernel feature `landlock` (all three).
              */
             missing_decoders: string[];
             space?: components["schemas"]["SpaceUsage"] | null;
@@ -5201,7 +5279,8 @@ export interface components {
             started_at: string;
             /**
              * Format: u-int64
-             * @description The bytes used by the files of all projects, including deleted files that are still in the history.
+             * @description The bytes used by the files of all projects, including deleted files that are still in the
+             *     history.
              */
             used: number;
             version: string;
@@ -5228,7 +5307,10 @@ export interface components {
         };
         /** @description A share link. */
         Share: {
-            /** @description The member who created the link. The link only works while this user has write access to the project. */
+            /**
+             * @description The member who created the link. The link only works while this user has write access to the
+             *     project.
+             */
             by: string;
             /**
              * Format: date-time
@@ -5262,8 +5344,8 @@ export interface components {
              */
             last_opened_at?: string | null;
             /**
-             * @description The link as a URL, or as a path if the server does not know its public URL. Because it contains the
-             *     secret token, it is only returned to its creator. Null for other users.
+             * @description The link as a URL, or as a path if the server does not know its public URL. Because it
+             *     contains the secret token, it is only returned to its creator. Null for other users.
              */
             link?: string | null;
             /**
@@ -5274,15 +5356,16 @@ export interface components {
             /** @description True if the link requires a password. */
             password: boolean;
             /**
-             * @description The current path of the shared file or folder. Empty for the whole project, and null if the target was
-             *     deleted.
+             * @description The current path of the shared file or folder. Empty for the whole project, and null if the
+             *     target was deleted.
              */
             path?: string | null;
             /** @description The project ID. */
             project: string;
             /**
              * Format: u-int64
-             * @description The total size of the files that visitors can upload in bytes, or null if uploads are not allowed.
+             * @description The total size of the files that visitors can upload in bytes, or null if uploads are not
+             *     allowed.
              */
             upload_bytes?: number | null;
         };
@@ -5314,8 +5397,9 @@ export interface components {
             upload_bytes?: number | null;
         };
         /**
-         * @description A server's disk usage after deduplication and compression. Shared data counts once, in the first of the
-         *     five categories that needs it. Together they equal the size of the data directory plus `offloaded_bytes`.
+         * @description A server's disk usage after deduplication and compression. Shared data counts once, in the first
+         *     of the five categories that needs it. Together they equal the size of the data directory plus
+         *     `offloaded_bytes`.
          */
         SpaceUsage: {
             /**
@@ -5334,8 +5418,8 @@ export interface components {
              */
             garbage_bytes: number;
             /**
-             * @description Up to 10 files whose old versions take the most space, largest first. Only includes the caller's own
-             *     projects.
+             * @description Up to 10 files whose old versions take the most space, largest first. Only includes the
+             *     caller's own projects.
              */
             largest_histories: components["schemas"]["LargeHistory"][];
             /**
@@ -5371,7 +5455,10 @@ export interface components {
              * @description The upload limit in bytes per second, at least 1,024. Null for no limit.
              */
             up?: number | null;
-            /** @description The window in the server's time zone, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for always. */
+            /**
+             * @description The window in the server's time zone, such as `mon-fri 08:00-18:00`, or `00:00-24:00` for
+             *     always.
+             */
             window: string;
         };
         /** @description The weekly rate limit schedule of a user or device. */
@@ -5432,7 +5519,10 @@ export interface components {
             last_used?: components["schemas"]["TokenUse"] | null;
             /** @description The name that the user chose. */
             name: string;
-            /** @description The ID of the project that the token is restricted to, or null for all of the user's projects. */
+            /**
+             * @description The ID of the project that the token is restricted to, or null for all of the user's
+             *     projects.
+             */
             project?: string | null;
             /** @enum {string} */
             scopes: "read" | "write" | "admin";
@@ -5452,8 +5542,8 @@ export interface components {
             time: string;
         };
         /**
-         * @description A request to update a transfer, by giving either an `action` or a new `status`. The other fields apply to
-         *     the `progress` action, and `error_message` also applies to `fail`.
+         * @description A request to update a transfer, by giving either an `action` or a new `status`. The other fields
+         *     apply to the `progress` action, and `error_message` also applies to `fail`.
          */
         TransferChange: {
             /** @enum {string|null} */
@@ -5464,15 +5554,16 @@ export interface components {
              */
             bytes_transferred?: number | null;
             /**
-             * @description With `progress`, the reason why the current source cannot deliver the correct content. Another source
-             *     then takes over, or the transfer fails. With `fail`, the reason why the receiver is giving up, such as
-             *     a full disk.
+             * @description With `progress`, the reason why the current source cannot deliver the correct content.
+             *     Another source then takes over, or the transfer fails. With `fail`, the reason why the
+             *     receiver is giving up, such as a full disk.
              */
             error_message?: string | null;
             /**
-             * @description The BLAKE3 or SHA-256 hash of the received content. It is only checked once all bytes have been
-             *     received. On a mismatch, another source sends the file again, or the transfer fails if there is no
-             *     other source. Status 503 means that the server is still computing the file's hash; retry the report.
+             * @description The BLAKE3 or SHA-256 hash of the received content. It is only checked once all bytes have
+             *     been received. On a mismatch, another source sends the file again, or the transfer fails if
+             *     there is no other source. Status 503 means that the server is still computing the file's
+             *     hash; retry the report.
              */
             file_hash?: string | null;
             /** @enum {string|null} */
@@ -5507,7 +5598,8 @@ export interface components {
             percent_complete: number;
             /**
              * Format: u-int8
-             * @description The priority from 1 to 10, where 10 is the most urgent. Null if the request did not specify one.
+             * @description The priority from 1 to 10, where 10 is the most urgent. Null if the request did not specify
+             *     one.
              */
             priority?: number | null;
             /**
@@ -5515,7 +5607,10 @@ export interface components {
              * @description When the transfer was requested.
              */
             requested_at: string;
-            /** @description The device that sends the file. Null if the server sends it, or while no device is reachable. */
+            /**
+             * @description The device that sends the file. Null if the server sends it, or while no device is
+             *     reachable.
+             */
             source_device?: string | null;
             /**
              * Format: double
@@ -5568,11 +5663,15 @@ export interface components {
             expires_at: string;
             /** @enum {string} */
             protocol: "http" | "relay";
-            /** @description The device that hosts the file. Null if the server has the file, or while no device is reachable. */
+            /**
+             * @description The device that hosts the file. Null if the server has the file, or while no device is
+             *     reachable.
+             */
             source_device_id?: string | null;
             /**
-             * @description The location of the content, relative to the server URL. For `full`, this is a file that supports
-             *     range requests. For `delta`, it is the device protocol endpoint that returns chunks.
+             * @description The location of the content, relative to the server URL. For `full`, this is a file that
+             *     supports range requests. For `delta`, it is the device protocol endpoint that returns
+             *     chunks.
              */
             url: string;
         };
@@ -5582,8 +5681,8 @@ export interface components {
          */
         UndoAction: "restore" | "revert" | "move" | "remove";
         /**
-         * @description What an undo has done, or what it would do. A folder that is restored, moved or removed in one step counts
-         *     once, whatever it contains.
+         * @description What an undo has done, or what it would do. A folder that is restored, moved or removed in one
+         *     step counts once, whatever it contains.
          */
         UndoResult: {
             /** @description Up to 1,000 of these changes. */
@@ -5595,7 +5694,8 @@ export interface components {
             moved: number;
             /**
              * Format: u-int64
-             * @description The number of files and folders that are skipped, usually because they have been changed again since.
+             * @description The number of files and folders that are skipped, usually because they have been changed
+             *     again since.
              */
             problem_count: number;
             /** @description Up to 1,000 of the skipped files and folders. */
@@ -5617,7 +5717,8 @@ export interface components {
             reverted: number;
             /**
              * Format: date-time
-             * @description The start of the period. It is later than requested if the history does not go back that far.
+             * @description The start of the period. It is later than requested if the history does not go back that
+             *     far.
              */
             since: string;
         };
@@ -5669,8 +5770,8 @@ export interface components {
         UploadResumption: {
             /**
              * Format: u-int64
-             * @description The version of the file that the upload should now replace. Use 0 if the file must not exist, and null
-             *     to accept any version.
+             * @description The version of the file that the upload should now replace. Use 0 if the file must not
+             *     exist, and null to accept any version.
              */
             if_version?: number | null;
             /** @description The `resume_token` returned when the upload was started. Optional, but checked if given. */
@@ -5690,8 +5791,8 @@ export interface components {
             passkeys: number;
             /**
              * Format: u-int64
-             * @description The maximum total size in bytes of the projects that count against this user's quota, or null if
-             *     unlimited.
+             * @description The maximum total size in bytes of the projects that count against this user's quota, or
+             *     null if unlimited.
              */
             quota?: number | null;
             /** @enum {string|null} */
@@ -5714,7 +5815,8 @@ export interface components {
             used: number;
             /**
              * Format: u-int64
-             * @description The version to pass as `if_version`. Omitted from lists and from the response to a create request.
+             * @description The version to pass as `if_version`. Omitted from lists and from the response to a create
+             *     request.
              */
             version?: number | null;
         };
@@ -5735,8 +5837,8 @@ export interface components {
             password?: string | null;
             /**
              * Format: u-int64
-             * @description The maximum total size in bytes of the projects that count against this user's quota. Null removes the
-             *     limit.
+             * @description The maximum total size in bytes of the projects that count against this user's quota. Null
+             *     removes the limit.
              */
             quota?: number | null;
             /** @description If true, removes the user's passkeys, so that password logins no longer require one. */
@@ -5744,16 +5846,16 @@ export interface components {
             /** @description If true, removes the user's authenticator app, so that they can log in after losing it. */
             remove_totp?: boolean;
             /**
-             * @description If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their identity
-             *     provider accounts.
+             * @description If true, revokes all of the user's devices, app passwords and passkeys, and unlinks their
+             *     identity provider accounts.
              */
             revoke_tokens?: boolean;
             /** @enum {string|null} */
             server_role?: "admin" | "user" | null;
         };
         /**
-         * @description A user's storage. It covers the projects that count against the user's quota or, without a quota, all of
-         *     the user's projects.
+         * @description A user's storage. It covers the projects that count against the user's quota or, without a
+         *     quota, all of the user's projects.
          */
         UserStorage: {
             /**
@@ -5771,8 +5873,9 @@ export interface components {
         VersionToRestore: {
             /**
              * Format: date-time
-             * @description Restores the version that was current at this time. A folder is restored with the contents it had
-             *     then. If both `number` and `at` are omitted, the most recent earlier version is restored.
+             * @description Restores the version that was current at this time. A folder is restored with the contents
+             *     it had then. If both `number` and `at` are omitted, the most recent earlier version is
+             *     restored.
              */
             at?: string | null;
             /**
