@@ -305,7 +305,7 @@ fn routes(folder: &Path) -> Vec<String> {
                 .split(".route(")
                 .skip(1)
                 .filter_map(|rest| rest.split(',').next());
-            all_routes.extend(file_routes.map(|route| route.trim_matches('"').to_owned()));
+            all_routes.extend(file_routes.map(|route| route.trim().trim_matches('"').to_owned()));
         }
     }
     all_routes
