@@ -79,7 +79,7 @@ test("a device pins, fetches and excludes folders as set on the page", async ({ 
   await expect.poll(() => stateOf(laptop, "Trip/Raw/one.bin")).toBe(here);
   await button(page, "Free up space").click();
   await expect.poll(() => stateOf(laptop, "Trip/Raw/one.bin")).toBe(away);
-  await expect.poll(() => stateOf(laptop, "Trip/map.bin")).toBe(here);
+  expect(await stateOf(laptop, "Trip/map.bin")).toBe(here);
   expectNoFaults(page);
 });
 

@@ -148,11 +148,13 @@ fn fetch_has_its_own_limit_and_reads_take_priority() {
     run_json(&world, "fetch", "big", &["--limit", "1MiB/s"]);
     assert_eq!(state()["limit_bytes_per_s"], MIB_BYTES);
     assert!(eventually(|| done_mib() > 0.0));
+
+    // In slow motion, a read that shared the fetch's limit would take almost half an hour.
+    let read = world.clock().slow_motion(|| world.read("other"));
+    assert!(read.expect("the file is read") == other);
+
     let requested_at = Instant::now();
     let before = done_mib();
-    assert!(world.read("other").expect("the file is read") == other);
-    // At the fetch's rate limit, this read would have lasted for 16 MiB of the fetch.
-    assert!(done_mib() - before < 15.0, "the read was limited too");
     assert!(eventually(|| done_mib() - before > 6.0), "{}", state());
     // A chunk counts only once it is complete, so some of these chunks may have started earlier.
     let transferred = done_mib() - before;

@@ -3,9 +3,9 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::support::eventually;
 use crate::support::remote::{MIB, RemoteWorld, names};
 use crate::support::server::Server;
+use crate::support::{eventually, within};
 use serde_json::Value;
 use std::cell::Cell;
 use std::fs;
@@ -112,9 +112,12 @@ fn paused_fetch_transfers_nothing() {
     );
     world.proxy.pause_at(None);
     let before = world.wait_until_idle();
-    world.clock().advance(Duration::from_secs(10));
-    let transferred = world.wait_until_idle() - before;
-    assert!(transferred < 8 << 10, "{transferred} bytes while paused");
+    // No timer restarts the fetch within 20 s on the device's clock.
+    let has_moved = || world.proxy.bytes_to_devices() - before >= 8 << 10;
+    let has_restarted = world
+        .clock()
+        .fast_forward(|| within(Duration::from_secs(1), has_moved));
+    assert!(!has_restarted, "bytes moved while the fetch was paused");
     let paused = fetch(&world, "big");
     let percent = paused["percent"].as_u64().expect("the value is a number");
     assert!(

@@ -343,7 +343,7 @@ fn unresponsive_server_delays_reads_only_until_the_deadline() {
     assert_eq!(names(&world.device.mount_point()).len(), 3);
     freeze(world.server().id());
     world.assert_read_times_out("file");
-    // Reads that wait for the server must not delay the shutdown.
+    // Reads that wait for the server block neither commands nor the shutdown.
     let waiting = ["other", "third"].map(|name| {
         let file = world.file(name);
         std::thread::spawn(move || fs::read(file).is_err())

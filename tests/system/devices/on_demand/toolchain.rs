@@ -183,7 +183,8 @@ fn check_pause_and_resume(world: &RemoteWorld, hash: &blake3::Hash) {
         "the fetch was paused before it finished"
     );
     assert!(
-        world.wait_until_idle() <= paused_at_bytes + MAX_IDLE_BYTES,
+        !within(Duration::from_secs(3), || world.proxy.bytes_to_devices()
+            > paused_at_bytes + MAX_IDLE_BYTES),
         "bytes moved while the fetch was paused"
     );
     run_command(world, "resume", "big");

@@ -16,6 +16,9 @@ use std::time::{Duration, Instant};
 
 /// Maximum growth of the server's memory during an attack.
 const MAX_RSS_GROWTH_KIB: u64 = 200 << 10;
+/// The owner counts as locked out after this time. It is below the 30 s after which the server drops
+/// a stalled attacker anyway, which would hide a failure.
+const STARVATION_TIMEOUT: Duration = Duration::from_secs(20);
 /// CPU time budget after the attacker disconnects. It applies to each server thread, and the whole
 /// server gets this much per processor. The budget is scaled up on a slow machine.
 const CPU_BUDGET_AFTER_ATTACK: Duration = Duration::from_secs(1);
@@ -152,7 +155,7 @@ impl Target {
     /// point counts as wasted.
     #[track_caller]
     pub fn attack<T>(&self, attack: impl FnOnce(&Target) -> T) -> T {
-        let mut owner = self.owner();
+        let mut owner = self.owner().with_timeout(STARVATION_TIMEOUT);
         for _ in 0..WARM_UP_PUTS {
             put_small_file(&mut owner);
         }
