@@ -11,8 +11,9 @@ use std::time::Duration;
 const RULES: usize = 88;
 /// Number of files in a folder, with names of 244 bytes.
 const FILES: usize = 1000;
-/// Maximum CPU time that the server may spend on one listing.
-const CPU_BUDGET_PER_LISTING: Duration = Duration::from_millis(200);
+/// Maximum CPU time that the server may spend on one listing. The cost limit for rules was chosen
+/// to allow 0.4 ms per name, and a matcher that is not linear takes seconds.
+const CPU_BUDGET_PER_LISTING: Duration = Duration::from_millis(400);
 /// Number of concurrent listings. The server detects a disconnect only when it first writes to the
 /// connection, so each abandoned listing still costs one batch of entries.
 const LISTINGS: usize = 8;
