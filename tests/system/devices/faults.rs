@@ -83,7 +83,10 @@ fn device_respects_retry_after() {
         (2..=max_requests).contains(&requests),
         "{requests} requests, but at most {max_requests} are allowed"
     );
+
     world.proxy.redirect(Some(world.server().address()));
+    // Skip the backoff that the fetch has built up.
+    world.clock().advance(Duration::from_secs(60));
     assert!(eventually(
         || status(&world, "big")["fetches"][0]["state"] == "done"
     ));
