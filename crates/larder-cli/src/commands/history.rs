@@ -428,7 +428,7 @@ fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
         && context.target(path)?.source.is_none()
     {
         return Err(
-            Error::invalid("`deleted --purge` does not accept PROJECT/PATH")
+            Error::invalid("cannot purge a PROJECT/PATH that is not in a mount")
                 .with_hint("give a path in a mount, or /PATH for a path in the project home"),
         );
     }
