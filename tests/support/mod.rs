@@ -3,7 +3,6 @@
 #![allow(dead_code, reason = "each test binary uses only some of it")]
 
 pub mod cgroup;
-pub mod clock;
 pub mod disk;
 pub mod export;
 pub mod http;

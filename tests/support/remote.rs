@@ -1,10 +1,10 @@
 //! A server, a device that mounts its drive, and a proxy between them.
 
-use super::clock::MachineClock;
 use super::proxy::Proxy;
 use super::server::{Server, TestEnv};
 use super::{eventually, missing_requirement, skip};
 use larder_testkit::Random;
+use larder_testkit::clock::MachineClock;
 use std::cell::RefCell;
 use std::fs;
 use std::io;
@@ -41,7 +41,7 @@ impl RemoteWorld {
     /// Like [`RemoteWorld::with_mount_args`], with a [clock](Self::clock) for the device.
     pub fn with_clock(arguments: &[&str]) -> Option<RemoteWorld> {
         let world = Self::with_mount_args(arguments)?;
-        let (clock, device) = MachineClock::install(world.device);
+        let (clock, device) = world.device.with_clock();
         Some(RemoteWorld {
             device,
             clock: Some(clock),

@@ -6,6 +6,7 @@ use super::namespace::Namespace;
 use super::process::{self, ProcessOutput, reap_in_background, signal};
 use super::setting;
 use super::watchdog::Watchdog;
+use larder_testkit::clock::MachineClock;
 use std::fs::OpenOptions;
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -161,6 +162,15 @@ impl TestEnv {
     pub fn with_env_var(mut self, name: &'static str, value: &'static str) -> TestEnv {
         self.env_vars.push((name, value));
         self
+    }
+
+    /// Gives all processes a clock that the test controls.
+    pub fn with_clock(mut self) -> (MachineClock, TestEnv) {
+        let clock = MachineClock::create(&self.path("."));
+        for (name, path) in clock.env_vars() {
+            self = self.with_env_var(name, path.display().to_string().leak());
+        }
+        (clock, self)
     }
 
     /// Gives servers their own network namespace, if this user may create one.

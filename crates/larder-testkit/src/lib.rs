@@ -11,7 +11,7 @@
 //!   a prerequisite is missing.
 //! - Conformance: [`backup_loss`] checks that a backup in any object store survives the loss of
 //!   each object.
-//! - Helpers: [`cpu`] measures CPU time, [`log`] captures log output,
+//! - Helpers: [`clock`] controls timeouts, [`cpu`] measures CPU time, [`log`] captures log output,
 //!   [`free_port`] reserves a port, and [`million`] fills a very large folder.
 //!
 //! # Example
@@ -29,6 +29,7 @@
 
 pub mod backup_loss;
 pub mod bucket;
+pub mod clock;
 pub mod cpu;
 pub mod faulty;
 mod fuzz;

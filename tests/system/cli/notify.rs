@@ -1,7 +1,6 @@
 //! Tests notifications with a real HTTP listener and a real command, and runs the commands that
 //! they suggest.
 
-use crate::support::clock::MachineClock;
 use crate::support::server::{TestEnv, binary};
 use crate::support::world::{World, snapshot_tree};
 use crate::support::{eventually, missing_requirement, process, skip};
@@ -102,11 +101,10 @@ fn a_url_hears_about_bursts_from_every_frontend_and_the_named_command_undoes_the
         return skip(&reason);
     }
     let (url, requests) = listen();
-    let (clock, env) = MachineClock::install(
-        TestEnv::new()
-            .with_mount(300)
-            .with_args(&["--notify", &url]),
-    );
+    let (clock, env) = TestEnv::new()
+        .with_mount(300)
+        .with_args(&["--notify", &url])
+        .with_clock();
     clock.set(LONG_AGO_S);
     let world = World::start_in(env);
     let (env, mut client) = (&world.server_env, world.server().client());
@@ -195,7 +193,7 @@ fn a_command_hears_about_warnings_and_other_projects_and_its_failure_is_visible(
     if let Some(reason) = missing_requirement(false, &["cc", "prlimit"]) {
         return skip(&reason);
     }
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     let mailbox = env.path("mail/box");
     let env = env.with_config(&format!("notify = 'cat >> {}'", mailbox.display()));
     clock.set(LONG_AGO_S);

@@ -1,6 +1,5 @@
 //! Tests a clean shutdown: uploads are not cut off, no data is lost, and nothing is left to repair.
 
-use crate::support::clock::MachineClock;
 use crate::support::http;
 use crate::support::process::{on_terminal, signal};
 use crate::support::server::{LineProcess, Server, TestEnv};
@@ -52,7 +51,7 @@ fn upload_during_shutdown(server: &Server, signal_number: i32, path: &str, body:
 
 #[test]
 fn open_connections_get_a_response_during_shutdown() {
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     let server = env.start();
     // Open two connections: the server has accepted one before the signal, and the other may still
     // be in the kernel's accept queue.
@@ -91,7 +90,7 @@ fn running_uploads_and_unsynced_writes_survive_shutdown() {
     let env = TestEnv::new()
         .with_mount(300)
         .with_args(&["--log", "larder_store=info"]);
-    let (clock, env) = MachineClock::install(env);
+    let (clock, env) = env.with_clock();
     let body: Vec<u8> = (0..2_000_000u32).flat_map(u32::to_le_bytes).collect();
     for (round, signal_number) in [libc::SIGTERM, libc::SIGINT].into_iter().enumerate() {
         let uploaded = format!("/dav/home/uploaded{round}");

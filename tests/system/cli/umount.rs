@@ -1,11 +1,11 @@
 //! Tests the shutdown of a mount-only process: data that applications wrote is kept, and commands
 //! sent during the shutdown get a response.
 
-use crate::support::clock::MachineClock;
 use crate::support::process::{self, RunningProcess};
 use crate::support::server::{LineProcess, TestEnv, binary};
 use crate::support::watchdog::{Watchdog, is_mounted};
 use crate::support::{is_root, missing_requirement, skip};
+use larder_testkit::clock::MachineClock;
 use std::fs::File;
 use std::io::Write;
 use std::os::fd::IntoRawFd;
@@ -130,7 +130,7 @@ fn unmounting_waits_for_open_writers() {
     if let Some(why) = namespace_unavailable() {
         return skip(&why);
     }
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     let point = env.path("point");
     let link = env.path("link");
     std::fs::create_dir(&point).expect("the mount point is created");

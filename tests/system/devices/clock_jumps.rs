@@ -5,7 +5,6 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::support::clock::MachineClock;
 use crate::support::remote::{MIB, RemoteWorld, names};
 use crate::support::server::TestEnv;
 use crate::support::{eventually, missing_requirement, skip};
@@ -33,8 +32,7 @@ fn clock_jumps_do_not_delay_fetches_or_pushes() {
     let Some(mut world) = RemoteWorld::new() else {
         return;
     };
-    let (clock, device) =
-        MachineClock::install(std::mem::replace(&mut world.device, TestEnv::new()));
+    let (clock, device) = std::mem::replace(&mut world.device, TestEnv::new()).with_clock();
     world.device = device;
     let device = world.mount();
     let mut written = Vec::new();
@@ -107,7 +105,7 @@ fn clock_advancing_in_steps_does_not_purge_history() {
     if let Some(reason) = missing_requirement(false, &["cc"]) {
         return skip(&reason);
     }
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     let server = env.start();
     let mut client = server.client();
     for text in ["one", "two"] {
@@ -135,7 +133,7 @@ fn clock_jumps_do_not_purge_history() {
     if let Some(reason) = missing_requirement(false, &["cc"]) {
         return skip(&reason);
     }
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     let server = env.start();
     let mut client = server.client();
     for text in ["one", "two"] {

@@ -1,7 +1,6 @@
 //! Tests schedules end to end by manipulating the clock: server tasks, and folder syncs on a
 //! device.
 
-use crate::support::clock::MachineClock;
 use crate::support::http::{Client, JSON};
 use crate::support::process::signal;
 use crate::support::server::{LineProcess, TestEnv};
@@ -33,7 +32,7 @@ fn daily_task_runs_once_a_day_despite_clock_changes() {
     if let Some(reason) = missing_requirement(false, &["cc"]) {
         return skip(&reason);
     }
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     let mut server = env.start();
     let at = far_time();
     let schedule = env.json(
@@ -81,7 +80,7 @@ fn a_device_syncs_its_folders_on_schedule() {
     if let Some(reason) = missing_requirement(false, &["cc"]) {
         return skip(&reason);
     }
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     let server = env.start();
     let mut client = server.client();
     let device = TestEnv::new();

@@ -3,7 +3,6 @@
 
 #![cfg(target_os = "linux")]
 
-use crate::support::clock::MachineClock;
 use crate::support::process::{self, ok};
 use crate::support::server::TestEnv;
 use crate::support::world::{Device, World};
@@ -50,7 +49,7 @@ fn times(root: &Path) -> BTreeMap<PathBuf, [i64; 4]> {
 
 /// Starts a server whose clock differs from the machine's by `offset_secs`, with the folder `docs`.
 fn world(offset_secs: i64) -> World {
-    let (clock, server_env) = MachineClock::install(TestEnv::new());
+    let (clock, server_env) = TestEnv::new().with_clock();
     clock.set(offset_secs);
     let world = World::start_in(server_env);
     world

@@ -5,7 +5,6 @@ mod changes;
 mod direct;
 mod mounted;
 
-use crate::support::clock::MachineClock;
 use crate::support::http::Client;
 use crate::support::process::signal;
 use crate::support::rates::{MIB, Transfer};
@@ -363,8 +362,7 @@ fn owner_sends_nothing_while_the_rate_limit_is_zero() {
         return skip(&reason);
     }
     let mut sharing = Sharing::with_video(8 << 20);
-    let (clock, owner) =
-        MachineClock::install(std::mem::replace(&mut sharing.owner, TestEnv::new()));
+    let (clock, owner) = std::mem::replace(&mut sharing.owner, TestEnv::new()).with_clock();
     sharing.owner = owner;
     fs::write(sharing.folder.join("notes"), "to do").expect("the file is written");
     let _publisher = sharing.publish();

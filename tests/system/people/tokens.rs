@@ -1,6 +1,5 @@
 //! Tests app passwords and the audit log.
 
-use crate::support::clock::MachineClock;
 use crate::support::http::{Client, JSON};
 use crate::support::server::{Server, TestEnv};
 use crate::support::{eventually, missing_requirement, skip};
@@ -166,7 +165,7 @@ fn app_password_stops_working_when_expired_or_revoked() {
     if let Some(reason) = missing_requirement(false, &["cc"]) {
         return skip(&reason);
     }
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     let server = env.start();
     server.client().ok("PUT", FILE, &[], b"dear");
     let expiring = create(&env, &["--expires", "90d"]);

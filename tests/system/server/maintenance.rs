@@ -2,7 +2,6 @@
 //! files.
 
 use crate::support;
-use crate::support::clock::MachineClock;
 use crate::support::http::Client;
 use crate::support::server::{PASSWORD, TestEnv};
 use larder_testkit::Random;
@@ -251,7 +250,7 @@ fn scribble(path: &Path, random: &mut Random) {
 
 #[test]
 fn a_server_waits_for_a_command_that_has_the_drive_open() {
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     env.start().stop();
     let lock = File::open(env.data_dir().join("lock")).expect("the lock file opens");
     lock.lock().expect("no other process holds the lock");

@@ -3,7 +3,6 @@
 //! what they contain.
 
 use crate::support;
-use crate::support::clock::MachineClock;
 use crate::support::http::Client;
 use crate::support::process::ok;
 use crate::support::server::{PASSWORD, Server, TestEnv};
@@ -30,7 +29,7 @@ struct Release {
 impl Release {
     /// Unpacks the fixtures into a new `TestEnv` without a data directory.
     fn unpack(&self) -> TestEnv {
-        let (clock, env) = MachineClock::install(TestEnv::new().with_mount(TIMEOUT_SECS));
+        let (clock, env) = TestEnv::new().with_mount(TIMEOUT_SECS).with_clock();
         clock.set(self.clock_offset_s);
         let folder = env.path("").display().to_string();
         ok(

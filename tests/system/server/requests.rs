@@ -1,7 +1,6 @@
 //! Tests HTTP behavior that WebDAV clients depend on: responses to rejected uploads, and the
 //! folders above a drive.
 
-use crate::support::clock::MachineClock;
 use crate::support::http::{self, TestResponse};
 use crate::support::server::TestEnv;
 use std::io::{self, BufReader, ErrorKind, Read, Write};
@@ -84,7 +83,7 @@ fn a_short_rejected_upload_keeps_its_connection() {
 
 #[test]
 fn large_rejected_upload_still_gets_its_response() {
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     let server = env.start();
     let authorization = format!("Authorization: {}\r\n", server.client().authorization());
     let body = vec![7; 40 << 20];
@@ -122,7 +121,7 @@ fn large_rejected_upload_still_gets_its_response() {
 
 #[test]
 fn a_rejected_upload_is_not_cut_off_while_it_is_sent() {
-    let (clock, env) = MachineClock::install(TestEnv::new());
+    let (clock, env) = TestEnv::new().with_clock();
     let server = env.start();
     let blocks = 64;
     let length = blocks << 20;

@@ -1,6 +1,5 @@
 //! A server, two devices with a proxy each, and the faults that are injected into all of them.
 
-use crate::support::clock::MachineClock;
 use crate::support::disk::SmallDisk;
 use crate::support::http::Client;
 use crate::support::is_root;
@@ -65,7 +64,7 @@ impl World {
     pub fn new(seed: u64, limit_s: u64) -> World {
         let mut random = Random::new(seed);
         let offset_s = OFFSETS_S[random.below(3) as usize];
-        let (clock, server_env) = MachineClock::install(TestEnv::new().with_mount(limit_s));
+        let (clock, server_env) = TestEnv::new().with_mount(limit_s).with_clock();
         clock.set(offset_s);
         let server = server_env.start();
         let devices = [true, false].map(|is_small| {

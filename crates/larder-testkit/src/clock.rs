@@ -4,15 +4,16 @@
 //! timeouts. [`MachineClock::set`] changes the wall clock, and the other methods change the
 //! monotonic clock.
 
-use super::process;
-use super::server::TestEnv;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
+/// The environment variable that tells `clock.c` where the clock's file is.
+const CLOCK_VARIABLE: &str = "LARDER_TEST_CLOCK";
 /// Size of a [`Setting`] in the file.
 const SLOT_BYTES: u64 = 32;
 /// Offset of the byte that names the current slot, after the 256 slots.
@@ -23,6 +24,8 @@ const FAST_PERCENT: i64 = 2000;
 
 /// The clock of one machine.
 pub struct MachineClock {
+    /// The file that holds the settings. The library is next to it, with the extension `so`.
+    path: PathBuf,
     file: File,
     setting: Mutex<Setting>,
 }
@@ -44,13 +47,21 @@ impl Setting {
 }
 
 impl MachineClock {
-    /// Gives all processes of `env` their own clock. Requires `cc`.
-    pub fn install(env: TestEnv) -> (MachineClock, TestEnv) {
-        let library = compile_library(&env.path("."));
-        let path = env.path("clock");
+    /// Creates a clock in `folder` that shows the true time. Requires `cc`.
+    pub fn create(folder: &Path) -> MachineClock {
+        let path = folder.join("clock");
+        compile_library(&path.with_extension("so"));
+        File::create(&path).expect("the file is created");
+        MachineClock::open(path)
+    }
+
+    /// Takes control of the clock at `path`, and sets it to the true time.
+    fn open(path: PathBuf) -> MachineClock {
+        let file = File::options().write(true).open(&path);
         let now_ns = real_now_ns();
         let clock = MachineClock {
-            file: File::create(&path).expect("the file is created"),
+            path,
+            file: file.expect("the file exists"),
             setting: Mutex::new(Setting {
                 slot: 0,
                 wall_offset_s: 0,
@@ -60,12 +71,15 @@ impl MachineClock {
             }),
         };
         clock.publish(&clock.setting.lock());
+        clock
+    }
 
-        // `TestEnv::with_env_var` needs `'static` strings, so leak them.
-        let env = env
-            .with_env_var("LD_PRELOAD", library.display().to_string().leak())
-            .with_env_var("LARDER_TEST_CLOCK", path.display().to_string().leak());
-        (clock, env)
+    /// Returns the environment variables that make a process use this clock.
+    pub fn env_vars(&self) -> [(&'static str, PathBuf); 2] {
+        [
+            ("LD_PRELOAD", self.path.with_extension("so")),
+            (CLOCK_VARIABLE, self.path.clone()),
+        ]
     }
 
     /// Sets the wall clock to this offset from the true time, in seconds.
@@ -130,21 +144,71 @@ impl MachineClock {
     }
 }
 
+/// Runs a whole test in [slow motion](MachineClock::slow_motion), for code with short timeouts that
+/// runs in the test's own process.
+///
+/// A library can only be preloaded into a new process, so this starts the calling test again in a
+/// child process. Call it once, as the only statement of the test.
+pub fn in_slow_motion(test: impl FnOnce(&MachineClock)) {
+    if let Some(path) = std::env::var_os(CLOCK_VARIABLE) {
+        let clock = MachineClock::open(path.into());
+        return clock.slow_motion(|| test(&clock));
+    }
+
+    let folder = tempfile::tempdir().expect("the folder is created");
+    let thread = std::thread::current();
+    let test_name = thread.name().expect("a test's thread has the test's name");
+    let output = Command::new(std::env::current_exe().expect("the test binary has a path"))
+        .args(["--exact", test_name])
+        .envs(MachineClock::create(folder.path()).env_vars())
+        .output()
+        .expect("the test binary starts");
+
+    // The exit status is not enough, because a run that finds no such test also succeeds.
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(
+        output.status.success() && stdout.contains(" 1 passed;"),
+        "{stdout}{stderr}"
+    );
+}
+
+/// Reads the real monotonic clock. rustix bypasses libc, and therefore the preloaded library.
 fn real_now_ns() -> i64 {
     let now = clock_gettime(ClockId::Monotonic);
     now.tv_sec * 1_000_000_000 + now.tv_nsec
 }
 
-fn compile_library(folder: &Path) -> PathBuf {
-    let source = folder.join("clock.c");
-    let library = folder.join("clock.so");
+fn compile_library(library: &Path) {
+    let source = library.with_extension("c");
     fs::write(&source, include_str!("clock.c")).expect("the file is written");
 
-    let [input, output] = [&source, &library].map(|path| path.display().to_string());
-    process::ok(
-        "cc",
-        &["-shared", "-fPIC", "-o", &output, &input, "-ldl"],
-        60,
-    );
-    library
+    let status = Command::new("cc")
+        .args(["-shared", "-fPIC", "-o"])
+        .args([library, &source])
+        .arg("-ldl")
+        .status();
+    assert!(status.expect("cc is installed").success());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::sync::mpsc;
+    use std::time::Instant;
+
+    #[test]
+    fn a_test_in_slow_motion_controls_its_own_clock() {
+        in_slow_motion(|clock| {
+            let real_start_ns = real_now_ns();
+            let (_sender, never) = mpsc::channel::<()>();
+            let _ = never.recv_timeout(Duration::from_millis(1));
+            assert!(real_now_ns() - real_start_ns >= 99_000_000);
+
+            let day = Duration::from_secs(24 * 3600);
+            let started = Instant::now();
+            clock.advance(day);
+            assert!(started.elapsed() >= day);
+        });
+    }
 }
