@@ -491,3 +491,23 @@ fn copy_works_against_a_local_server() {
     server.stop();
     env.assert_no_panic();
 }
+
+#[test]
+fn several_files_are_not_downloaded_to_one_path() {
+    let world = World::new(10);
+    world
+        .server
+        .client()
+        .ok("PUT", "/dav/home/other", &[], b"other");
+    let target = world.target().display().to_string();
+    let arguments = ["copy", "home/big", "home/other", &target];
+
+    let rejected = world.env.run(&arguments, TIMEOUT_SECS);
+    assert_eq!(rejected.code(), 2, "{rejected}");
+    assert!(rejected.stderr.contains("is not a folder"), "{rejected}");
+    assert!(!world.target().exists());
+
+    std::fs::create_dir(world.target()).expect("the folder is created");
+    world.env.run(&arguments, TIMEOUT_SECS).ok();
+    assert!(world.target().join("big").exists() && world.target().join("other").exists());
+}

@@ -99,6 +99,7 @@ impl CopyArgs {
         let outcome = if self.is_move || direction == Direction::Upload {
             self.upload(from, to, &output, deps)
         } else {
+            check_download_destination(from, to)?;
             from.iter()
                 .try_for_each(|from| self.download(from, to, &output, deps))
         };
@@ -241,6 +242,18 @@ fn direction(from: &[String], to: &str, exists: &dyn Fn(&Path) -> bool) -> Direc
     } else {
         Direction::Download
     }
+}
+
+/// Checks that several sources go into a folder, as `cp` does. Otherwise each download would
+/// replace the previous one.
+fn check_download_destination(from: &[String], to: &str) -> Result<()> {
+    if from.len() > 1 && !Path::new(to).is_dir() {
+        return Err(Error::invalid(format!("{to} is not a folder")).with_hint(
+            "to download several items, create the folder first; to upload them, check that they \
+             all exist",
+        ));
+    }
+    Ok(())
 }
 
 /// Explains why `file` cannot be downloaded, given the `error` from looking it up in a project.
