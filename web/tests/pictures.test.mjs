@@ -92,9 +92,9 @@ test("a URL opens a text file, and an earlier version can be restored", async ({
   await viewer.getByRole("button", { name: "Details", exact: true }).click();
   await viewer.getByRole("button", { name: /^Restore the version/ }).click();
   await expect(viewer.getByText("first")).toBeVisible();
-  await expectAccessible(page);
   await page.getByRole("button", { name: "Undo" }).click();
   await expect(viewer.getByText("second")).toBeVisible();
+  await expectAccessible(page);
   await viewer.getByRole("button", { name: "Close", exact: true }).click();
   await expect(page.getByRole("row").filter({ hasText: "notes.md" })).toBeVisible();
   expectNoFaults(page);

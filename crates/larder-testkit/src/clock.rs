@@ -10,6 +10,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// The environment variable that tells `clock.c` where the clock's file is.
@@ -149,10 +150,10 @@ impl MachineClock {
 ///
 /// A library can only be preloaded into a new process, so this starts the calling test again in a
 /// child process. Call it once, as the only statement of the test.
-pub fn in_slow_motion(test: impl FnOnce(&MachineClock)) {
-    if let Some(path) = std::env::var_os(CLOCK_VARIABLE) {
-        let clock = MachineClock::open(path.into());
-        return clock.slow_motion(|| test(&clock));
+pub fn in_slow_motion(test: impl FnOnce(Arc<MachineClock>)) {
+    if let Some(path) = crate::setting(CLOCK_VARIABLE) {
+        let clock = Arc::new(MachineClock::open(path.into()));
+        return clock.slow_motion(|| test(clock.clone()));
     }
 
     let folder = tempfile::tempdir().expect("the folder is created");

@@ -93,16 +93,15 @@ fn readers_share_the_device_limit() {
     assert_rate_limited(4.0 * MIB, || {
         read_concurrently(&world, &new_files(&world, &round, 1, 24 * MIB_BYTES))
     });
-    world
-        .server_env
-        .run(&["limit", "--device", &id, "--down", "off"], 60)
-        .ok();
-    // The rate must be clearly above the previous limit. A busy machine may need several attempts.
-    let is_unlimited = || {
-        read_concurrently(&world, &new_files(&world, &round, 1, 12 * MIB_BYTES))[0].rate()
-            > 6.0 * MIB
-    };
-    assert!(eventually(is_unlimited), "the limit still applies");
+
+    // The read would take more than three hours if the last limit were not lifted.
+    for rate in ["1KiB/s", "off"] {
+        world
+            .server_env
+            .run(&["limit", "--device", &id, "--down", rate], 60)
+            .ok();
+    }
+    read_concurrently(&world, &new_files(&world, &round, 1, 12 * MIB_BYTES));
     world.shut_down(device);
 }
 

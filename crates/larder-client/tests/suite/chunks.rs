@@ -5,10 +5,9 @@ use bytes::Bytes;
 use larder_client::{ApiClient, Credentials, HttpOrigin};
 use larder_core::{ChunkId, ErrorKind, NodeId, Result};
 use larder_device_proto::{CHUNK_ID_BYTES, Cancel, Origin};
+use larder_testkit::clock::in_slow_motion;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::time::{Duration, Instant};
 
 pub(crate) const IDS: [ChunkId; 2] = [ChunkId([7; 32]), ChunkId([8; 32])];
 
@@ -67,21 +66,6 @@ fn serve_recording_queries(listener: &TcpListener, responses: &[Vec<u8>]) -> Vec
     queries
 }
 
-/// Runs `test` up to five times, retrying only if a failed attempt took 1 s or more. The client's
-/// timeout for a peer is not much longer than that, and a busy machine may stall the thread that
-/// sends the responses.
-pub(crate) fn with_retries(test: impl Fn()) {
-    for _ in 1..5 {
-        let start = Instant::now();
-        match catch_unwind(AssertUnwindSafe(&test)) {
-            Ok(()) => return,
-            Err(failure) if start.elapsed() < Duration::from_secs(1) => resume_unwind(failure),
-            Err(_) => {}
-        }
-    }
-    test();
-}
-
 /// Calls `test` with a client for the fake server that `run_server` implements. If `test` fails,
 /// the server thread is not joined, because it may still be waiting for requests.
 pub(crate) fn with_server(
@@ -115,23 +99,25 @@ pub(crate) fn fetch(origin: &HttpOrigin) -> Result<Vec<Option<Bytes>>> {
 
 #[test]
 fn fetches_over_prepared_reused_and_new_connections() {
-    let run_server = |listener: TcpListener| {
-        serve(
-            &listener,
-            &[response(b"hello", true), response(b"hello", false)],
-        );
-        serve(&listener, &[response(b"hello", true)]);
-    };
-    let fetch_thrice = |origin: &HttpOrigin| {
-        origin.warm_up();
-        for _ in 0..3 {
-            assert_eq!(
-                fetch(origin).expect("both chunks get a response"),
-                [Some(Bytes::from("hello")), None]
+    in_slow_motion(|_| {
+        let run_server = |listener: TcpListener| {
+            serve(
+                &listener,
+                &[response(b"hello", true), response(b"hello", false)],
             );
-        }
-    };
-    with_retries(|| with_server(run_server, fetch_thrice));
+            serve(&listener, &[response(b"hello", true)]);
+        };
+        let fetch_thrice = |origin: &HttpOrigin| {
+            origin.warm_up();
+            for _ in 0..3 {
+                assert_eq!(
+                    fetch(origin).expect("both chunks get a response"),
+                    [Some(Bytes::from("hello")), None]
+                );
+            }
+        };
+        with_server(run_server, fetch_thrice);
+    });
 }
 
 #[test]

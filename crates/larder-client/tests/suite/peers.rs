@@ -1,13 +1,14 @@
 //! Tests that the client falls back to the server if a peer sends anything other than the requested
 //! chunks.
 
-use crate::chunks::{IDS, fetch, read_chunk_request, response, with_retries, with_server};
+use crate::chunks::{IDS, fetch, read_chunk_request, response, with_server};
 use bytes::Bytes;
 use larder_client::{HttpOrigin, PeerStatus};
 use larder_core::{ChunkId, Extent, ManifestRoot, NodeId, hex};
 use larder_device_proto::{Cancel, Origin, SliceCipher, SliceRequest, WantedSlices};
 use larder_drive::Clock;
 use larder_policy::peers::BloomFilter;
+use larder_testkit::clock::{MachineClock, in_slow_motion};
 use rcgen::{CertificateParams, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
@@ -98,7 +99,7 @@ fn serve_filter(
 
 /// Serves a Bloom filter that contains both chunks, then responds to the chunk request using
 /// `send`.
-fn serve_chunks(device: &TcpListener, config: &Arc<ServerConfig>, send: fn(&mut dyn Write)) {
+fn serve_chunks(device: &TcpListener, config: &Arc<ServerConfig>, send: impl Fn(&mut dyn Write)) {
     let mut second = serve_filter(device, config, &IDS);
     assert!(read_chunk_request(&mut second).starts_with("POST /chunks/7 "));
     send(&mut second);
@@ -122,10 +123,11 @@ fn send_endlessly(peer: &mut dyn Write) {
 }
 
 /// Trickles a never-ending status line, one byte at a time, until the client disconnects.
-fn send_slowly(peer: &mut dyn Write) {
+fn send_slowly(peer: &mut dyn Write, clock: &MachineClock) {
     let (_sender, never) = channel::<()>();
     while peer.write_all(b"H").and_then(|()| peer.flush()).is_ok() {
-        let _ = never.recv_timeout(Duration::from_millis(20));
+        clock.advance(Duration::from_millis(20));
+        let _ = never.recv_timeout(Duration::from_micros(100));
     }
 }
 
@@ -193,25 +195,26 @@ fn fetch_despite_peer(address: SocketAddr, fingerprint: &str) -> PeerStatus {
     peer
 }
 
+/// Fetches chunks while the only peer responds with `send`. Returns whether that peer is banned.
+fn is_banned_for(send: impl Fn(&mut dyn Write) + Send + 'static) -> bool {
+    let (config, fingerprint) = tls();
+    let device = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let address = device.local_addr().expect("the address is bound");
+    let misbehaving = std::thread::spawn(move || serve_chunks(&device, &config, send));
+
+    let peer = fetch_despite_peer(address, &fingerprint);
+    assert!(peer.requests > 0, "the peer was not asked");
+    misbehaving.join().expect("the reader leaves");
+    peer.error.as_deref() == Some("sent wrong bytes")
+}
+
 #[test]
 fn falls_back_to_the_server_when_a_peer_misbehaves() {
-    let (config, fingerprint) = tls();
-    let misbehaviors: [fn(&mut dyn Write); 3] = [send_wrong, send_endlessly, send_slowly];
-    for (at, send) in misbehaviors.into_iter().enumerate() {
-        with_retries(|| {
-            let device = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-            let address = device.local_addr().expect("the address is bound");
-            let config = config.clone();
-            let misbehaving = std::thread::spawn(move || serve_chunks(&device, &config, send));
-            let peer = fetch_despite_peer(address, &fingerprint);
-            assert_eq!(peer.error.as_deref() == Some("sent wrong bytes"), at == 0);
-            assert!(
-                peer.requests > 0,
-                "its Bloom filter came too late, so the peer would wait forever"
-            );
-            misbehaving.join().expect("the reader leaves");
-        });
-    }
+    in_slow_motion(|clock| {
+        assert!(is_banned_for(send_wrong));
+        assert!(!is_banned_for(send_endlessly));
+        assert!(!is_banned_for(move |peer| send_slowly(peer, &clock)));
+    });
 }
 
 /// Starts a peer with a new certificate and registers it with `origin`. The thread that runs
@@ -233,27 +236,29 @@ fn start_peer(
 
 #[test]
 fn new_certificate_does_not_lift_a_ban() {
-    let serve_twice = |listener: TcpListener| {
-        serve_both_chunk_requests(listener.try_clone().expect("the listener is cloned"));
-        serve_both_chunk_requests(listener);
-    };
-    let fetch_twice = |origin: &HttpOrigin| {
-        for _ in 0..2 {
-            start_peer(origin, |device, config| {
-                serve_chunks(device, config, send_wrong)
-            });
-            assert_eq!(
-                fetch(origin).expect("the server responds"),
-                [Some(Bytes::from("hello")), None]
-            );
-            let liar = origin.peers().status().devices.remove(0);
-            assert_eq!(
-                (liar.requests, liar.error.as_deref()),
-                (1, Some("sent wrong bytes"))
-            );
-        }
-    };
-    with_retries(|| with_server(serve_twice, fetch_twice));
+    in_slow_motion(|_| {
+        let serve_twice = |listener: TcpListener| {
+            serve_both_chunk_requests(listener.try_clone().expect("the listener is cloned"));
+            serve_both_chunk_requests(listener);
+        };
+        let fetch_twice = |origin: &HttpOrigin| {
+            for _ in 0..2 {
+                start_peer(origin, |device, config| {
+                    serve_chunks(device, config, send_wrong)
+                });
+                assert_eq!(
+                    fetch(origin).expect("the server responds"),
+                    [Some(Bytes::from("hello")), None]
+                );
+                let liar = origin.peers().status().devices.remove(0);
+                assert_eq!(
+                    (liar.requests, liar.error.as_deref()),
+                    (1, Some("sent wrong bytes"))
+                );
+            }
+        };
+        with_server(serve_twice, fetch_twice);
+    });
 }
 
 /// Returns the manifest root of a file that consists of `slices`.
@@ -313,50 +318,48 @@ fn sync_with(root: &ManifestRoot, frames: [&[u8]; 3]) -> (Vec<Bytes>, PeerStatus
 
 #[test]
 fn focused_sync_rejects_forged_slices() {
-    let root = manifest_root(&[b"first", b"second"]);
-    let [file, other] = [&root, &manifest_root(&[b"other"])].map(SliceCipher::new);
-    let [first, second, end] = [
-        file.encrypt(b"first"),
-        file.encrypt(b"second"),
-        file.final_frame(),
-    ];
-    with_retries(|| {
+    in_slow_motion(|_| {
+        let root = manifest_root(&[b"first", b"second"]);
+        let [file, other] = [&root, &manifest_root(&[b"other"])].map(SliceCipher::new);
+        let [first, second, end] = [
+            file.encrypt(b"first"),
+            file.encrypt(b"second"),
+            file.final_frame(),
+        ];
         let (slices, honest) = sync_with(&root, [&first, &second, &end]);
         assert_eq!(
             (slices, honest.error),
             (vec![Bytes::from("first"), Bytes::from("second")], None)
         );
-    });
-    // In order, the slice is unencrypted, encrypted for another file, and not part of this file. In
-    // the last case, the final frame has the wrong root hash.
-    let lies = [
-        [b"second".to_vec(), end.clone()],
-        [other.encrypt(b"second"), end.clone()],
-        [file.encrypt(b"forged"), end],
-        [second, other.final_frame()],
-    ];
-    for [slice, end] in &lies {
-        with_retries(|| {
+        // In order, the slice is unencrypted, encrypted for another file, and not part of this
+        // file. In the last case, the final frame has the wrong root hash.
+        let lies = [
+            [b"second".to_vec(), end.clone()],
+            [other.encrypt(b"second"), end.clone()],
+            [file.encrypt(b"forged"), end],
+            [second, other.final_frame()],
+        ];
+        for [slice, end] in &lies {
             let (slices, liar) = sync_with(&root, [&first, slice, end]);
             assert_eq!(slices, [Bytes::from("first")]);
             assert_eq!(
                 (liar.rounds, liar.error.as_deref()),
                 (1, Some("sent wrong bytes"))
             );
-        });
-    }
+        }
+    });
 }
 
 #[test]
 fn chunks_come_from_the_server_if_no_peer_is_reached() {
-    // Nothing listens on this port.
-    let address = ([127, 0, 0, 1], 1).into();
-    with_retries(|| {
+    in_slow_motion(|_| {
+        // Nothing listens on this port.
+        let address = ([127, 0, 0, 1], 1).into();
         assert!(
             fetch_despite_peer(address, &"ab".repeat(32))
                 .error
                 .is_some()
-        )
+        );
     });
 }
 

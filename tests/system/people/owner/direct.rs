@@ -15,9 +15,6 @@ use std::fs;
 const VIDEO_BYTES: usize = 32 << 20;
 /// Time limit of a command, in seconds.
 const TIMEOUT_SECS: u64 = 120;
-/// Number of download attempts, at least one of which must be direct. If the owner's machine stalls
-/// for 2 s, the rest of a download goes through the server.
-const ATTEMPTS: usize = 4;
 
 #[test]
 fn members_on_the_same_network_read_directly_from_the_owner() {
@@ -39,7 +36,7 @@ fn members_on_the_same_network_read_directly_from_the_owner() {
     let mut command =
         owner.command(&["publish", "--direct-port", "0", "--keep-at-server", "never"]);
     let _publisher = LineProcess::start(command.arg(&folder).arg("home/shared"));
-    let member = TestEnv::new();
+    let (member_clock, member) = TestEnv::new().with_clock();
     member.log_in_as(server.address(), ["ben", &add_user(&home, "ben")]);
 
     let request = json!({ "file_path": "shared/film", "request_mode": "delta" }).to_string();
@@ -66,21 +63,18 @@ fn members_on_the_same_network_read_directly_from_the_owner() {
             TIMEOUT_SECS,
         )
     };
-    let is_direct = |attempt: usize| {
-        let sent_before = proxy.bytes_to_server();
-        let name = format!("copy {attempt}");
-        download(&name).ok();
-        assert!(
-            fs::read(member.path(&name)).expect("the file is read") == video,
-            "the content differs"
-        );
-        let relayed_bytes = proxy.bytes_to_server() - sent_before;
-        println!("{relayed_bytes} bytes went through the server");
-        relayed_bytes < video.len() as u64 / 20
-    };
+
+    let sent_before = proxy.bytes_to_server();
+    // A download turns to the server if the owner's machine seems to stall for 2 s.
+    member_clock.slow_motion(|| download("copy")).ok();
     assert!(
-        (0..ATTEMPTS).any(is_direct),
-        "the video went through the server"
+        fs::read(member.path("copy")).expect("the file is read") == video,
+        "the content differs"
+    );
+    let relayed_bytes = proxy.bytes_to_server() - sent_before;
+    assert!(
+        relayed_bytes < video.len() as u64 / 20,
+        "{relayed_bytes} bytes went through the server"
     );
 
     server.client().ok("DELETE", "/api/users/ben", &[], b"");

@@ -18,6 +18,7 @@ use larder_store::catalog::NewNode;
 use larder_store::memory::MemoryKv;
 use larder_store::{Catalog, Commit, Durability, KvCatalog, Op};
 use larder_testkit::Server;
+use larder_testkit::clock::in_slow_motion;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, channel};
@@ -292,10 +293,9 @@ fn storing_applies_backpressure_to_a_call() {
 
 #[test]
 fn chunks_of_a_long_read_are_stored_in_batches() {
-    let started = Instant::now();
-    let mut batched = 0;
-    // On a busy machine, the chunks may not arrive in quick enough succession on the first try.
-    while batched == 0 {
+    // Chunks form a batch only if they arrive in quick succession.
+    in_slow_motion(|_| {
+        let started = Instant::now();
         let device = Device::new(60, TIMEOUT);
         let read = device
             .mount
@@ -311,9 +311,8 @@ fn chunks_of_a_long_read_are_stored_in_batches() {
             assert!(started.elapsed() < TIMEOUT, "all chunks are stored");
             std::thread::yield_now();
         }
-        batched = device.chunks.batched_puts.load(Ordering::Relaxed);
-        assert!(started.elapsed() < TIMEOUT, "chunks are stored together");
-    }
+        assert!(device.chunks.batched_puts.load(Ordering::Relaxed) > 0);
+    });
 }
 
 #[test]
