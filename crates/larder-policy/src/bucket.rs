@@ -35,6 +35,7 @@ impl Bucket {
         let cell_bytes = (rate.bytes_per_s() / CELLS_PER_S).max(1);
         let grant_bytes = grant_bytes(rate);
         let slack_bytes = (u128::from(rate.bytes_per_s()) * SLACK.as_millis() / 1000) as u64;
+        // Two extra cells cover the rounding of the division and the carry.
         let burst_cells =
             u32::try_from((2 * grant_bytes + slack_bytes) / cell_bytes + 2).unwrap_or(u32::MAX);
         let period = Duration::from_nanos(
@@ -109,9 +110,10 @@ impl Bucket {
 /// Returns the grant size for a rate. Grants are small at low rates, so that eight streams sharing
 /// 64 KiB/s each get a turn twice a second, and large at high rates to reduce overhead.
 fn grant_bytes(rate: Rate) -> u64 {
-    match rate.bytes_per_s() {
-        0..0x4_0000 => 4 << 10,
-        0x4_0000..0x10_0000 => 16 << 10,
+    let kib_per_s = rate.bytes_per_s() / 1024;
+    match kib_per_s {
+        0..256 => 4 << 10,
+        256..1024 => 16 << 10,
         _ => 64 << 10,
     }
 }

@@ -36,7 +36,8 @@ const MAX_AUTHORS: usize = 1024;
 /// creation time matters because extracting an archive creates new files with old modification
 /// times.
 pub fn is_old_file(node: &Node, now: Timestamp) -> bool {
-    node.is_file() && now.0.saturating_sub(node.mtime.max(node.btime).0) >= OLD_AFTER_DAYS * DAY_NS
+    let touched_at = node.mtime.max(node.btime);
+    node.is_file() && now.0.saturating_sub(touched_at.0) >= OLD_AFTER_DAYS * DAY_NS
 }
 
 /// Tracks the recent changes of authors, which are identified by a `K`.
@@ -98,7 +99,8 @@ impl<K: Clone + Eq + Hash> BurstDetector<K> {
             return None;
         }
 
-        if activity.empty_at <= now {
+        let starts_burst = activity.empty_at <= now;
+        if starts_burst {
             activity.empty_at = now;
             activity.burst_start = activity
                 .run_start
@@ -112,7 +114,8 @@ impl<K: Clone + Eq + Hash> BurstDetector<K> {
             activity.count(*file, now);
         }
 
-        if activity.is_reported || activity.empty_at.since(now) <= FULL_LEVEL {
+        let is_full = activity.empty_at.since(now) > FULL_LEVEL;
+        if activity.is_reported || !is_full {
             return None;
         }
         activity.is_reported = true;
@@ -139,6 +142,8 @@ impl Activity {
             self.counted.pop_front();
         }
         self.counted.push_back(file);
+
+        // Raise the level by one file, up to the capacity of the bucket.
         self.empty_at = self
             .empty_at
             .after(DRAIN_TIME)

@@ -62,7 +62,10 @@ impl KnownTime {
     /// `max_jump_ns` in total. Returns how far the wall clock is still ahead.
     pub fn advance(&mut self, now: Timestamp, uptime_ns: i64, max_jump_ns: i64) -> i64 {
         self.at = self.advanced_by_uptime(uptime_ns);
-        let is_booting = self.uptime_ns.replace(uptime_ns).is_none() || uptime_ns < BOOT_WINDOW_NS;
+        let is_first_call = self.uptime_ns.is_none();
+        self.uptime_ns = Some(uptime_ns);
+
+        let is_booting = is_first_call || uptime_ns < BOOT_WINDOW_NS;
         let ahead_ns = now.0.saturating_sub(self.at.0).max(0);
         let jumped_ns = self.jumped_ns.saturating_add(ahead_ns);
         if !is_booting || jumped_ns > max_jump_ns {

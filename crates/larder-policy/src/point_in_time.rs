@@ -40,8 +40,9 @@ pub fn parse(text: &str, now: Timestamp, zone: &TimeZone) -> Result<Timestamp> {
 /// ends with a valid time, so that a name such as `anna@work` is left alone.
 pub fn split_project(name: &str) -> Option<(&str, &str)> {
     let (project, time) = name.rsplit_once('@')?;
-    (!project.is_empty() && parse(time, Timestamp(0), &TimeZone::UTC).is_ok())
-        .then_some((project, time))
+    // Only the syntax is checked, so any current time and zone will do.
+    let is_valid = !project.is_empty() && parse(time, Timestamp(0), &TimeZone::UTC).is_ok();
+    is_valid.then_some((project, time))
 }
 
 /// Parses a duration such as `2h` into nanoseconds. Returns `None` for any other text.

@@ -106,6 +106,7 @@ pub fn parse_size(text: &str) -> Result<u64> {
     let hint = "expected a size such as 500MiB or 10GiB";
     let input = Input { kind: "size", text };
     let words = text.trim();
+    // `UNITS` includes Mbit, which is valid only in a rate.
     if let Some(at) = words.to_ascii_lowercase().find("bit") {
         return Err(input.invalid_word(&words[at..], &format!("is not a unit; {hint}")));
     }

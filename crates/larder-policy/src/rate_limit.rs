@@ -78,6 +78,7 @@ pub struct Throttle {
     levels: HashMap<LimitLevel, Node>,
     /// Levels with requests in their own queues.
     busy_levels: Vec<LimitLevel>,
+    /// The level of each queued request, and the number of bytes that it asks for.
     requests: HashMap<Ticket, (LimitLevel, u64)>,
     next_level: u64,
     next_ticket: u64,
@@ -85,6 +86,14 @@ pub struct Throttle {
     /// The virtual time of the fair queue, measured in bytes. It is the position at which the
     /// latest grant started.
     virtual_time_bytes: u64,
+}
+
+/// Why a request cannot be granted yet.
+enum Blocked {
+    /// A bucket has too few tokens until this tick.
+    Until(Tick),
+    /// An earlier request is already waiting for one of the buckets.
+    BehindEarlierRequest,
 }
 
 struct Node {
@@ -182,6 +191,7 @@ impl Throttle {
 
         let mut at = Some(level);
         while let Some(node) = at.and_then(|at| self.levels.get_mut(&at)) {
+            // The bucket of an idle level has filled up, and must not be spent in one burst.
             if node.waiting_requests == 0
                 && let Some((rate, bucket)) = &mut node.limit
                 && now.since(node.last_grant_at) >= bucket.fill_time(*rate)
@@ -252,8 +262,8 @@ impl Throttle {
             for level in levels {
                 match self.reserve(level, class, &mut exhausted, now) {
                     Ok(grant_bytes) => return self.grant(level, class, grant_bytes, now),
-                    Err(Some(at)) => earliest = Some(earliest.unwrap_or(at).min(at)),
-                    Err(None) => {}
+                    Err(Blocked::Until(at)) => earliest = Some(earliest.unwrap_or(at).min(at)),
+                    Err(Blocked::BehindEarlierRequest) => {}
                 }
             }
         }
@@ -264,16 +274,15 @@ impl Throttle {
         }
     }
 
-    /// Reserves the next grant for `level` in its own bucket and its ancestors' buckets. On
-    /// failure, returns when to retry, or `None` if blocked by a level in `exhausted`, whose retry
-    /// time is already known.
+    /// Reserves the next grant for `level` in its own bucket and its ancestors' buckets, and
+    /// returns its size in bytes. Adds a level that has too few tokens to `exhausted`.
     fn reserve(
         &mut self,
         level: LimitLevel,
         class: StreamClass,
         exhausted: &mut Vec<LimitLevel>,
         now: Tick,
-    ) -> Result<u64, Option<Tick>> {
+    ) -> Result<u64, Blocked> {
         let ticket = self.levels[&level].queues[class as usize][0];
         let (_, wanted_bytes) = self.requests[&ticket];
 
@@ -290,7 +299,7 @@ impl Throttle {
             at = node.parent;
         }
         if limited_levels.iter().any(|level| exhausted.contains(level)) {
-            return Err(None);
+            return Err(Blocked::BehindEarlierRequest);
         }
 
         for level in limited_levels {
@@ -303,7 +312,7 @@ impl Throttle {
             };
             if let Err(at) = bucket.reserve(grant_bytes, now) {
                 exhausted.push(level);
-                return Err(Some(at));
+                return Err(Blocked::Until(at));
             }
         }
         Ok(grant_bytes)

@@ -43,7 +43,8 @@ impl ReadAhead {
         let window = (self.sequential_bytes / 2).min(MAX_WINDOW_BYTES);
         let from = self.requested_end.max(self.read_end);
         let to = self.read_end.saturating_add(window).min(size_bytes);
-        if window < MIN_WINDOW_BYTES || from >= to || from - self.read_end > window / 2 {
+        let unread_bytes = from - self.read_end;
+        if window < MIN_WINDOW_BYTES || from >= to || unread_bytes > window / 2 {
             return None;
         }
         self.requested_end = to;

@@ -17,19 +17,24 @@ pub(crate) struct Speed {
     active_since: Tick,
 }
 
+fn bucket_index(second: u64) -> usize {
+    (second % WINDOW_S as u64) as usize
+}
+
 impl Speed {
     /// Records transferred bytes.
     pub(crate) fn record(&mut self, now: Tick, bytes: u64) {
         let second = now.0 / SECOND_NS;
+        // Clear the buckets that are reused for the seconds since the last record.
         let elapsed_s = second.saturating_sub(self.newest_s).min(WINDOW_S as u64);
-        for old in 0..elapsed_s {
-            self.bytes_by_second[((second - old) % WINDOW_S as u64) as usize] = 0;
+        for age in 0..elapsed_s {
+            self.bytes_by_second[bucket_index(second - age)] = 0;
         }
         self.newest_s = self.newest_s.max(second);
         if self.bytes_by_second.iter().all(|bytes| *bytes == 0) {
             self.active_since = now;
         }
-        self.bytes_by_second[(second % WINDOW_S as u64) as usize] += bytes;
+        self.bytes_by_second[bucket_index(second)] += bytes;
     }
 
     /// Returns the mean speed over the last ten seconds, or since the transfer became active if
@@ -41,8 +46,10 @@ impl Speed {
         let recent = window_seconds
             .filter(|second| *second <= self.newest_s && self.newest_s - second < WINDOW_S as u64);
         let bytes: u64 = recent
-            .map(|second| self.bytes_by_second[(second % WINDOW_S as u64) as usize])
+            .map(|second| self.bytes_by_second[bucket_index(second)])
             .sum();
+
+        // The newest bucket covers only the part of the current second that has passed.
         let window_ns = (WINDOW_S as u64 - 1) * SECOND_NS + now.0 % SECOND_NS;
         let elapsed_ns = window_ns
             .min(now.0.saturating_sub(self.active_since.0))

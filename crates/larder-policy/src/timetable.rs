@@ -37,7 +37,7 @@ impl WeekMinute {
     }
 }
 
-/// The direction of a transfer. Selects one of two rates written as `UP:SERVER_DOWN`.
+/// The direction of a transfer. Selects one of two rates written as `UP:DOWN`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Direction {
     /// From the device to the server.
@@ -107,13 +107,10 @@ impl Timetable {
 
     /// Reverses [`Timetable::disabled`]. A timetable that is not disabled is returned unchanged.
     pub fn enabled(&self) -> Self {
-        let original = self
-            .text
-            .strip_prefix(DISABLED)
-            .map(|text| Self::parse(text, Direction::Up));
-        original
-            .and_then(Result::ok)
-            .unwrap_or_else(|| self.clone())
+        let Some(original) = self.text.strip_prefix(DISABLED) else {
+            return self.clone();
+        };
+        Self::parse(original, Direction::Up).unwrap_or_else(|_| self.clone())
     }
 
     /// Parses a plain limit (`2MiB/s`, `off`), a limit with windows, or an rclone timetable, any of
@@ -272,22 +269,27 @@ impl Timetable {
     /// Returns the rate limit at `minute`. This is also `None` during a pause; see
     /// [`Timetable::pause_minutes_left`].
     pub fn rate_at(&self, minute: WeekMinute) -> Option<Rate> {
-        self.entries[self.index_at(minute)].1.rate()
+        let (_, allowance) = self.entries[self.index_at(minute)];
+        allowance.rate()
     }
 
     /// If transfers are paused at `minute`, returns the number of minutes from the start of that
     /// minute until they resume, up to a week.
     pub fn pause_minutes_left(&self, minute: WeekMinute) -> Option<u16> {
         let index = self.index_at(minute);
+        let (_, allowance) = self.entries[index];
+        if allowance != Allowance::Paused {
+            return None;
+        }
         // Adjacent entries differ, so the next entry ends the pause.
         let (WeekMinute(end), _) = self.entries[(index + 1) % self.entries.len()];
-        let is_pause = self.entries[index].1 == Allowance::Paused;
-        is_pause.then(|| (end + MINUTES_PER_WEEK - minute.0) % MINUTES_PER_WEEK)
+        Some((end + MINUTES_PER_WEEK - minute.0) % MINUTES_PER_WEEK)
     }
 
     /// Returns the index of the entry in effect at `minute`.
     fn index_at(&self, minute: WeekMinute) -> usize {
         let before = self.entries.partition_point(|(start, _)| *start <= minute);
+        // Until the first entry of the week, the last entry still applies.
         before.checked_sub(1).unwrap_or(self.entries.len() - 1)
     }
 }
@@ -302,13 +304,16 @@ impl fmt::Display for Timetable {
 /// Drops entries that change nothing.
 fn dedup_entries(sorted: Vec<(WeekMinute, Allowance)>) -> Vec<(WeekMinute, Allowance)> {
     let mut entries: Vec<(WeekMinute, Allowance)> = Vec::new();
-    for entry in sorted {
-        entries.pop_if(|last| last.0 == entry.0);
-        if entries.last().is_none_or(|last| last.1 != entry.1) {
-            entries.push(entry);
+    for (minute, allowance) in sorted {
+        entries.pop_if(|(last_minute, _)| *last_minute == minute);
+        if entries.last().is_none_or(|(_, last)| *last != allowance) {
+            entries.push((minute, allowance));
         }
     }
-    if entries.len() > 1 && entries[0].1 == entries[entries.len() - 1].1 {
+    // The week wraps around, so the first entry follows the last.
+    if let [(_, first), .., (_, last)] = entries[..]
+        && first == last
+    {
         entries.remove(0);
     }
     entries
@@ -341,18 +346,18 @@ fn split_limit_and_windows(text: &str) -> Option<(&str, &str)> {
     Some((&text[..end], text[end..].trim_start()))
 }
 
-/// Parses a limit. For an `UP:SERVER_DOWN` pair, parses the half that `direction` selects.
+/// Parses a limit. For an `UP:DOWN` pair, parses the half that `direction` selects.
 fn parse_directional_limit(text: &str, direction: Direction) -> Result<Option<Rate>> {
     let half = match (text.split_once(':'), direction) {
         (Some((up, _)), Direction::Up) => up,
         (Some((_, down)), Direction::Down) => down,
         (None, _) => text,
     };
-    Rate::parse_limit(half).or_else(|error| parse_rclone_rate(half).ok_or(error))
+    Rate::parse_limit(half).or_else(|error| parse_rclone_rate(half).map(Some).ok_or(error))
 }
 
 /// Parses `512k`, `10M`, `1.5G` or `100` (KiB) per second, in powers of 1024.
-fn parse_rclone_rate(text: &str) -> Option<Option<Rate>> {
+fn parse_rclone_rate(text: &str) -> Option<Rate> {
     let (number, shift) = match text.char_indices().last()? {
         (at, 'b' | 'B') => (&text[..at], 0),
         (at, 'k' | 'K') => (&text[..at], 10),
@@ -361,7 +366,7 @@ fn parse_rclone_rate(text: &str) -> Option<Option<Rate>> {
         _ => (text, 10),
     };
     let bytes = number.parse::<f64>().ok()? * f64::from(1u32 << shift);
-    Rate::parse_limit(&format!("{bytes}B/s")).ok()
+    format!("{bytes}B/s").parse().ok()
 }
 
 /// Checks that an accepted timetable round-trips.

@@ -110,10 +110,14 @@ impl TreePrefetch {
     /// Records that `program` has read a file at `now`.
     pub fn record_read(&mut self, now: Tick, program: &str, read: FileRead) {
         let position = self.runs.iter().position(|(name, _)| name == program);
-        let previous = position.map(|position| self.runs.remove(position).1);
-        let mut run = previous
-            .filter(|run| run.is_continued_by(now, &read))
-            .unwrap_or_default();
+        let mut run = Run::default();
+        if let Some(position) = position {
+            let (_, previous) = self.runs.remove(position);
+            if previous.is_continued_by(now, &read) {
+                run = previous;
+            }
+        }
+
         run.record_read(now, read);
         if self.runs.len() == MAX_RUNS {
             self.runs.remove(0);
@@ -169,7 +173,8 @@ impl Run {
             return false;
         };
         let is_related = folders == last_folders || self.prefetches.contains_key(file);
-        now.since(self.last_read_at) <= if is_related { MAX_IDLE } else { MAX_GAP }
+        let max_pause = if is_related { MAX_IDLE } else { MAX_GAP };
+        now.since(self.last_read_at) <= max_pause
     }
 
     fn record_read(&mut self, now: Tick, read: FileRead) {
@@ -239,7 +244,8 @@ impl Run {
     /// Returns true after a miss, or once a fifth of the prefetched files have been read. Refilling
     /// the window after every file would cost a request per file again.
     fn is_search_due(&self) -> bool {
-        self.has_missed || self.used_bytes * 4 > self.prefetched_bytes
+        let total_bytes = self.used_bytes + self.prefetched_bytes;
+        self.has_missed || self.used_bytes * 5 > total_bytes
     }
 
     /// Spends the credit on the files nearest to the last one read.
@@ -263,6 +269,7 @@ impl Run {
             found: Vec::new(),
             reserve_bytes: 0,
         };
+        // The files found so far are wanted even if the search ran out of credit.
         let _ = search.visit_scope();
         search.found
     }
@@ -283,12 +290,9 @@ impl Search<'_> {
     fn visit_scope(&mut self) -> ControlFlow<()> {
         let path = self.run.path.clone();
         for depth in (self.run.scope_depth..path.len()).rev() {
-            let folder = if depth == 0 {
-                NodeId::ROOT
-            } else {
-                path[depth - 1].0
-            };
-            self.visit_tree(folder, &path[depth].1)?;
+            let folder = path[..depth].last().map_or(NodeId::ROOT, |(id, _)| *id);
+            let (_, start) = &path[depth];
+            self.visit_tree(folder, start)?;
         }
         ControlFlow::Continue(())
     }
@@ -303,6 +307,7 @@ impl Search<'_> {
             } else if !self.run.exhausted_folders.contains(&folder) {
                 let mut subfolders = Vec::new();
                 if folder == root {
+                    // Visit the entries after `start` first, and then those before it.
                     self.visit_entries(folder, Some(start), None, &mut subfolders)?;
                     self.visit_entries(folder, None, Some(start), &mut subfolders)?;
                 } else {

@@ -51,11 +51,19 @@ pub(crate) fn split_windows(text: &str) -> Option<Vec<WeeklyWindow<'_>>> {
                 days: days.take(),
                 times: word,
             });
-        } else if days.replace(word).is_some() {
+        } else if days.is_none() {
+            days = Some(word);
+        } else {
+            // Two lists of days in a row.
             return None;
         }
     }
-    (days.is_none() && (1..=MAX_WINDOWS).contains(&windows.len())).then_some(windows)
+
+    let has_trailing_days = days.is_some();
+    if has_trailing_days || !(1..=MAX_WINDOWS).contains(&windows.len()) {
+        return None;
+    }
+    Some(windows)
 }
 
 /// Returns one flag per minute of the week, set if that minute is within a window in `text`.

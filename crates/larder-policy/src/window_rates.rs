@@ -33,8 +33,8 @@ pub fn to_timetable(windows: &[WindowRates], direction: Direction) -> Result<Tim
     }
 
     let rate_at = |minute: u16| rates[usize::from(minute % MINUTES_PER_WEEK)];
-    let changes = (0..MINUTES_PER_WEEK)
-        .filter(|minute| rate_at(*minute) != rate_at(minute + MINUTES_PER_WEEK - 1));
+    let rate_before = |minute: u16| rate_at(minute + MINUTES_PER_WEEK - 1);
+    let changes = (0..MINUTES_PER_WEEK).filter(|minute| rate_at(*minute) != rate_before(*minute));
     let mut entries = Vec::new();
     for minute in changes {
         let day = &DAY_NAMES[usize::from(minute / MINUTES_PER_DAY)][..3];

@@ -58,7 +58,7 @@ impl LocalAliases {
         if self.0.is_empty() {
             return;
         }
-        let target_alias = self.0.remove_entry(to);
+        let target_alias = self.0.remove(to);
         self.0.remove(from);
         let children = remove_subtree(&mut self.0, from);
         self.0.extend(
@@ -66,7 +66,9 @@ impl LocalAliases {
                 .into_iter()
                 .map(|(path, alias)| (rebase(&path, from, to), alias)),
         );
-        self.0.extend(target_alias);
+        if let Some(alias) = target_alias {
+            self.0.insert(to.to_vec(), alias);
+        }
     }
 
     /// Translates a server path to the on-disk path.
@@ -79,12 +81,12 @@ impl LocalAliases {
             .enumerate()
             .filter(|(_, byte)| **byte == b'/')
             .map(|(at, _)| at);
-        let disk_path = slashes
-            .chain([path.len()])
-            .fold(TreePath::new(), |folder, end| {
-                let item = &path[..end];
-                join(&folder, self.0.get(item).map_or(name(item), Vec::as_slice))
-            });
+        let mut disk_path = TreePath::new();
+        for end in slashes.chain([path.len()]) {
+            let item = &path[..end];
+            let disk_name = self.0.get(item).map_or(name(item), Vec::as_slice);
+            disk_path = join(&disk_path, disk_name);
+        }
         Cow::Owned(disk_path)
     }
 
@@ -128,8 +130,8 @@ impl LocalAliases {
     }
 }
 
-/// Returns candidate aliases for an item, best first. The first argument is the item's real name,
-/// and the second is the form in which the disk stores that name.
+/// Returns candidate aliases for an item, best first. `disk_name` is the form in which the disk
+/// stores `real_name`, and is itself the first candidate if the two differ.
 pub fn alias_candidates(real_name: &[u8], disk_name: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let changed = (disk_name != real_name).then(|| disk_name.to_vec());
     let disk_name = Name::new(disk_name);

@@ -17,7 +17,9 @@ type Xattr = (Vec<u8>, Vec<u8>);
 fn merge_xattrs(current: Vec<Xattr>, before: Vec<Xattr>, other: Vec<Xattr>) -> Vec<Xattr> {
     let [mut merged, before, other] =
         [current, before, other].map(|xattrs| xattrs.into_iter().collect::<BTreeMap<_, _>>());
-    merged.retain(|name, _| other.contains_key(name) || !before.contains_key(name));
+    for removed in before.keys().filter(|name| !other.contains_key(*name)) {
+        merged.remove(removed);
+    }
     merged.extend(
         other
             .into_iter()
@@ -102,7 +104,8 @@ impl Row {
             return synced;
         };
 
-        if self.wanted_attributes(target).xattrs != other.xattrs {
+        let target_has_own_xattr_changes = self.wanted_attributes(target).xattrs != other.xattrs;
+        if target_has_own_xattr_changes {
             synced.remote.attributes.xattrs = other.xattrs;
             // Clearing the ctime forces the next scan to compare the item again.
             synced.local.ctime = Timestamp::default();

@@ -47,17 +47,18 @@ impl FolderTimes {
 
     /// Records the current local and remote mtimes. `None` means unknown or unchanged.
     pub fn observe(&mut self, mtimes: [Option<Timestamp>; 2]) {
-        let time = |side: Side| {
-            let new = mtimes[side as usize].filter(|time| *time != self.seen(side));
-            // The previous change may not have reached the other side yet.
-            new.or_else(|| self.needs_update(side.other()).then_some(self.wanted))
+        let changed_time = |side: Side| match mtimes[side as usize] {
+            Some(mtime) if mtime != self.seen(side) => Some(mtime),
+            // The previous change has not reached the other side yet.
+            _ if self.needs_update(side.other()) => Some(self.wanted),
+            _ => None,
         };
-        let Some(newest) = time(Side::Local).max(time(Side::Remote)) else {
+        let Some(newest) = changed_time(Side::Local).max(changed_time(Side::Remote)) else {
             return;
         };
         self.wanted = newest;
-        for (side, mtimes) in mtimes.into_iter().enumerate() {
-            self.seen[side] = mtimes.unwrap_or(self.seen[side]);
+        for (side, mtime) in mtimes.into_iter().enumerate() {
+            self.seen[side] = mtime.unwrap_or(self.seen[side]);
             self.needs_update[side] = self.seen[side] != newest;
         }
     }

@@ -57,7 +57,7 @@ impl MaxDelete {
             let deleted = plan
                 .actions
                 .iter()
-                .filter(|action| is_deletion(action, side, rows))
+                .filter(|action| deletes_file(action, side, rows))
                 .count() as u64;
             let is_always_allowed = self.percent.is_none() && deleted <= ALWAYS_ALLOWED_FILES;
             let is_deleted_here =
@@ -86,8 +86,8 @@ impl MaxDelete {
     /// Returns true if a run may delete `deleted` files out of a total of `files`.
     pub fn allows(&self, deleted: u64, files: u64) -> bool {
         let exceeds_file_limit = self.percent.is_none() && deleted > DEFAULT_MAX_FILES;
-        !exceeds_file_limit
-            && deleted * 100 <= files * self.percent.map_or(DEFAULT_MAX_PERCENT, u64::from)
+        let max_percent = self.percent.map_or(DEFAULT_MAX_PERCENT, u64::from);
+        !exceeds_file_limit && deleted * 100 <= files * max_percent
     }
 }
 
@@ -111,15 +111,13 @@ fn describe_side(side: Side) -> &'static str {
 fn is_empty(rows: &Rows, side: Side, base_counts: &ItemCounts) -> bool {
     let has_item =
         |row: &Row| matches!(row.state(side), SideState::Present(_) | SideState::Unknown);
-    !rows.values().any(has_item)
-        && rows
-            .values()
-            .filter(|row| row.base.is_some() && *row.state(side) == SideState::Gone)
-            .count() as u64
-            == base_counts.items
+    let lost = rows
+        .values()
+        .filter(|row| row.base.is_some() && *row.state(side) == SideState::Gone);
+    !rows.values().any(has_item) && lost.count() as u64 == base_counts.items
 }
 
-fn is_deletion(action: &SyncAction, side: Side, rows: &Rows) -> bool {
+fn deletes_file(action: &SyncAction, side: Side, rows: &Rows) -> bool {
     let SyncAction::Delete(on, path) = action else {
         return false;
     };

@@ -15,10 +15,10 @@ pub fn parent(path: &[u8]) -> &[u8] {
 
 /// Returns the last component of `path`.
 pub fn name(path: &[u8]) -> &[u8] {
-    &path[path
-        .iter()
-        .rposition(|byte| *byte == b'/')
-        .map_or(0, |slash| slash + 1)..]
+    match path.iter().rposition(|byte| *byte == b'/') {
+        Some(slash) => &path[slash + 1..],
+        None => path,
+    }
 }
 
 /// Returns the path of the entry `name` in `folder`.
@@ -42,7 +42,7 @@ pub fn ancestors(path: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// Returns true if `path` is a descendant of `folder`.
 pub fn is_below(path: &[u8], folder: &[u8]) -> bool {
     path.len() > folder.len()
-        && (folder.is_empty() || path.starts_with(folder) && path[folder.len()] == b'/')
+        && (folder.is_empty() || (path.starts_with(folder) && path[folder.len()] == b'/'))
 }
 
 /// Returns the range of everything below `folder` in an ordered map.

@@ -119,6 +119,7 @@ pub fn plan(rows: &Rows, options: &Options) -> SyncPlan {
         }
     }
 
+    // A folder is created before its contents, and deleted after them.
     plan.actions.extend(folders.into_iter().rev());
     plan.actions.extend(copies.into_iter().rev());
     plan.actions.extend(deletions);
@@ -171,7 +172,7 @@ fn gone_ids(rows: &Rows, side: Side) -> HashSet<ItemId> {
             SideState::Present(item) => item.id != id,
             SideState::Same | SideState::Unknown => false,
         };
-        (is_gone && id.number != 0).then_some(id)
+        (is_gone && id.is_known()).then_some(id)
     });
     gone.collect()
 }
@@ -255,21 +256,19 @@ impl DifferingPath<'_> {
             .base
             .as_ref()
             .is_some_and(|base| base.remote.content.is_folder());
-        if *self.row.state(on) == SideState::Gone
-            && self.is_replaced(on.other())
-            && !(is_folder && was_folder)
-        {
+        let stays_folder = is_folder && was_folder;
+        if *self.row.state(on) == SideState::Gone && self.is_replaced(on.other()) && !stays_folder {
             // The path now holds a new item. The old item may still be moved back here, and must
             // not count as unchanged if it is.
             plan.actions.push(SyncAction::Forget(self.path.clone()));
         }
 
-        match self.row.content(on).map(ItemContent::is_folder) {
+        match self.row.content(on) {
             None if is_folder => Some(SyncAction::MakeFolder(on, self.path.clone())),
             // A file is replacing a folder whose contents are still needed.
-            Some(true) if !is_folder && self.is_needed(on) => self.set_aside(plan),
+            Some(ItemContent::Folder) if !is_folder && self.is_needed(on) => self.set_aside(plan),
             // The item type changed. Delete now, and create the new item once the path is free.
-            Some(was_folder) if was_folder != is_folder => {
+            Some(existing) if existing.is_folder() != is_folder => {
                 Some(SyncAction::Delete(on, self.path.clone()))
             }
             _ => Some(SyncAction::Copy(on, self.path.clone())),
@@ -291,9 +290,8 @@ impl DifferingPath<'_> {
             let path = self.path.clone();
             let is_new = self.row.base.is_none();
             let same_xattrs = local.attributes.xattrs == remote.attributes.xattrs;
-            if (is_new && self.options.is_first_sync && same_xattrs)
-                || local.attributes == remote.attributes
-            {
+            let keeps_own_attributes = is_new && self.options.is_first_sync && same_xattrs;
+            if keeps_own_attributes || local.attributes == remote.attributes {
                 return Some(SyncAction::Adopt(path));
             }
             // If the policy picks no winner, the local attributes of a new item win: an interrupted

@@ -25,7 +25,7 @@ pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
         .values()
         .filter(|row| row.local == SideState::Gone)
         .filter_map(|row| row.base.as_ref());
-    for base in gone.filter(|base| !base.is_gone_on(Side::Local)) {
+    for base in gone.filter(|base| !base.is_marked_gone(Side::Local)) {
         ids.insert(base.local.id);
         sizes.insert(base.local.size_bytes);
     }
@@ -36,7 +36,7 @@ pub fn files_to_read(rows: &Rows) -> Vec<TreePath> {
             content: ItemContent::Unread(size_bytes),
             ..
         }) => {
-            let is_moved = id.number != 0 && ids.contains(id);
+            let is_moved = id.is_known() && ids.contains(id);
             let was_folder = row
                 .base
                 .as_ref()
@@ -86,10 +86,10 @@ fn moves(rows: &Rows, side: Side) -> Moves<'_> {
         if *row.state(side) != SideState::Gone {
             continue;
         }
-        let Some(base) = row.base.as_ref().filter(|base| !base.is_gone_on(side)) else {
+        let Some(base) = row.base.as_ref().filter(|base| !base.is_marked_gone(side)) else {
             continue;
         };
-        if base.id(side).number != 0 {
+        if base.id(side).is_known() {
             by_id.insert(base.id(side), (path, &base.remote.content));
         }
         if let ItemContent::File(root) = &base.remote.content

@@ -51,6 +51,13 @@ pub struct ItemId {
     pub birth_time: Timestamp,
 }
 
+impl ItemId {
+    /// Returns false if the file system cannot identify the item.
+    pub(super) fn is_known(self) -> bool {
+        self.number != 0
+    }
+}
+
 /// The attributes of an item that are synced.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attributes {
@@ -145,7 +152,7 @@ impl CommonState {
         self.remote
     }
 
-    pub(super) fn is_gone_on(&self, side: Side) -> bool {
+    pub(super) fn is_marked_gone(&self, side: Side) -> bool {
         match side {
             Side::Local => self.local.size_bytes == GONE_SIZE_BYTES,
             Side::Remote => self.remote.attributes.mode & GONE_MODE != 0,
@@ -260,8 +267,9 @@ impl Row {
             return ItemChange::Content;
         };
 
-        let is_restored =
-            base.is_gone_on(side) && !(side == Side::Local && self.is_unchanged_since(&base.local));
+        // An item that is present although a run marked it as gone counts as new; see `mark_gone`.
+        let is_untouched = side == Side::Local && self.is_unchanged_since(&base.local);
+        let is_restored = base.is_marked_gone(side) && !is_untouched;
         if is_restored || item.content != base.remote.content {
             return ItemChange::Content;
         }

@@ -91,7 +91,8 @@ impl BloomFilter {
 
     /// Returns the index of a chunk's window, which is given by the leading bits of its id.
     fn window(&self, id: &ChunkId) -> usize {
-        (usize::from(u16::from_be_bytes([id.0[0], id.0[1]])) * self.filters.len()) >> u16::BITS
+        let prefix = u16::from_be_bytes([id.0[0], id.0[1]]);
+        (usize::from(prefix) * self.filters.len()) >> u16::BITS
     }
 
     /// Returns the positions of the bits that a chunk sets in its filter. Each position is taken
@@ -102,7 +103,8 @@ impl BloomFilter {
         salted[SALT_BYTES..].copy_from_slice(&id.0);
         let hash = ChunkId::from_body(&salted).0;
         let hash = u64::from_le_bytes(*hash.first_chunk().expect("a hash has 32 bytes"));
-        std::array::from_fn(|k| (hash >> (FILTER_BITS.ilog2() as usize * k)) as usize % FILTER_BITS)
+        let position_bits = FILTER_BITS.ilog2() as usize;
+        std::array::from_fn(|index| (hash >> (position_bits * index)) as usize % FILTER_BITS)
     }
 }
 

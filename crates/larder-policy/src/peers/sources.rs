@@ -63,6 +63,7 @@ impl SourceId {
 
     /// Returns the source id for a device id.
     pub fn for_device(id: &str) -> Self {
+        // The shift clears the top bit, so that no device gets the id of the server.
         Self(ChunkId::from_body(id.as_bytes()).prefix() >> 1)
     }
 }
@@ -94,11 +95,17 @@ pub enum PartOutcome {
     Corrupt,
 }
 
+/// A source, and the chunks of one call that may still be requested from it.
+struct Offer {
+    source: SourceId,
+    may_have: Vec<bool>,
+}
+
 /// The chunks of one call, by index, and the sources that may have them.
 pub struct WantedChunks {
     is_missing: Vec<bool>,
-    /// Each source, with the chunks that may still be requested from it. The server comes last.
-    offers: Vec<(SourceId, Vec<bool>)>,
+    /// The server's offer comes last.
+    offers: Vec<Offer>,
     /// When the current part started, or when its latest chunk arrived.
     last_progress_at: Tick,
     /// Total time wasted waiting for chunks that peers did not send.
@@ -109,7 +116,10 @@ pub struct WantedChunks {
 impl WantedChunks {
     /// Creates a call for `count` chunks, all of which the server may have.
     pub fn new(count: usize) -> Self {
-        let offers = vec![(SourceId::SERVER, vec![true; count])];
+        let offers = vec![Offer {
+            source: SourceId::SERVER,
+            may_have: vec![true; count],
+        }];
         Self {
             is_missing: vec![true; count],
             offers,
@@ -122,7 +132,10 @@ impl WantedChunks {
     /// Creates a call that only uses devices as sources. Used by the server itself.
     pub fn without_server(count: usize) -> Self {
         Self {
-            offers: vec![(SourceId::SERVER, vec![false; count])],
+            offers: vec![Offer {
+                source: SourceId::SERVER,
+                may_have: vec![false; count],
+            }],
             ..Self::new(count)
         }
     }
@@ -143,8 +156,12 @@ impl WantedChunks {
     /// A device makes one offer per cache. These offers share the device's measured speed, failures
     /// and bans.
     pub fn offer(&mut self, peer: SourceId, may_have: &dyn Fn(usize) -> bool) {
-        let chunks = (0..self.is_missing.len()).map(may_have).collect();
-        self.offers.insert(self.offers.len() - 1, (peer, chunks));
+        let offer = Offer {
+            source: peer,
+            may_have: (0..self.is_missing.len()).map(may_have).collect(),
+        };
+        let server_index = self.offers.len() - 1;
+        self.offers.insert(server_index, offer);
     }
 
     /// Returns true if the chunk with this index has not arrived.
@@ -199,13 +216,17 @@ impl Source {
     /// excluded.
     fn rank(&self, now: Tick, probe_server: bool) -> Option<Duration> {
         let is_server = self.id == SourceId::SERVER;
-        let needs_probe =
-            self.samples == 0 && self.parts_in_flight == 0 && (probe_server || !is_server);
-        match (is_server, now < self.backoff_until) {
-            (true, true) => Some(Duration::MAX),
-            (false, true) => None,
-            (_, false) if needs_probe => Some(Duration::ZERO),
-            (_, false) => Some(self.cost(now)),
+        if now < self.backoff_until {
+            // The server remains the last resort.
+            return if is_server { Some(Duration::MAX) } else { None };
+        }
+
+        let may_probe = probe_server || !is_server;
+        let needs_probe = self.samples == 0 && self.parts_in_flight == 0;
+        if may_probe && needs_probe {
+            Some(Duration::ZERO)
+        } else {
+            Some(self.cost(now))
         }
     }
 }
@@ -219,8 +240,8 @@ impl Sources {
         let is_bulk = wanted.is_missing.len() > PROBE_CHUNKS && !wanted.is_focused;
         let probe_server = is_bulk && self.slow_chunks >= SERVER_PROBE_AFTER_CHUNKS;
         let mut ranks = Vec::with_capacity(wanted.offers.len());
-        for (id, _) in &wanted.offers {
-            ranks.push(self.source(now, *id).rank(now, probe_server));
+        for offer in &wanted.offers {
+            ranks.push(self.source(now, offer.source).rank(now, probe_server));
         }
 
         // Find the best offer for each missing chunk. The first chunk decides the source.
@@ -233,7 +254,7 @@ impl Sources {
                 .iter()
                 .enumerate()
                 .filter_map(|(offer, rank)| Some(((*rank)?, offer)));
-            ranked.filter(move |(_, offer): &(Duration, usize)| offers[*offer].1[index])
+            ranked.filter(move |(_, offer): &(Duration, usize)| offers[*offer].may_have[index])
         };
         let missing = (0..wanted.is_missing.len()).filter(|index| wanted.is_missing[*index]);
         let best = missing.filter_map(|index| {
@@ -244,19 +265,21 @@ impl Sources {
         let mut best = best
             .filter(|(_, offer)| !wanted.is_focused || is_peer(*offer))
             .peekable();
-        let chosen = best.peek()?.1;
-        let is_server = offers[chosen].0 == SourceId::SERVER;
+        let (_, chosen) = *best.peek()?;
+        let is_server = offers[chosen].source == SourceId::SERVER;
         if is_server {
             self.slow_chunks = 0;
         }
 
-        let source = self.source(now, offers[chosen].0);
+        let source = self.source(now, offers[chosen].source);
         let cost = source.cost(now);
         let max_chunks = (TARGET_PART_DURATION.as_nanos() / cost.as_nanos().max(1)).max(1) as usize;
-        let max_chunks = match (is_server, source.samples) {
-            (true, 0) => 1,
-            (true, _) | (false, 0) => max_chunks.min(PROBE_CHUNKS),
-            (false, _) => max_chunks,
+        let max_chunks = if is_server && source.samples == 0 {
+            1
+        } else if is_server || source.samples == 0 {
+            max_chunks.min(PROBE_CHUNKS)
+        } else {
+            max_chunks
         };
 
         let mut chunks = Vec::new();
@@ -278,8 +301,8 @@ impl Sources {
 
         let time_for =
             |count: usize| GRACE.saturating_add(cost.saturating_mul(TIMEOUT_FACTOR * count as u32));
-        let timeout =
-            time_for(chunks.len()).min(time_for(1).clamp(MAX_PART_TIMEOUT, MAX_CHUNK_TIMEOUT));
+        let max_timeout = time_for(1).clamp(MAX_PART_TIMEOUT, MAX_CHUNK_TIMEOUT);
+        let timeout = time_for(chunks.len()).min(max_timeout);
         Some(SourcePart {
             source: source.id,
             offer_index: chosen,
@@ -360,7 +383,7 @@ impl Sources {
             PartOutcome::Corrupt => source.backoff_until = now.after(CORRUPT_PEER_BAN),
         }
 
-        let (_, may_have) = &mut wanted.offers[part.offer_index];
+        let may_have = &mut wanted.offers[part.offer_index].may_have;
         if outcome == PartOutcome::Abandoned {
             // Request nothing more from this peer in this call. Otherwise many unresponsive peers
             // would take turns, because the first would be eligible again before the last has

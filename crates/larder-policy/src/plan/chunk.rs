@@ -52,6 +52,7 @@ impl Chunk {
     /// Returns true if `other` is more urgent. Read-ahead ranks equal to reads here, because the
     /// application needs that data next.
     pub(super) fn is_less_urgent_than(&self, other: &Chunk) -> bool {
+        // A greater class is served later.
         self.class > other.class.max(Some(Class::READ_AHEAD))
     }
 }

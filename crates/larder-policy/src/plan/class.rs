@@ -24,7 +24,7 @@ impl Class {
             Urgency::Reader => 0,
             Urgency::ReadAhead => 1,
             Urgency::Prefetch => 2,
-            Urgency::Requested(priority) => 13 - priority.number(),
+            Urgency::Requested(priority) => Self::PIN - priority.number(),
             Urgency::Pin => Self::PIN,
         })
     }
@@ -44,7 +44,7 @@ impl Class {
             1 => Urgency::ReadAhead,
             2 => Urgency::Prefetch,
             requested @ 3..=12 => Urgency::Requested(
-                Priority::new(13 - requested).expect("3 to 12 are priorities 10 to 1"),
+                Priority::new(Self::PIN - requested).expect("3 to 12 are priorities 10 to 1"),
             ),
             _ => Urgency::Pin,
         }

@@ -36,6 +36,7 @@ pub(super) struct ConcurrencyWindow {
     /// The throughput at the size before the current trial.
     base_bytes_per_s: f64,
     in_trial: bool,
+    /// The number of measurements left before the next trial.
     cooldown: u8,
 }
 
@@ -61,7 +62,8 @@ impl ConcurrencyWindow {
     /// window, the measurement starts again, because the throughput then says nothing about the
     /// window.
     pub(super) fn record_arrival(&mut self, now: Tick, bytes: u32, in_flight: usize) {
-        if in_flight + 1 < self.size {
+        let bulk_slots = self.size - 1;
+        if in_flight < bulk_slots {
             self.restart_measurement(now);
             return;
         }

@@ -57,7 +57,7 @@ pub(super) struct InFlight {
 
 /// The most recently started call. It accepts more chunks until a poll starts nothing or an event
 /// arrives.
-struct OpenBatch {
+struct OpenCall {
     call_id: RequestId,
     class: Class,
     kind: CallKind,
@@ -110,7 +110,7 @@ pub(super) struct Dispatcher {
     retries: BTreeSet<(Tick, u32)>,
     /// The requests in flight, in at most [`MAX_IN_FLIGHT`] calls.
     requests: Vec<InFlight>,
-    open_batch: Option<OpenBatch>,
+    open_call: Option<OpenCall>,
     next_request: RequestId,
     window: ConcurrencyWindow,
     budget: RequestBudget,
@@ -126,7 +126,7 @@ impl Dispatcher {
             queues: Queues::new(),
             retries: BTreeSet::new(),
             requests: Vec::new(),
-            open_batch: None,
+            open_call: None,
             next_request: RequestId(1),
             window: ConcurrencyWindow::new(),
             budget: RequestBudget::new(),
@@ -148,12 +148,11 @@ impl Dispatcher {
         now: Tick,
         out: &mut VecDeque<PlannerAction>,
     ) {
-        let highest = self
-            .chunks
-            .get(slot)
-            .class
-            .map_or(class, |old| old.min(class));
-        self.update_class(slot, Some(highest), now, out);
+        let most_urgent = match self.chunks.get(slot).class {
+            Some(old) => old.min(class),
+            None => class,
+        };
+        self.update_class(slot, Some(most_urgent), now, out);
     }
 
     /// Moves a chunk to another class. `None` makes it idle.
@@ -209,8 +208,8 @@ impl Dispatcher {
     }
 
     /// Stops adding chunks to the call that was started last.
-    pub(super) fn close_batch(&mut self) {
-        self.open_batch = None;
+    pub(super) fn close_call(&mut self) {
+        self.open_call = None;
     }
 
     /// Returns true if a request for a chunk of `job` is in flight.
@@ -336,7 +335,8 @@ impl Dispatcher {
             next_id: self.next_request,
             retry_after,
         };
-        if self.server_backoff.record_failure(failed, now, jitter) {
+        let is_new_failure = self.server_backoff.record_failure(failed, now, jitter);
+        if is_new_failure {
             self.window.shrink(now);
         }
     }
@@ -346,7 +346,8 @@ impl Dispatcher {
         if self.retries.first().is_none_or(|(due_at, _)| *due_at > now) {
             return;
         }
-        let later = self.retries.split_off(&(Tick(now.0.saturating_add(1)), 0));
+        let next_tick = Tick(now.0.saturating_add(1));
+        let later = self.retries.split_off(&(next_tick, u32::MIN));
         let due = std::mem::replace(&mut self.retries, later);
         for (_, slot) in due.into_iter().rev() {
             self.queue(slot, Queues::push_front);
@@ -377,7 +378,7 @@ impl Dispatcher {
 
     /// Returns the next request, if one may start.
     pub(super) fn start(&mut self, now: Tick, batch_size: usize) -> Option<ChunkRequest> {
-        let open_batch = self.open_batch.take();
+        let last_call = self.open_call.take();
         let (class, slot) = self.queues.first()?;
         let Chunk {
             file,
@@ -388,7 +389,7 @@ impl Dispatcher {
 
         let kind = CallKind::of(self.chunks.get(slot));
         let max_shared_bytes = chunker::AVG_BYTES.max(self.budget.max_shared_call_bytes() as usize);
-        let open_call = open_batch.filter(|call| {
+        let open_call = last_call.filter(|call| {
             let is_full = call.chunks >= kind.max_chunks(batch_size)
                 || (kind == CallKind::Shared && call.bytes >= max_shared_bytes);
             (call.class, call.kind) == (class, kind) && !is_full
@@ -419,7 +420,7 @@ impl Dispatcher {
 
         let id = self.next_request;
         self.next_request = RequestId(id.0 + 1);
-        let mut call = open_call.unwrap_or(OpenBatch {
+        let mut call = open_call.unwrap_or(OpenCall {
             call_id: id,
             class,
             kind,
@@ -429,7 +430,7 @@ impl Dispatcher {
         call.chunks += 1;
         call.bytes += size_bytes as usize;
         let call_id = call.call_id;
-        self.open_batch = Some(call);
+        self.open_call = Some(call);
 
         self.queues.unlink(class, slot);
         let chunk = self.chunks.get_mut(slot);
@@ -454,18 +455,16 @@ impl Dispatcher {
         })
     }
 
-    /// Returns a request whose class has changed since it was last reported to the caller.
+    /// Returns the index and new class of a request whose class changed since it was last reported.
     pub(super) fn unreported_class_change(&self) -> Option<(usize, Class)> {
-        self.requests
-            .iter()
-            .enumerate()
-            .find_map(|(index, flight)| {
-                self.chunks
-                    .get(flight.slot)
-                    .class
-                    .filter(|class| *class != flight.reported_class)
-                    .map(|class| (index, class))
-            })
+        for (index, flight) in self.requests.iter().enumerate() {
+            if let Some(class) = self.chunks.get(flight.slot).class
+                && class != flight.reported_class
+            {
+                return Some((index, class));
+            }
+        }
+        None
     }
 
     /// Returns the action that reports the next unreported class change.
@@ -497,8 +496,10 @@ impl Dispatcher {
         let in_flight = self.calls_in_flight();
         let bulk = self.bulk_in_flight();
         let has_free_call = if class == Class::READER {
-            in_flight < self.window.size() || (in_flight == bulk && in_flight < MAX_IN_FLIGHT)
+            let is_first_reader = in_flight == bulk;
+            in_flight < self.window.size() || (is_first_reader && in_flight < MAX_IN_FLIGHT)
         } else {
+            // Bulk work leaves one call of the window free for readers.
             in_flight < self.window.size()
                 && bulk + 1 < self.window.size()
                 && self.budget.can_start_call(self.bytes_ahead_of(class))
@@ -567,7 +568,7 @@ impl Dispatcher {
         }
     }
 
-    /// Puts the chunk of a request back at the front of its queue.
+    /// Puts the chunk of a request back at the front of its queue. It no longer shares calls.
     pub(super) fn requeue(&mut self, request: RequestId) {
         if let Some(flight) = self.remove_request(|flight| flight.request == request) {
             self.chunks.get_mut(flight.slot).may_share_call = false;

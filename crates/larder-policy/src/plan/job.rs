@@ -25,7 +25,10 @@ pub(super) struct Job {
 impl Job {
     /// Returns the class in which the job's chunks are served; `None` while it is paused.
     pub(super) fn effective_class(&self, settings: &PlannerSettings) -> Option<Class> {
-        (!self.is_paused || self.ignores_pauses(settings)).then_some(self.class)
+        if self.is_paused && !self.ignores_pauses(settings) {
+            return None;
+        }
+        Some(self.class)
     }
 
     pub(super) fn ignores_pauses(&self, settings: &PlannerSettings) -> bool {

@@ -92,7 +92,7 @@ impl Planner {
     /// after another job has finished.
     pub fn handle(&mut self, now: Tick, event: PlannerEvent) -> Result<()> {
         self.now = self.now.max(now);
-        self.dispatcher.close_batch();
+        self.dispatcher.close_call();
 
         match event {
             PlannerEvent::TransferRequest(request) => return self.add_job(request),
@@ -115,6 +115,7 @@ impl Planner {
             PlannerEvent::Online => {
                 self.is_offline = false;
                 self.dispatcher.server_backoff.reset();
+                // Retry every failed chunk now, whenever it is due.
                 self.dispatcher.queue_due_retries(Tick(u64::MAX));
                 self.update_admission();
             }
@@ -137,12 +138,12 @@ impl Planner {
         }
         self.dispatcher
             .preempt_less_urgent(self.now, &mut self.pending_actions);
-        let abandoned = self.pending_actions.pop_front();
-        abandoned.or_else(|| {
-            self.dispatcher
-                .start(self.now, self.settings.batch_size)
-                .map(PlannerAction::Start)
-        })
+        if let Some(abandon) = self.pending_actions.pop_front() {
+            return Some(abandon);
+        }
+        self.dispatcher
+            .start(self.now, self.settings.batch_size)
+            .map(PlannerAction::Start)
     }
 
     /// Returns when to poll again if no event comes first, or `None` if only an event can lead to
@@ -262,8 +263,11 @@ impl Planner {
     }
 
     fn group_chunks(&mut self, id: JobId) {
+        let Some(job) = self.jobs.get(&id) else {
+            return;
+        };
         let chunks = &mut self.dispatcher.chunks;
-        for slot in self.jobs.get(&id).map_or(&[][..], |job| &job.slots) {
+        for slot in &job.slots {
             // Chunks shared with other jobs keep their place in the queue.
             if chunks.is_wanted_by(*slot, id) && chunks.get(*slot).wanted_by.jobs().len() == 1 {
                 chunks.get_mut(*slot).is_grouped = true;
@@ -399,7 +403,8 @@ impl Planner {
                 if !dispatcher.chunks.is_wanted_by(slot, id) {
                     continue;
                 }
-                if dispatcher.chunks.remove_job(slot, id) {
+                let was_last_job = dispatcher.chunks.remove_job(slot, id);
+                if was_last_job {
                     dispatcher.remove(slot, &mut self.pending_actions);
                 } else {
                     let class =
@@ -449,7 +454,9 @@ impl Planner {
             return;
         };
         let times_out_at = job.times_out_at();
-        if let Some(old) = job.timer.filter(|old| Some(*old) != times_out_at) {
+        if let Some(old) = job.timer
+            && times_out_at != Some(old)
+        {
             self.timers.remove(&(old, id));
         }
         job.timer = times_out_at;
@@ -459,11 +466,13 @@ impl Planner {
     }
 
     fn update_admission(&mut self) {
-        let admission = match (self.is_paused, self.settings.pause_blocks_readers) {
-            _ if self.is_offline => Admission::Closed,
-            (false, _) => Admission::Open,
-            (true, false) => Admission::ReadersOnly,
-            (true, true) => Admission::Closed,
+        let admission = if self.is_offline || (self.is_paused && self.settings.pause_blocks_readers)
+        {
+            Admission::Closed
+        } else if self.is_paused {
+            Admission::ReadersOnly
+        } else {
+            Admission::Open
         };
         self.dispatcher
             .set_admission(admission, &mut self.pending_actions);

@@ -103,10 +103,9 @@ impl Preemption {
         next: &Chunk,
         in_flight: impl Iterator<Item = &'a Chunk>,
     ) -> bool {
-        let lowest_read_class = Some(Class::READ_AHEAD);
-        if next.class <= lowest_read_class
-            || !self.takes_longer(chunker::AVG_BYTES as u64, SLOW_CHUNK_TIME)
-        {
+        let is_bulk = |chunk: &Chunk| chunk.class > Some(Class::READ_AHEAD);
+        let is_slow = self.takes_longer(chunker::AVG_BYTES as u64, SLOW_CHUNK_TIME);
+        if !is_bulk(next) || !is_slow {
             return false;
         }
 
@@ -119,7 +118,7 @@ impl Preemption {
                 }
                 delays_others = true;
             }
-            if chunk.class > lowest_read_class {
+            if is_bulk(chunk) {
                 has_other_bulk_fetch = true;
             }
         }

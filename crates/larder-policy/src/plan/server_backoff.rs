@@ -55,12 +55,10 @@ impl ServerBackoff {
             return false;
         }
         self.first_uncounted = next_id;
-        self.bulk_until = self
-            .bulk_until
-            .max(self.bulk.failed(now, retry_after, jitter));
-        self.urgent_until = self
-            .urgent_until
-            .max(self.urgent.failed(now, retry_after, jitter));
+        let bulk_retry_at = self.bulk.failed(now, retry_after, jitter);
+        let urgent_retry_at = self.urgent.failed(now, retry_after, jitter);
+        self.bulk_until = self.bulk_until.max(bulk_retry_at);
+        self.urgent_until = self.urgent_until.max(urgent_retry_at);
         true
     }
 

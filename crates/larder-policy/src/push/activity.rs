@@ -98,25 +98,19 @@ impl Burst {
 
     /// Returns when the unsent changes are due.
     fn due_at(&self, key: FolderKey) -> Option<Tick> {
-        let since = self.pending_since?;
-        let max_wait = if key.is_some() {
-            MAX_BUSY_DELAY
-        } else {
-            MAX_SHARED_DELAY
+        let pending_since = self.pending_since?;
+        let max_wait = match key {
+            Some(_busy_folder) => MAX_BUSY_DELAY,
+            None => MAX_SHARED_DELAY,
         };
-        let burst_length = since
+
+        let burst_length = pending_since
             .since(self.first_change_at)
             .clamp(MIN_BUSY_DELAY, MAX_SHARED_DELAY);
-        let wait = burst_length
-            .max(Duration::from_secs(
-                self.largest_file_bytes / BUSY_BYTES_PER_S,
-            ))
-            .min(max_wait);
-        Some(
-            self.last_change_at
-                .after(self.quiet_time())
-                .min(since.after(wait)),
-        )
+        let upload_time = Duration::from_secs(self.largest_file_bytes / BUSY_BYTES_PER_S);
+        let deadline = pending_since.after(burst_length.max(upload_time).min(max_wait));
+        let quiet_at = self.last_change_at.after(self.quiet_time());
+        Some(quiet_at.min(deadline))
     }
 }
 
@@ -174,19 +168,26 @@ impl Activity {
     /// Takes a new cut if the previous cut has been sent and either a folder is due, `has_retries`
     /// is set, or no changes are known to be waiting.
     pub(super) fn cut_if_due(&mut self, now: Tick, has_retries: bool) {
-        if !self.is_cut_sent || (!has_retries && self.wake_at().is_some_and(|at| at > now)) {
+        if !self.is_cut_sent {
             return;
         }
+        let is_due = has_retries || self.wake_at().is_none_or(|at| at <= now);
+        if !is_due {
+            return;
+        }
+
+        // Hold back the busy folders that changed later than every folder that is due.
         let waiting = self
             .bursts
             .iter()
             .filter_map(|(key, burst)| Some((*key, burst.last_entry, burst.due_at(*key)?)));
-        let (due, busy): (Vec<_>, Vec<_>) = waiting.partition(|(_, _, at)| *at <= now);
-        let newest = due.iter().map(|(_, entry, _)| *entry).max();
-        let changed_later = busy
+        let (due, busy): (Vec<_>, Vec<_>) = waiting.partition(|(_, _, due_at)| *due_at <= now);
+        let newest_due_entry = due.iter().map(|(_, last_entry, _)| *last_entry).max();
+        let held_back = busy
             .into_iter()
-            .filter(|(_, entry, _)| Some(*entry) > newest);
-        self.start_cut(changed_later.filter_map(|(folder, ..)| folder).collect());
+            .filter(|(_, last_entry, _)| newest_due_entry.is_none_or(|newest| *last_entry > newest))
+            .filter_map(|(folder, ..)| folder);
+        self.start_cut(held_back.collect());
     }
 
     /// Takes a cut that includes everything, unless the current cut already does.
@@ -201,7 +202,8 @@ impl Activity {
 
     fn start_cut(&mut self, held_back: BTreeSet<NodeId>) {
         for (key, burst) in &mut self.bursts {
-            if key.is_none_or(|folder| !held_back.contains(&folder)) {
+            let is_held_back = key.is_some_and(|folder| held_back.contains(&folder));
+            if !is_held_back {
                 burst.pending_since = None;
             }
         }

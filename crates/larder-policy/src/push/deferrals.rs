@@ -88,8 +88,9 @@ impl Deferrals {
 
     fn insert(&mut self, now: Tick, number: u64, reason: Deferral) {
         self.remove(number);
-        self.no_space
-            .extend(reason.space_needed.map(|space| (space, number)));
+        if let Some(space) = reason.space_needed {
+            self.no_space.insert((space, number));
+        }
         self.entries.insert(number, reason);
         self.schedule_retry(now);
     }
@@ -139,6 +140,7 @@ impl Deferrals {
         }
     }
 
+    /// Returns true if enough entries of a similar or smaller size were rejected for lack of space.
     pub(super) fn lacks_space_for(&self, entry: &QueuedEntry) -> bool {
         let Some((space, _)) = self.no_space.iter().nth(MAX_NO_SPACE_REJECTIONS - 1) else {
             return false;
@@ -170,8 +172,10 @@ impl Deferrals {
             self.backoff_rounds = 0;
         }
         let mut steps = entries.iter().flat_map(|entry| &entry.steps);
-        if !self.no_space.is_empty() && steps.any(|step| step.removed_file().is_some()) {
-            self.retry_at = self.retry_at.map(|_| now);
+        let may_fit_now =
+            !self.no_space.is_empty() && steps.any(|step| step.removed_file().is_some());
+        if may_fit_now && self.retry_at.is_some() {
+            self.retry_at = Some(now);
         }
     }
 

@@ -148,12 +148,14 @@ impl PushSchedule {
 
     /// Returns the next action, taking a new cut if one is due.
     pub fn next(&mut self, now: Tick) -> PushAction {
-        self.retry_at.take_if(|at| *at <= now);
-        if self.retry_at.is_some() {
+        if self.retry_at.is_some_and(|at| at > now) {
             return PushAction::BackOff;
         }
+        self.retry_at = None;
+
         let has_retries = self.deferrals.release_due(now);
-        if std::mem::take(&mut self.flush_requested) {
+        if self.flush_requested {
+            self.flush_requested = false;
             self.activity.cut_all();
         } else {
             self.activity.cut_if_due(now, has_retries);
@@ -167,13 +169,11 @@ impl PushSchedule {
 
     /// Returns when to call `next` again, or `None` if nothing is waiting.
     pub fn wake_at(&self) -> Option<Tick> {
-        self.retry_at.or_else(|| {
-            self.deferrals
-                .wake_at()
-                .into_iter()
-                .chain(self.activity.wake_at())
-                .min()
-        })
+        if self.retry_at.is_some() {
+            return self.retry_at;
+        }
+        let timers = [self.deferrals.wake_at(), self.activity.wake_at()];
+        timers.into_iter().flatten().min()
     }
 
     /// Returns the cut that is being sent.

@@ -46,13 +46,11 @@ impl Days {
     /// # Errors
     /// `Invalid` if `text` is not a day of the week.
     pub fn weekly(text: &str) -> Result<Self> {
-        let number = text
-            .parse::<i8>()
-            .ok()
-            .filter(|number| (0..=7).contains(number));
-        let named = || parse_day(text).and_then(|day| i8::try_from(day).ok());
-        // Shift so that Monday is 0 and Sunday is 6.
-        let day = number.map(|number| (number + 6) % 7).or_else(named);
+        let day = match text.parse::<i8>() {
+            // Shift so that Monday is 0 and Sunday is 6.
+            Ok(number @ 0..=7) => Some((number + 6) % 7),
+            _ => parse_day(text).and_then(|day| i8::try_from(day).ok()),
+        };
         day.map(Days::Weekly).ok_or_else(|| {
             Error::invalid(format!(
                 "invalid day {text:?}: expected a day such as monday"

@@ -47,7 +47,7 @@ impl fmt::Display for TimeOfDay {
 
 impl TimeOfDay {
     fn on(self, date: Date) -> DateTime {
-        // Hours and minutes are below 60.
+        // The casts are lossless, because both values are below 60.
         date.at((self.0 / 60) as i8, (self.0 % 60) as i8, 0, 0)
     }
 }
@@ -135,6 +135,7 @@ fn first_instant_at(wanted: DateTime, zone: &TimeZone) -> Option<Timestamp> {
         AmbiguousOffset::Gap { before, .. } => {
             // With the offset from before the gap, `wanted` maps to the transition or later.
             let after_gap = before.to_timestamp(wanted).ok()?.as_second();
+            // `preceding` only finds transitions strictly before its argument.
             zone.preceding(Instant::from_second(after_gap + 1).ok()?)
                 .next()?
                 .timestamp()

@@ -31,21 +31,20 @@ impl RulesChange {
                 let rule: Rule = line.parse()?;
                 // Position matters because the last matching rule wins, so move a duplicate to the
                 // end.
-                lines.retain(|old| old.trim().parse::<Rule>().ok().as_ref() != Some(&rule));
+                lines.retain(|old| !parses_to(old, &rule));
                 lines.push(line);
                 lines.iter().flat_map(|line| [*line, "\n"]).collect()
             }
             RulesChange::Remove(selector) => {
                 let index = match selector.parse::<usize>() {
+                    Ok(0) => None,
                     Ok(number) => {
                         let rules = lines.iter().enumerate().filter(|(_, line)| is_rule(line));
-                        rules.map(|(at, _)| at).nth(number.wrapping_sub(1))
+                        rules.map(|(at, _)| at).nth(number - 1)
                     }
                     Err(_) => {
                         let rule: Rule = selector.parse()?;
-                        lines.iter().position(|line| {
-                            line.trim().parse::<Rule>().ok().as_ref() == Some(&rule)
-                        })
+                        lines.iter().position(|line| parses_to(line, &rule))
                     }
                 };
                 let Some(index) = index else {
@@ -59,6 +58,12 @@ impl RulesChange {
         new_text.parse::<Rules>()?;
         Ok(new_text)
     }
+}
+
+fn parses_to(line: &str, rule: &Rule) -> bool {
+    line.trim()
+        .parse::<Rule>()
+        .is_ok_and(|parsed| parsed == *rule)
 }
 
 fn is_rule(line: &str) -> bool {

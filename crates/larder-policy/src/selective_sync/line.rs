@@ -171,11 +171,13 @@ fn words(line: &str) -> Result<Vec<(usize, &str)>, usize> {
 /// a backslash.
 fn find_unescaped(text: &str, is_delimiter: impl Fn(char) -> bool) -> Option<usize> {
     let mut is_escaped = false;
-    text.char_indices().find_map(|(at, character)| {
-        let is_end = !is_escaped && is_delimiter(character);
+    for (at, character) in text.char_indices() {
+        if !is_escaped && is_delimiter(character) {
+            return Some(at);
+        }
         is_escaped = character == '\\' && !is_escaped;
-        is_end.then_some(at)
-    })
+    }
+    None
 }
 
 /// Quotes a pattern, if necessary, so that it parses as one word.

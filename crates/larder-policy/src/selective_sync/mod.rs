@@ -229,6 +229,7 @@ impl Rules {
 
     /// Returns true if `self` and `other` may decide differently about something below `folder`.
     pub fn may_differ_below(&self, other: &Rules, folder: &DrivePath) -> bool {
+        // Only the rules between the common prefix and the common suffix can make a difference.
         let common_prefix = self
             .rules
             .iter()
@@ -310,7 +311,7 @@ impl FolderRules {
         let own_rule = self
             .rules
             .rules_after(folder_rule)
-            .find(|(_, rule)| rule.pattern.matches(&path, false));
+            .find(|(_, rule)| rule.pattern.matches(&path, kind));
         self.rules
             .decision(own_rule.map(|(index, _)| index).or(folder_rule))
     }
@@ -332,7 +333,7 @@ impl FolderRules {
     fn match_folder(&mut self) {
         self.direct = None;
         for (index, rule) in self.rules.rules_after(self.inherited) {
-            if rule.pattern.matches(&self.path, true) {
+            if rule.pattern.matches(&self.path, NodeKind::Folder) {
                 if rule.include_subfolders {
                     self.inherited = Some(index);
                     return;
@@ -359,7 +360,8 @@ impl FolderRules {
         if rule == self.inherited || rule == self.direct {
             return true;
         }
-        rule > self.inherited && self.rules.rules[index].pattern.may_match_below(&self.path)
+        let follows_inherited = self.inherited.is_none_or(|inherited| index > inherited);
+        follows_inherited && self.rules.rules[index].pattern.may_match_below(&self.path)
     }
 
     fn may_place_below(&self, placement: Placement) -> bool {

@@ -7,7 +7,7 @@
 
 use super::match_path::{MAX_PATTERN_BYTES, MatchPath, normalized};
 use super::wildcard::Wildcard;
-use larder_core::{DrivePath, Error, Name, Result};
+use larder_core::{DrivePath, Error, Name, NodeKind, Result};
 use std::fmt::Write;
 use std::sync::Arc;
 
@@ -128,10 +128,10 @@ impl Pattern {
     }
 
     /// Returns true if the pattern matches `path` itself.
-    pub(super) fn matches(&self, path: &MatchPath, is_folder: bool) -> bool {
+    pub(super) fn matches(&self, path: &MatchPath, node_kind: NodeKind) -> bool {
         match &self.kind {
             Kind::Path(pattern_path) => path.full_path() == Some(&pattern_path[..]),
-            Kind::Wildcard(wildcard) => wildcard.matches(path, is_folder),
+            Kind::Wildcard(wildcard) => wildcard.matches(path, node_kind),
             Kind::Invalid => false,
         }
     }

@@ -5,6 +5,7 @@
 
 use super::match_path::MatchPath;
 use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use larder_core::NodeKind;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
@@ -38,7 +39,8 @@ impl Wildcard {
     /// Creates the pattern for `text`, whose names have passed [`Wildcard::check_name`].
     pub(super) fn new(text: &str) -> Self {
         let mut names = Vec::new();
-        if !text.trim_end_matches('/').contains('/') {
+        let is_anchored = text.trim_end_matches('/').contains('/');
+        if !is_anchored {
             names.push("**".to_owned());
         }
         for name in text.split('/').filter(|name| !name.is_empty()) {
@@ -66,8 +68,8 @@ impl Wildcard {
     }
 
     /// Returns true if the pattern matches `path` itself.
-    pub(super) fn matches(&self, path: &MatchPath, is_folder: bool) -> bool {
-        if path.is_root() || (self.folders_only && !is_folder) {
+    pub(super) fn matches(&self, path: &MatchPath, kind: NodeKind) -> bool {
+        if path.is_root() || (self.folders_only && kind != NodeKind::Folder) {
             return false;
         }
         let candidate = if self.is_name_only() {
@@ -106,7 +108,7 @@ impl Wildcard {
             .names
             .last()
             .is_some_and(|name| name == "*" || name == "**");
-        accepts_any_name && self.matches(&folder.join(b"x"), false)
+        accepts_any_name && self.matches(&folder.join(b"x"), NodeKind::File)
     }
 
     /// Estimates the time and memory that matching takes, in the unit of
@@ -155,10 +157,11 @@ fn line(names: &[String]) -> String {
     let mut line = format!("/{}", names.join("/"));
     // gitignore drops trailing spaces unless they are escaped. A trailing space in a rule was
     // quoted on purpose, so escape it.
-    if let Some(rest) = line.strip_suffix(' ')
-        && (rest.len() - rest.trim_end_matches('\\').len()).is_multiple_of(2)
-    {
-        line.insert(line.len() - 1, '\\');
+    if let Some(rest) = line.strip_suffix(' ') {
+        let backslashes = rest.len() - rest.trim_end_matches('\\').len();
+        if backslashes.is_multiple_of(2) {
+            line.insert(line.len() - 1, '\\');
+        }
     }
     line
 }
@@ -176,7 +179,9 @@ fn compile(lines: &[String]) -> Gitignore {
 }
 
 fn is_match(matcher: &Gitignore, path: &[u8]) -> bool {
+    // The kind of the path is irrelevant, because no compiled line ends with a slash.
+    let is_dir = false;
     matcher
-        .matched(Path::new(OsStr::from_bytes(path)), false)
+        .matched(Path::new(OsStr::from_bytes(path)), is_dir)
         .is_ignore()
 }
