@@ -5,7 +5,7 @@
 use crate::SharedDeps;
 use crate::access::{Access, ProjectAction, ProjectHandle, authorize};
 use crate::callers::{Caller, SERVER};
-use crate::records::{AuditEntry, AuditEvent, RecordChanges, RecordPage, Records};
+use crate::records::{AuditEntry, AuditEvent, BY_KEY, RecordChanges, RecordPage, Records};
 use larder_core::{ProjectNumber, Result, Timestamp, hex, stop};
 use larder_drive::Drive;
 use larder_store::catalog::record_keys::settings;
@@ -49,7 +49,8 @@ impl AuditLog {
     pub fn event_ops(&self, caller: &Caller, event: &'static str, object: &str) -> Vec<Op> {
         let mut changes = RecordChanges::default();
         changes.audit(caller.audit_event(event, object));
-        self.records.commit_parts(changes).1
+        let (_preconditions, ops) = self.records.commit_parts(changes);
+        ops
     }
 
     /// Records that the caller has permanently deleted versions or deleted files of a project. The
@@ -104,7 +105,7 @@ impl AuditLog {
         let changed: Vec<&'static str> = values.keys().copied().filter(has_changed).collect();
         let mut changes = RecordChanges::default();
         if !changed.is_empty() {
-            let event = Caller::operator("").audit_event("settings-changed", SERVER);
+            let event = Caller::operator_without_user().audit_event("settings-changed", SERVER);
             changes.audit(AuditEvent {
                 settings: changed,
                 ..event
@@ -163,7 +164,7 @@ impl AuditLog {
                 Some(AuditEntry::BY_PROJECT),
                 AuditEntry::project_prefix(project),
             ),
-            (None, None) => (None, Vec::new()),
+            (None, None) => (BY_KEY, Vec::new()),
         };
         let range = RecordRange::StartsWith(prefix);
         let mut page: RecordPage<AuditEntry> = self.records.list(index, range, after, limit)?;
@@ -209,7 +210,7 @@ impl AuditLog {
         let mut logins = Vec::new();
         for entry in self
             .records
-            .scan::<AuditEntry>(None, RecordRange::All, MAX_RECORDS_PER_PAGE)
+            .scan::<AuditEntry>(BY_KEY, RecordRange::All, MAX_RECORDS_PER_PAGE)
             .take(max_events)
         {
             let entry = entry?.record;
@@ -229,7 +230,7 @@ impl AuditLog {
         let mut counts: BTreeMap<String, u64> = BTreeMap::new();
         for entry in self
             .records
-            .scan::<AuditEntry>(None, RecordRange::All, MAX_RECORDS_PER_PAGE)
+            .scan::<AuditEntry>(BY_KEY, RecordRange::All, MAX_RECORDS_PER_PAGE)
         {
             stop::check()?;
             let entry = entry?.record;

@@ -40,12 +40,13 @@ fn is_prerelease(home: &dyn Catalog) -> Result<bool> {
     // A release creates both guards in the same commit as the first admin.
     let admins = home.versioned_record(RecordTable::Guards, ADMINS_GUARD.as_bytes())?;
     let added_users = home.versioned_record(RecordTable::Guards, ADDED_USERS_GUARD.as_bytes())?;
-    if admins.is_none() || added_users.is_some() {
+    let has_only_admins_guard = admins.is_some() && added_users.is_none();
+    if !has_only_admins_guard {
         return Ok(false);
     }
 
-    // The guard may have been lost to damage, which must not lock everyone out. Builds without the
-    // guard had no private projects either.
+    // The other guard may have been lost to damage, which must not lock everyone out. Builds
+    // without that guard had no private projects either.
     let scan = RecordScan {
         table: RecordTable::Accounts,
         index: None,

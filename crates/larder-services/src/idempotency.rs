@@ -8,7 +8,7 @@
 //! Requests and responses may contain passwords. Responses are therefore encrypted and requests are
 //! hashed, using keys derived from the client's `Idempotency-Key`, which is not stored.
 
-use crate::records::{Precondition, RecordChanges, Records, Stored, Versioned};
+use crate::records::{BY_KEY, Precondition, RecordChanges, Records, Stored, Versioned};
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, DeterministicCipher, Error, OpId, Result, Timestamp};
 use larder_drive::{Drive, KeyedLock, KeyedLocks};
@@ -19,6 +19,8 @@ use std::sync::Arc;
 
 /// The encryption context for a request's seed, which is stored until the response replaces it.
 const SEED_CONTEXT: &str = "begun";
+/// The encryption context for a response.
+const RESPONSE_CONTEXT: &str = "";
 
 /// The identity of a request.
 #[derive(Clone, Copy, Debug)]
@@ -179,7 +181,7 @@ impl IdempotencyStore {
         if record.body_hash != request.body_hash {
             return Ok(PriorResponse::BodyMismatch);
         }
-        let response = request.cipher.decrypt("", &record.response);
+        let response = request.cipher.decrypt(RESPONSE_CONTEXT, &record.response);
         self.records.wait_durable()?;
         response
             .map(PriorResponse::Replay)
@@ -209,7 +211,7 @@ impl IdempotencyStore {
             Some(stored) => Precondition::Version(stored.version),
         };
         changes.put(
-            &self.new_record(request, request.cipher.encrypt("", response)),
+            &self.new_record(request, request.cipher.encrypt(RESPONSE_CONTEXT, response)),
             precondition,
         );
         Ok(())
@@ -269,7 +271,7 @@ impl IdempotencyStore {
     pub fn finish_steps(&self, request: &IdempotentRequest, response: &[u8]) -> Result<()> {
         self.store_record(
             request,
-            request.cipher.encrypt("", response),
+            request.cipher.encrypt(RESPONSE_CONTEXT, response),
             Precondition::Any,
         )
     }
@@ -300,7 +302,7 @@ impl IdempotencyStore {
         &self,
         request: &IdempotentRequest,
     ) -> Result<Option<Versioned<StoredResponse>>> {
-        self.records.find_in(None, &request.record_key)
+        self.records.find_in(BY_KEY, &request.record_key)
     }
 }
 

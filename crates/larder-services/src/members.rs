@@ -8,8 +8,8 @@ use crate::access::{Access, ProjectAction, authorize};
 use crate::callers::Caller;
 use crate::drives::Drives;
 use crate::records::{
-    Account, AuditEvent, MemberRecord, Precondition, Prepared, ProjectRecord, RecordChanges,
-    RecordPage, Records, UnknownFields, Versioned, project_range,
+    Account, AuditEvent, BY_KEY, MemberRecord, Precondition, Prepared, ProjectRecord,
+    RecordChanges, RecordPage, Records, UnknownFields, Versioned, project_range,
 };
 use crate::shares::ShareLinks;
 use crate::tokens::Tokens;
@@ -78,7 +78,7 @@ impl Members {
         let found = self.access.resolve(caller, project)?;
         authorize(caller, found.number, found.role, ProjectAction::Describe)?;
         self.records
-            .list(None, project_range(found.number), after, limit)
+            .list(BY_KEY, project_range(found.number), after, limit)
     }
 
     /// Prepares a commit that adds a member, or changes the role of an existing member.
@@ -112,8 +112,12 @@ impl Members {
             let existing = self
                 .records
                 .member(prepared.value.project, &prepared.value.user)?;
-            existing
-                .ok_or_else(|| Error::not_found(format!("{} is not a member", new_member.user)))?;
+            if existing.is_none() {
+                return Err(Error::not_found(format!(
+                    "{} is not a member",
+                    new_member.user
+                )));
+            }
             prepared.commit()
         })?;
         if member.role == Role::Viewer {
@@ -201,6 +205,7 @@ impl Members {
 
         retry(|| {
             let Some(existing) = self.records.member(found.number, user)? else {
+                // The commit that removed the member may not be durable yet.
                 return self.records.wait_durable();
             };
             if self.records.account_being_removed(user)?.is_some() {
@@ -213,7 +218,7 @@ impl Members {
                 record: mut project,
             } = self.records.project(found.number)?;
             let mut changes = RecordChanges::default();
-            change_role(&mut changes, &mut project, &existing, None)?;
+            remove_member(&mut changes, &mut project, &existing)?;
 
             // Remove the share links before committing the member's removal. In the opposite order,
             // a crash between the two steps would leave links that a later user with the same name
@@ -411,6 +416,7 @@ impl Members {
         else {
             return Ok(None);
         };
+        // The key is the project number, followed by the user name.
         let Some((number, user)) = key.split_first_chunk() else {
             return Ok(None);
         };
@@ -438,6 +444,18 @@ impl Members {
     }
 }
 
+/// Removes a member. The caller must store `project`.
+///
+/// # Errors
+/// `Denied` if the member is the last owner or the payer.
+pub(crate) fn remove_member(
+    changes: &mut RecordChanges,
+    project: &mut ProjectRecord,
+    existing: &Versioned<MemberRecord>,
+) -> Result<()> {
+    change_role(changes, project, existing, None)
+}
+
 /// Changes the role of a member, or removes the member if `role` is `None`. The caller must store
 /// `project`.
 ///
@@ -459,7 +477,7 @@ pub(crate) fn change_role(
     if *old_role == Role::Owner && role != Some(Role::Owner) {
         // A deleted project may lose its last owner, because an admin who restores it can add a new
         // one.
-        if project.owners == 0 && project.purge_at.is_none() {
+        if project.owners == 0 && !project.is_deleted() {
             return Err(last_owner_error(user, &project.name));
         }
         if project.payer.as_ref() == Some(user) {

@@ -18,12 +18,14 @@ pub const MAX_PASSWORD_BYTES: usize = 1024;
 const MIN_PASSWORD_BYTES: usize = 8;
 /// The alphabet for generated passwords, which omits look-alike characters.
 const ALPHABET: &[u8; 32] = b"abcdefghijkmnpqrstuvwxyz23456789";
-/// The number of six-character groups in a generated password, which gives 120 random bits.
+/// The number of characters in each group of a generated password.
+const GENERATED_GROUP_CHARS: usize = 6;
+/// The number of groups in a generated password, which gives 120 random bits.
 const GENERATED_GROUPS: usize = 4;
 
 /// Generates a password: 120 random bits, in characters that are easy to type.
 pub fn generate_password(random: fn(&mut [u8])) -> String {
-    random_groups(random, GENERATED_GROUPS, 6)
+    random_groups(random, GENERATED_GROUPS, GENERATED_GROUP_CHARS)
 }
 
 /// Returns groups of `group_len` random characters, with dashes between them.
@@ -40,7 +42,7 @@ pub(crate) fn random_chars(random: fn(&mut [u8]), count: usize) -> String {
     random(&mut bytes);
     bytes
         .into_iter()
-        .map(|byte| char::from(ALPHABET[usize::from(byte & 31)]))
+        .map(|byte| char::from(ALPHABET[usize::from(byte) % ALPHABET.len()]))
         .collect()
 }
 

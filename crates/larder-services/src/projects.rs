@@ -7,8 +7,8 @@ use crate::drives::Drives;
 use crate::members::Members;
 use crate::passwords::random_chars;
 use crate::records::{
-    Account, AuditEvent, FormerRetention, MemberRecord, Precondition, Prepared, ProjectRecord,
-    RecordChanges, RecordPage, Records, Versioned, changed_names, unknown_project,
+    Account, AuditEvent, BY_KEY, FormerRetention, MemberRecord, Precondition, Prepared,
+    ProjectRecord, RecordChanges, RecordPage, Records, Versioned, changed_names, unknown_project,
 };
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ErrorKind, Name, ProjectNumber, Result, Role, Timestamp};
@@ -185,7 +185,8 @@ impl Projects {
                 record: mut account,
             } = self.records.user(user)?;
             let mut changes = RecordChanges::default();
-            if self.add_private(&mut changes, &mut account)? {
+            let is_new = self.add_private(&mut changes, &mut account)?;
+            if is_new {
                 changes.put(&account, Precondition::Version(version));
                 self.records.commit(changes)?;
             }
@@ -195,12 +196,10 @@ impl Projects {
         let Some(own) = active.iter().find(|own| Some(own.number) == number) else {
             return Ok(None);
         };
-        Ok(self
-            .records
-            .project(own.number)?
-            .record
-            .is_private()
-            .then(|| own.clone()))
+        if !self.records.project(own.number)?.record.is_private() {
+            return Ok(None);
+        }
+        Ok(Some(own.clone()))
     }
 
     /// Adds the creation of a private project to `changes`, which must also store `account`.
@@ -255,7 +254,7 @@ impl Projects {
         };
         let role = self.access.role_in(number, &caller.user)?;
         authorize(caller, number, role, action)?;
-        if current.record.purge_at.is_some() {
+        if current.record.is_deleted() {
             return Err(unknown_project());
         }
         if number == ProjectNumber::HOME && name.is_some() {
@@ -402,7 +401,7 @@ impl Projects {
                 record: before,
             } = self.find_managed(caller, project)?;
             let number = before.number;
-            if before.purge_at.is_none() {
+            if !before.is_deleted() {
                 self.records.wait_durable()?;
                 return Ok(number);
             }
@@ -454,7 +453,7 @@ impl Projects {
     ) -> Result<RecordPage<ProjectInfo>> {
         let (found, next) = if caller.is_admin() {
             self.records
-                .page::<ProjectRecord>(None, RecordRange::All, after, limit)?
+                .page::<ProjectRecord>(BY_KEY, RecordRange::All, after, limit)?
         } else {
             let range = RecordRange::Exact(caller.user.clone().into_bytes());
             let (memberships, next) = self.records.page::<MemberRecord>(
@@ -475,12 +474,13 @@ impl Projects {
 
         let mut items = Vec::new();
         for project in found {
-            let ProjectRecord {
-                number, purge_at, ..
-            } = project.record;
+            let number = project.record.number;
             let role = self.access.role_in(number, &caller.user)?;
             let is_visible = authorize(caller, number, role, ProjectAction::Describe).is_ok();
-            if is_visible && !project.record.is_hidden() && purge_at.is_some() == is_deleted {
+            if is_visible
+                && !project.record.is_hidden()
+                && project.record.is_deleted() == is_deleted
+            {
                 items.push(self.describe(caller, project)?);
             }
         }
@@ -507,10 +507,10 @@ impl Projects {
         project.record.former_history = former.filter(|former| now < former.applies_until);
         let number = project.record.number;
         let visible = self.access.own_project(number, &caller.user)?;
-        let name = visible.as_ref().map_or_else(
-            || project.record.name.clone(),
-            |visible| visible.name.to_string(),
-        );
+        let name = match &visible {
+            Some(visible) => visible.name.to_string(),
+            None => project.record.name.clone(),
+        };
         Ok(ProjectInfo {
             name,
             role: visible.map(|visible| visible.role),
@@ -571,7 +571,8 @@ impl Projects {
     }
 }
 
-/// Checks that users may delete or restore a project, which the next start would otherwise reverse.
+/// Rejects deleting or restoring a project that shows a folder in place, because the server's next
+/// start would reverse the change.
 fn check_not_shown(project: &ProjectRecord) -> Result<()> {
     if project.shown_folder.is_none() {
         return Ok(());

@@ -3,7 +3,9 @@
 //! See `docs/decisions/0755-show-folders-as-read-only-projects.md`.
 
 use crate::projects::{RESTORE_WINDOW_NS, validate_name};
-use crate::records::{Account, AuditEvent, Precondition, ProjectRecord, RecordChanges, Versioned};
+use crate::records::{
+    Account, AuditEvent, BY_KEY, Precondition, ProjectRecord, RecordChanges, Versioned,
+};
 use crate::{ADMIN, Caller, SERVER, Services};
 use larder_core::{ProjectNumber, Result, Role};
 use larder_drive::Drive;
@@ -39,7 +41,7 @@ impl Services {
                 version,
                 record: mut project,
             }) => {
-                if project.purge_at.is_some() {
+                if project.is_deleted() {
                     project.purge_at = None;
                     let unchanged = Precondition::Version(version);
                     self.commit_shown(
@@ -81,7 +83,7 @@ impl Services {
         } in self.shown_projects()?
         {
             let dir = PathBuf::from(project.shown_folder.clone().unwrap_or_default());
-            if project.purge_at.is_none() && !kept.contains(&dir) {
+            if !project.is_deleted() && !kept.contains(&dir) {
                 project.purge_at = Some(self.records.expiry_after(RESTORE_WINDOW_NS));
                 let unchanged = Precondition::Version(version);
                 self.commit_shown(
@@ -101,7 +103,7 @@ impl Services {
     /// restored.
     fn shown_projects(&self) -> Result<Vec<Versioned<ProjectRecord>>> {
         let mut projects: Vec<Versioned<ProjectRecord>> =
-            self.records.all(None, &RecordRange::All)?;
+            self.records.all(BY_KEY, &RecordRange::All)?;
         projects.retain(|stored| stored.record.shown_folder.is_some() && !stored.record.is_purged);
         Ok(projects)
     }

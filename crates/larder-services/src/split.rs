@@ -11,11 +11,12 @@
 //! See `docs/decisions/0711-shared-folders-become-projects.md`.
 
 use crate::access::{ProjectAction, ProjectHandle};
-use crate::callers::{Caller, SERVER};
+use crate::callers::Caller;
+use crate::drives::server_actor;
 use crate::projects::validate_name;
 use crate::records::{
-    AuditEvent, GuardRecord, MemberRecord, Precondition, ProjectRecord, RecordChanges, SplitSource,
-    Stored, Versioned, project_range, unknown_project,
+    AuditEvent, BY_KEY, GuardRecord, MemberRecord, Precondition, ProjectRecord, RecordChanges,
+    SplitSource, Stored, Versioned, project_range, unknown_project,
 };
 use crate::{Services, retry};
 use larder_core::name::MAX_PATH_DEPTH;
@@ -93,19 +94,18 @@ impl Services {
     /// others.
     pub(crate) fn settle_splits(&self) -> Result<()> {
         let mut outcome = Ok(());
-        self.records.for_each(
-            |Versioned {
-                 record: project, ..
-             }: Versioned<ProjectRecord>| {
-                if let Some(source) = project.split_from
-                    && let Some(_lock) = self.split_locks.try_lock(&source.project.to_string())
-                    && let Err(error) = self.settle_split(&Caller::operator(""), project.number)
-                {
-                    outcome = Err(error);
-                }
-                Ok(())
-            },
-        )?;
+        self.records.for_each(|stored: Versioned<ProjectRecord>| {
+            let project = stored.record;
+            // A split whose lock is held is still running.
+            if let Some(source) = project.split_from
+                && let Some(_lock) = self.split_locks.try_lock(&source.project.to_string())
+                && let Err(error) =
+                    self.settle_split(&Caller::operator_without_user(), project.number)
+            {
+                outcome = Err(error);
+            }
+            Ok(())
+        })?;
         outcome
     }
 
@@ -130,10 +130,11 @@ impl Services {
         project.split_from = Some(source);
         for member in self
             .records
-            .all::<MemberRecord>(None, &project_range(source.project))?
+            .all::<MemberRecord>(BY_KEY, &project_range(source.project))?
         {
             self.access
                 .check_can_add_without_invite(caller, &member.record.user)?;
+            // Only the error matters here: the member may have too many projects.
             self.access.available_label(&member.record.user, &project)?;
         }
 
@@ -187,16 +188,17 @@ impl Services {
         };
         let from = self.drives.open(source.project)?;
         let source_records = self.records.with_catalog(from.shared_catalog());
-        if source_records.guard(&marker_name(number))?.record.count == 0 {
+        let has_marker = source_records.guard(&marker_name(number))?.record.count > 0;
+        if !has_marker {
             return self.discard_split(project);
         }
 
         let to = self.drives.open(number)?;
         let copy_of = |node: NodeId| find_copy(&from, source.folder, &to, node);
-        let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
+        let actor = server_actor();
         for member in self
             .records
-            .all::<MemberRecord>(None, &project_range(source.project))?
+            .all::<MemberRecord>(BY_KEY, &project_range(source.project))?
         {
             let MemberRecord { user, role, .. } = &member.record;
             retry(|| self.carry_member(caller, number, user, *role))?;

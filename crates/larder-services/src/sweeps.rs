@@ -4,8 +4,8 @@
 use crate::callers::SERVER;
 use crate::projects::PROJECTS_GUARD;
 use crate::records::{
-    AuditEvent, MemberRecord, Precondition, ProjectRecord, REMOVAL_BATCH_SIZE, RecordChanges,
-    Versioned, project_range,
+    AuditEvent, BY_KEY, MemberRecord, Precondition, ProjectRecord, REMOVAL_BATCH_SIZE,
+    RecordChanges, Versioned, project_range,
 };
 use crate::{Services, retry};
 use larder_core::{ErrorKind, ProjectNumber, Result};
@@ -62,23 +62,25 @@ impl Services {
     pub fn remove_expired_records(&self) -> Result<bool> {
         let mut are_all_removed = true;
         for table in EXPIRING_TABLES {
-            let mut steps = 0;
-            // Retry on conflicts, because a request that reuses an idempotency key may replace an
-            // expired record concurrently.
-            while steps < MAX_EXPIRY_STEPS && !retry(|| self.records.remove_expired(table))? {
-                steps += 1;
+            let mut is_done = false;
+            for _ in 0..MAX_EXPIRY_STEPS {
+                // Retry on conflicts, because a request that reuses an idempotency key may replace
+                // an expired record concurrently.
+                is_done = retry(|| self.records.remove_expired(table))?;
+                if is_done {
+                    break;
+                }
             }
-            are_all_removed &= steps < MAX_EXPIRY_STEPS;
+            are_all_removed &= is_done;
         }
         Ok(are_all_removed)
     }
 
     fn purge_projects(&self) -> Result<()> {
         let due_range = self.records.before_now();
-        let (due, _) = self.records.page(
+        let due = self.records.first_page(
             Some(ProjectRecord::BY_PURGE),
             due_range,
-            None,
             PROJECTS_PER_SWEEP,
         )?;
         if due.is_empty() {
@@ -87,6 +89,7 @@ impl Services {
         // Do not purge anything if the log has lost records, because a lost record may have
         // restored one of these projects.
         self.store.check_complete()?;
+        // Collect the outcomes first, so that one failure does not stop the other purges.
         let outcomes: Vec<Result<()>> =
             due.into_iter().map(|project| self.purge(project)).collect();
         first_error(outcomes)
@@ -133,10 +136,9 @@ impl Services {
     /// Removes the members of a purged project, along with the tokens restricted to it.
     fn remove_members(&self, number: ProjectNumber) -> Result<()> {
         loop {
-            let (members, _) = self.records.page::<MemberRecord>(
-                None,
+            let members = self.records.first_page::<MemberRecord>(
+                BY_KEY,
                 project_range(number),
-                None,
                 REMOVAL_BATCH_SIZE,
             )?;
             if members.is_empty() {
@@ -164,6 +166,7 @@ impl Services {
             ..AuditEvent::default()
         });
         changes.remove(&project);
+        // A project that was created as a private project was never counted.
         if project.record.created_for.is_none() {
             changes.set_count(&count_guard, count_guard.record.count.saturating_sub(1));
         }

@@ -6,8 +6,8 @@
 use crate::access::Access;
 use crate::callers::{Caller, Callers, Credentials};
 use crate::records::{
-    AuditEvent, LastUse, Precondition, Prepared, RecordChanges, RecordPage, Records, Scopes,
-    Stored, Token, TokenKind, UnknownFields, Versioned, unknown_project,
+    AuditEvent, BY_KEY, LastUse, Precondition, Prepared, RecordChanges, RecordPage, Records,
+    Scopes, Stored, Token, TokenKind, UnknownFields, Versioned, unknown_project,
 };
 use crate::{SharedDeps, retry};
 use larder_core::{Error, ErrorKind, ProjectNumber, Result, Timestamp};
@@ -222,7 +222,7 @@ impl Tokens {
             Some(user) => self
                 .records
                 .list(Some(Token::BY_USER), user_range(user), after, limit),
-            None => self.records.list(None, RecordRange::All, after, limit),
+            None => self.records.list(BY_KEY, RecordRange::All, after, limit),
         }
     }
 
@@ -249,16 +249,18 @@ impl Tokens {
     pub fn devices_named(&self, name: &str) -> Result<Vec<Token>> {
         let tokens = self
             .records
-            .scan::<Token>(None, RecordRange::All, MAX_RECORDS_PER_PAGE);
-        let tokens = tokens.map(|stored| stored.map(|stored| stored.record));
-        let is_named = |token: &Token| {
-            token.kind == TokenKind::Device
+            .scan::<Token>(BY_KEY, RecordRange::All, MAX_RECORDS_PER_PAGE);
+        let mut devices = Vec::new();
+        for stored in tokens {
+            let token = stored?.record;
+            if token.kind == TokenKind::Device
                 && token.name == name
                 && !self.records.has_expired(token.expires)
-        };
-        tokens
-            .filter(|token| token.as_ref().map_or(true, is_named))
-            .collect()
+            {
+                devices.push(token);
+            }
+        }
+        Ok(devices)
     }
 
     /// Returns the number of tokens of `user`.
@@ -304,7 +306,8 @@ impl Tokens {
         }
 
         match self.find(caller, name) {
-            // Single-project credentials must not reveal device names.
+            // `name` is not an ID, so search by name below. Single-project credentials may not,
+            // because the search reveals device names.
             Err(error) if error.kind() == ErrorKind::NotFound && caller.only_project.is_none() => {}
             found => return Ok(found?.record),
         }
@@ -320,6 +323,7 @@ impl Tokens {
             })
             .partition(|token| token.name == name);
 
+        // If several devices have the name, prefer the calling device.
         let own = caller
             .token()
             .and_then(|own| matching.iter().position(|token| token.id == own.id));

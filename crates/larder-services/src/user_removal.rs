@@ -8,7 +8,7 @@
 use crate::accounts::home_event;
 use crate::callers::Caller;
 use crate::logins::{last_code_guard, remove_preferences};
-use crate::members::{change_role, last_owner_error};
+use crate::members::{change_role, last_owner_error, remove_member};
 use crate::projects::RESTORE_WINDOW_NS;
 use crate::records::{
     Account, AccountState, GuardRecord, MemberRecord, Precondition, RecordChanges, Stored,
@@ -16,6 +16,7 @@ use crate::records::{
 };
 use crate::{Services, retry};
 use larder_core::{Result, Role};
+use std::cmp::Reverse;
 
 /// The number of projects whose ownership one commit revokes. Each uses two of the
 /// [`larder_store::catalog::MAX_RECORD_EXPECTS`] preconditions.
@@ -80,7 +81,7 @@ impl Services {
         let mut solely_owned = Vec::new();
         for member in &owned {
             let project = self.records.project(member.record.project)?.record;
-            if project.owners <= 1 && project.purge_at.is_none() && !project.is_private() {
+            if project.owners <= 1 && !project.is_deleted() && !project.is_private() {
                 solely_owned.push(project.name);
             }
         }
@@ -89,10 +90,14 @@ impl Services {
             return Err(last_owner_error(user, &solely_owned.join(", ")));
         }
 
-        // Keep the private project in the last commit, so that it is only deleted if the user is
-        // removed.
-        owned.sort_by_key(|member| Some(member.record.project) != account.private_project);
-        for member in owned.split_off(owned.len().min(OWNERSHIP_BATCH_SIZE)) {
+        // Sort the private project first, which keeps it in the last commit, so that it is only
+        // deleted if the user is removed.
+        owned.sort_by_key(|member| {
+            let is_private = Some(member.record.project) == account.private_project;
+            Reverse(is_private)
+        });
+        let excess = owned.split_off(owned.len().min(OWNERSHIP_BATCH_SIZE));
+        for member in excess {
             // Use a separate commit for each project, because a commit writes to the change feed of
             // only one project.
             let mut separate_changes = RecordChanges::default();
@@ -117,14 +122,16 @@ impl Services {
             record: mut project,
         } = self.records.project(member.record.project)?;
         let user = &member.record.user;
-        if project.is_private() && project.purge_at.is_none() {
+        if project.is_private() && !project.is_deleted() {
             project.purge_at = Some(self.records.expiry_after(RESTORE_WINDOW_NS));
         }
         project.update_counts(Some(Role::Owner), Some(Role::Viewer));
-        if project.owners == 0 && project.purge_at.is_none() {
+        if project.owners == 0 && !project.is_deleted() {
             return Err(last_owner_error(user, &project.name));
         }
-        project.payer = project.payer.filter(|payer| payer != user);
+        if project.payer.as_ref() == Some(user) {
+            project.payer = None;
+        }
         changes.require_unchanged(member);
         changes.put(&project, Precondition::Version(version));
         Ok(())
@@ -137,7 +144,9 @@ impl Services {
         } = self.records.project(member.record.project)?;
         // If the user was the payer, the project's files count against nobody's quota until another
         // owner takes over as payer or an admin appoints one.
-        project.payer = project.payer.filter(|payer| *payer != member.record.user);
+        if project.payer.as_ref() == Some(&member.record.user) {
+            project.payer = None;
+        }
         change_role(changes, &mut project, member, Some(Role::Viewer))?;
         changes.put(&project, Precondition::Version(version));
         Ok(())
@@ -151,7 +160,8 @@ impl Services {
             let Some(account) = self.records.account_being_removed(name)? else {
                 return Ok(());
             };
-            self.uploads.remove_for_user(name, None)?;
+            let only_project = None;
+            self.uploads.remove_for_user(name, only_project)?;
             self.schedules.remove_for_user(name)?;
             self.transfers.remove_for_user(name)?;
             self.invites.remove_created_by(&account)?;
@@ -208,7 +218,7 @@ impl Services {
             }
             let mut changes = RecordChanges::default();
             changes.require_unchanged(&account);
-            change_role(&mut changes, &mut project, &membership, None)?;
+            remove_member(&mut changes, &mut project, &membership)?;
             changes.put(&project, Precondition::Version(version));
             self.records.commit(changes)?;
             Ok(true)
@@ -222,18 +232,15 @@ impl Services {
     /// of the others.
     pub(crate) fn finish_user_removals(&self) -> Result<()> {
         let mut outcome = Ok(());
-        self.records.for_each(
-            |Versioned {
-                 record: account, ..
-             }: Versioned<Account>| {
-                if account.state == AccountState::BeingRemoved
-                    && let Err(error) = self.purge_account(&account.name)
-                {
-                    outcome = Err(error);
-                }
-                Ok(())
-            },
-        )?;
+        self.records.for_each(|stored: Versioned<Account>| {
+            let account = stored.record;
+            if account.state == AccountState::BeingRemoved
+                && let Err(error) = self.purge_account(&account.name)
+            {
+                outcome = Err(error);
+            }
+            Ok(())
+        })?;
         outcome
     }
 }

@@ -192,9 +192,9 @@ impl Access {
         if caller.is_admin() || caller.user == user {
             return Ok(());
         }
-        let own = self.own_projects(&caller.user)?.active;
+        let caller_projects = self.own_projects(&caller.user)?.active;
         let user_projects = self.own_projects(user)?;
-        let is_shared = own.iter().any(|own| {
+        let is_shared = caller_projects.iter().any(|own| {
             user_projects
                 .active
                 .iter()
@@ -278,7 +278,8 @@ impl Access {
             action
         };
         authorize(caller, resolved.number, resolved.role, needed)?;
-        if needed != action && action != ProjectAction::Describe {
+        let only_reads = matches!(action, ProjectAction::Describe | ProjectAction::Read);
+        if time.is_some() && !only_reads {
             // Devices recognize read-only access by this kind, and then mount read-only.
             return Err(Error::denied("the past is read-only").with_code(ErrorCode::ReadOnly));
         }

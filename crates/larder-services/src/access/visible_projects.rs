@@ -57,6 +57,7 @@ pub(crate) struct OwnProjects {
 }
 
 impl OwnProjects {
+    /// Returns every project, each with a flag that is true if the project is deleted.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&VisibleProject, bool)> {
         let active = self.active.iter().map(|project| (project, false));
         active.chain(self.deleted.iter().map(|project| (project, true)))
@@ -227,13 +228,14 @@ impl Access {
             .ok_or_else(unknown_project)?
             .record;
 
+        let is_deleted = record.is_deleted();
         Ok(ResolvedProject {
             number: record.number,
             id: record.id,
             name: Name::new(record.name)?,
             role: None,
             is_payer: false,
-            is_deleted: record.purge_at.is_some(),
+            is_deleted,
             is_in_place: record.shown_folder.is_some(),
         })
     }
@@ -268,7 +270,7 @@ impl Access {
         // If several projects have the same name, the newest active one keeps it.
         own.sort_by_key(|(member, project)| {
             (
-                project.purge_at.is_some(),
+                project.is_deleted(),
                 Reverse((member.joined_at, project.number.0)),
             )
         });
@@ -289,7 +291,7 @@ impl Access {
         let mut active = Vec::new();
         let mut deleted = Vec::new();
         for (member, project) in own {
-            let list = if project.purge_at.is_some() {
+            let list = if project.is_deleted() {
                 &mut deleted
             } else {
                 &mut active

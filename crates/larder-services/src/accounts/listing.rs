@@ -2,7 +2,7 @@
 
 use super::Accounts;
 use crate::callers::Caller;
-use crate::records::{Account, AccountState, RecordPage};
+use crate::records::{Account, AccountState, BY_KEY, RecordPage};
 use larder_core::{Error, Result, Role};
 use larder_store::catalog::{RecordCursor, RecordRange};
 
@@ -13,7 +13,7 @@ impl Accounts {
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn list(&self, after: Option<&RecordCursor>, limit: usize) -> Result<RecordPage<Account>> {
         let mut page: RecordPage<Account> =
-            self.records.list(None, RecordRange::All, after, limit)?;
+            self.records.list(BY_KEY, RecordRange::All, after, limit)?;
         page.items
             .retain(|account| account.state != AccountState::BeingRemoved);
         Ok(page)
@@ -41,6 +41,8 @@ impl Accounts {
         if !is_owner && !caller.is_admin() {
             return Err(Error::denied("only project owners may search for users"));
         }
+
+        // The leading spaces make the prefix match only at the start of a word.
         let word_start = format!(" {}", prefix.to_lowercase());
         let mut page = self.list(after, limit)?;
         page.items.retain(|account| {

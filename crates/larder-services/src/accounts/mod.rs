@@ -118,6 +118,7 @@ impl Accounts {
         let is_added = retry(|| {
             let mut changes = RecordChanges::default();
             let inserted = self.insert_account(&mut changes, &account, Some(Role::Owner));
+            // If an admin was added concurrently, a failed insertion is not an error.
             if self.has_admin()? {
                 return Ok(false);
             }
@@ -259,7 +260,7 @@ impl Accounts {
     /// member of the home project with that role.
     ///
     /// # Errors
-    /// `Invalid` for a bad name; `Exists` if it is taken, in any case; catalog errors.
+    /// `Invalid` for a bad name; `Exists` if it is taken, ignoring case; catalog errors.
     pub(crate) fn insert_account(
         &self,
         changes: &mut RecordChanges,

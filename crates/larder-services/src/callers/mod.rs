@@ -58,7 +58,8 @@ impl AccountFingerprint {
     /// Returns the fingerprint that a caller holds after sending only the password. It does not
     /// match the account if the account has a second factor.
     pub(crate) fn password_only(account: &Account) -> Self {
-        Self::compute(account, false)
+        let has_second_factor = false;
+        Self::compute(account, has_second_factor)
     }
 
     fn compute(account: &Account, has_second_factor: bool) -> Self {
@@ -103,6 +104,11 @@ impl Caller {
             credentials: Credentials::Operator,
             client: None,
         }
+    }
+
+    /// Returns the operator of the server, acting on behalf of no user.
+    pub(crate) fn operator_without_user() -> Self {
+        Self::operator("")
     }
 
     /// Returns a guest of a share link, whose password must already have been checked. A guest is
@@ -183,8 +189,11 @@ impl Caller {
 
     /// Returns the key of the token or the session, under which the last use is recorded.
     pub(crate) fn credential_key(&self) -> Option<&[u8]> {
-        let session = || self.session().map(|session| &session.key[..]);
-        self.token().map(|token| &token.key[..]).or_else(session)
+        match &self.credentials {
+            Credentials::Token(token) => Some(&token.key[..]),
+            Credentials::Session(session) => Some(&session.key[..]),
+            Credentials::Password(_) | Credentials::Operator | Credentials::Link(_) => None,
+        }
     }
 
     /// Returns true for an admin, unless the credentials are restricted to one project.
@@ -423,10 +432,15 @@ impl Callers {
             Credentials::Token(token) => self.live_token(&token.key)?.is_some(),
             Credentials::Session(session) => self.live_session(&session.key)?.is_some(),
         };
-        Ok(exists
-            && self.active_account(&caller.user)?.is_some_and(|account| {
-                account.server_role == caller.server_role || caller.is_from_login_link()
-            }))
+        if !exists {
+            return Ok(false);
+        }
+
+        let Some(account) = self.active_account(&caller.user)? else {
+            return Ok(false);
+        };
+        // A session from a login link never has the role of an admin, even if its account does.
+        Ok(account.server_role == caller.server_role || caller.is_from_login_link())
     }
 
     /// Like [`Callers::revalidate`], for use during a long request. If a record cannot be read, the
@@ -506,10 +520,10 @@ impl Callers {
                 else {
                     return Ok(None);
                 };
-                let account = self.records.account(&session.user)?;
-                Ok(account
-                    .filter(|account| session.is_valid_for(&account.record))
-                    .map(|_| session))
+                match self.records.account(&session.user)? {
+                    Some(account) if session.is_valid_for(&account.record) => Ok(Some(session)),
+                    _ => Ok(None),
+                }
             })?;
         Ok(found.filter(|session| self.records.latest_now() < session.expires_at))
     }

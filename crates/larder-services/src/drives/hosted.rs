@@ -1,14 +1,12 @@
 //! Registers device-hosted content, and limits how many projects may have it, because each such
 //! project needs its own threads.
 
-use super::Drives;
-use crate::callers::SERVER;
+use super::{Drives, server_actor};
 use crate::hosts::require_device_id;
 use crate::records::{ProjectRecord, Versioned};
 use crate::{Caller, retry};
 use larder_core::{Error, KeepHosted, ManifestRoot, ProjectNumber, Result};
 use larder_device_proto::HostedFile;
-use larder_drive::{Actor, Frontend};
 use larder_store::Durability;
 use larder_store::catalog::{HostDevice, HostedContent, MAX_HOSTS};
 use std::collections::HashMap;
@@ -43,7 +41,7 @@ impl Drives {
 
         retry(|| {
             let last_referenced_at = self.clock.now();
-            let mut expect = Vec::new();
+            let mut preconditions = Vec::new();
             let mut contents: HashMap<&ManifestRoot, HostedContent> = HashMap::new();
             for HostedFile { node, root, hash } in files {
                 // Several files may have the same content.
@@ -52,7 +50,7 @@ impl Drives {
                     Entry::Vacant(slot) => {
                         let (existing, unchanged) =
                             HostedContent::read_with_precondition(drive.catalog(), root)?;
-                        expect.push(unchanged);
+                        preconditions.push(unchanged);
                         let hosted = existing.unwrap_or_else(|| {
                             HostedContent::new(last_referenced_at, keep, Vec::new())
                         });
@@ -78,8 +76,8 @@ impl Drives {
                 .iter()
                 .map(|(root, hosted)| hosted.to_op(root))
                 .collect();
-            let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
-            drive.commit(&actor, expect, ops, Durability::Process)?;
+            let actor = server_actor();
+            drive.commit(&actor, preconditions, ops, Durability::Process)?;
             Ok(())
         })
     }
@@ -94,7 +92,7 @@ impl Drives {
         let mut payer_count = 0;
         self.records.for_each(|stored: Versioned<ProjectRecord>| {
             let other = stored.record;
-            let is_active = other.number != ProjectNumber::HOME && other.purge_at.is_none();
+            let is_active = other.number != ProjectNumber::HOME && !other.is_deleted();
             // Open the project, because it may not have been opened since startup. A project
             // that cannot be opened uses no threads, so it does not count.
             if is_active

@@ -111,7 +111,7 @@ impl Drives {
 
         self.apply_settings(&drive, &project);
         self.attach_loss_observer(number, &drive);
-        if project.purge_at.is_none() {
+        if !project.is_deleted() {
             self.hosts.attach_drive(number, &drive)?;
         } else if HostedContent::any_exists(drive.catalog())? {
             // Enable the read checks now, because members may start reading as soon as the project
@@ -124,7 +124,7 @@ impl Drives {
     }
 
     /// Calls `observer` for the commits of every project, like
-    /// [`larder_drive::Commits::observe_losses`].
+    /// [`larder_drive::Commits::observe_losses`]. Only the first observer takes effect.
     pub fn observe_losses(&self, observer: ProjectLossObserver) {
         let _ = self.loss_observer.set(observer);
         self.attach_loss_observer(ProjectNumber::HOME, &self.home);
@@ -151,6 +151,7 @@ impl Drives {
 
     /// Closes the drive of a project whose purge has begun. It is not opened again.
     pub(crate) fn close_purged(&self, number: ProjectNumber) {
+        // Release the lock before dropping the drive.
         let closed = self.open_drives.lock().remove(&number);
         drop(closed);
     }
@@ -232,19 +233,16 @@ impl Drives {
         // If the retention period of `home` was shortened earlier, the shorter period may apply by
         // now.
         let mut outcome = self.reload_settings(ProjectNumber::HOME);
-        self.records.for_each(
-            |Versioned {
-                 record: project, ..
-             }: Versioned<ProjectRecord>| {
-                if project.number != ProjectNumber::HOME && !project.is_purged {
-                    match self.maintain(&project) {
-                        Ok(purged) => count += purged,
-                        Err(error) => outcome = Err(error),
-                    }
+        self.records.for_each(|stored: Versioned<ProjectRecord>| {
+            let project = stored.record;
+            if project.number != ProjectNumber::HOME && !project.is_purged {
+                match self.maintain(&project) {
+                    Ok(purged) => count += purged,
+                    Err(error) => outcome = Err(error),
                 }
-                Ok(())
-            },
-        )?;
+            }
+            Ok(())
+        })?;
         outcome.map(|()| count)
     }
 
@@ -268,52 +266,43 @@ impl Drives {
     /// Calls `visit` with the drive of each project, including deleted projects that can still be
     /// restored.
     pub fn for_each_drive(&self, mut visit: impl FnMut(&Arc<Drive>) -> Result<()>) -> Result<()> {
-        self.records.for_each(
-            |Versioned {
-                 record: project, ..
-             }: Versioned<ProjectRecord>| {
-                if project.is_purged {
-                    Ok(())
-                } else {
-                    visit(&self.open(project.number)?)
-                }
-            },
-        )
+        self.records.for_each(|stored: Versioned<ProjectRecord>| {
+            let project = stored.record;
+            if project.is_purged {
+                Ok(())
+            } else {
+                visit(&self.open(project.number)?)
+            }
+        })
     }
 
     /// Returns the drives that [`Drives::for_each_drive`] visits, by the [`id_offset`] of their
     /// project.
     pub fn by_id_offset(&self) -> Result<HashMap<u64, Arc<Drive>>> {
         let mut drives = HashMap::new();
-        self.records.for_each(
-            |Versioned {
-                 record: project, ..
-             }: Versioned<ProjectRecord>| {
-                if !project.is_purged {
-                    drives.insert(
-                        id_offset(project.number, &project.id),
-                        self.open(project.number)?,
-                    );
-                }
-                Ok(())
-            },
-        )?;
+        self.records.for_each(|stored: Versioned<ProjectRecord>| {
+            let project = stored.record;
+            if !project.is_purged {
+                drives.insert(
+                    id_offset(project.number, &project.id),
+                    self.open(project.number)?,
+                );
+            }
+            Ok(())
+        })?;
         Ok(drives)
     }
 
     /// Returns the projects that have been deleted.
     pub fn deleted_projects(&self) -> Result<HashSet<ProjectNumber>> {
         let mut deleted = HashSet::new();
-        self.records.for_each(
-            |Versioned {
-                 record: project, ..
-             }: Versioned<ProjectRecord>| {
-                if project.purge_at.is_some() {
-                    deleted.insert(project.number);
-                }
-                Ok(())
-            },
-        )?;
+        self.records.for_each(|stored: Versioned<ProjectRecord>| {
+            let project = stored.record;
+            if project.is_deleted() {
+                deleted.insert(project.number);
+            }
+            Ok(())
+        })?;
         Ok(deleted)
     }
 
@@ -352,7 +341,7 @@ impl Drives {
         }
 
         if !ops.is_empty() {
-            let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
+            let actor = server_actor();
             drive.commit(&actor, Vec::new(), ops, Durability::Process)?;
         }
         Ok(())
@@ -364,13 +353,19 @@ impl Drives {
             .history_days
             .map(|days| i64::from(days).saturating_mul(DAY_NS));
         let configured_ns = project_ns.unwrap_or(self.default_history_ns);
-        let former = project
-            .former_history
-            .filter(|former| self.home.retention().accepted_now() < former.applies_until);
-        former.map_or(configured_ns, |former| {
-            configured_ns.max(former.retention_ns)
-        })
+        match project.former_history {
+            Some(former) if self.home.retention().accepted_now() < former.applies_until => {
+                configured_ns.max(former.retention_ns)
+            }
+            _ => configured_ns,
+        }
     }
+}
+
+/// Returns the actor for commits that the server makes on its own behalf.
+pub(crate) fn server_actor() -> Actor {
+    let (uid, gid) = (0, 0);
+    Actor::new(Frontend::Api, uid, gid, SERVER)
 }
 
 /// Returns a number that identifies a project without revealing how many projects exist. Added to

@@ -26,10 +26,14 @@ pub(super) struct PayerQuota {
 
 impl SharedQuota for PayerQuota {
     fn may_limit(&self) -> bool {
-        let is_limited = |share: Arc<QuotaShare>| share.quota_bytes != NO_QUOTA;
-        self.drives
-            .upgrade()
-            .is_some_and(|drives| drives.quota_share(self.project).map_or(true, is_limited))
+        let Some(drives) = self.drives.upgrade() else {
+            return false;
+        };
+        match drives.quota_share(self.project) {
+            Ok(share) => share.quota_bytes != NO_QUOTA,
+            // A quota that cannot be read may still exist.
+            Err(_) => true,
+        }
     }
 
     fn require_storage(&self) -> Result<()> {
@@ -217,7 +221,7 @@ impl Drives {
             self.records.all(Some(ProjectRecord::BY_PAYER), &range)?;
         let active = paid
             .into_iter()
-            .filter(|stored| stored.record.purge_at.is_none());
+            .filter(|stored| !stored.record.is_deleted());
         Ok(active.map(|stored| stored.record.number).collect())
     }
 }

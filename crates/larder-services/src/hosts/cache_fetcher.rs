@@ -41,11 +41,10 @@ impl CacheFetcher {
 
     /// Returns true if every chunk is probably in some cache.
     pub(super) fn has_all(&self, ids: &[ChunkId]) -> bool {
-        let caches = if ids.is_empty() {
-            Vec::new()
-        } else {
-            self.caches()
-        };
+        if ids.is_empty() {
+            return true;
+        }
+        let caches = self.caches();
         ids.iter()
             .all(|id| caches.iter().any(|(_, cache)| cache.may_have(id)))
     }
@@ -58,7 +57,7 @@ impl CacheFetcher {
             found = body;
             Ok(())
         });
-        result.ok().and(found)
+        if result.is_ok() { found } else { None }
     }
 
     /// Calls `on_chunk` for each chunk that a device sends, in any order. Returns true if all

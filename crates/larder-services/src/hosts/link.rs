@@ -99,7 +99,9 @@ impl Link {
         if pause.is_some() {
             state.pending.clear();
         }
-        std::mem::replace(&mut state.pause, pause).is_some() != pause.is_some()
+        let was_paused = state.pause.is_some();
+        state.pause = pause;
+        was_paused != pause.is_some()
     }
 
     /// Returns the address of the device, as the server sees it.

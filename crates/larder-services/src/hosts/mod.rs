@@ -58,6 +58,12 @@ pub struct HostInfo {
     pub last_seen: Option<Timestamp>,
 }
 
+impl HostInfo {
+    fn is_removed(&self) -> bool {
+        self.name.is_empty()
+    }
+}
+
 /// A connection over which a device sends chunks. Dropping it unregisters the connection.
 pub struct HostConnection {
     hosts: Arc<HostDevices>,
@@ -105,7 +111,8 @@ impl HostConnection {
         if let Some(cache) = &self.cache {
             self.hosts.caches.set_state(cache, state);
         }
-        self.link.set_pause(pause) || has_filter() != had_filter
+        let has_pause_changed = self.link.set_pause(pause);
+        has_pause_changed || has_filter() != had_filter
     }
 }
 
@@ -114,8 +121,10 @@ impl Drop for HostConnection {
         self.link.close();
         let hosts = &self.hosts;
         if let Some(cache) = &self.cache {
-            return hosts.caches.remove(cache);
+            hosts.caches.remove(cache);
+            return;
         }
+
         let key = (self.project, self.device.clone());
         let mut links = hosts.links.lock();
         if let Some(device_links) = links.get_mut(&key) {
@@ -129,7 +138,7 @@ impl Drop for HostConnection {
         if disconnected_at.len() >= MAX_LAST_SEEN_ENTRIES {
             disconnected_at.clear();
         }
-        disconnected_at.insert(key.1, hosts.clock.now());
+        disconnected_at.insert(self.device.clone(), hosts.clock.now());
     }
 }
 

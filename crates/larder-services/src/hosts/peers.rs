@@ -96,13 +96,12 @@ impl CacheLink {
 
     /// Returns the device's peer entry, without the fields that the server fills in.
     fn as_peer(&self) -> WirePeer {
-        let [name, peer_token, shows] = Default::default();
         WirePeer {
             device: self.device.clone(),
-            name,
+            name: String::new(),
             listener: self.listener(),
-            pass: peer_token,
-            shows,
+            pass: String::new(),
+            shows: String::new(),
         }
     }
 }
@@ -144,12 +143,13 @@ impl Caches {
     }
 
     pub(super) fn remove(&self, removed: &Arc<CacheLink>) {
-        self.by_project.lock().retain(|project, links| {
-            if *project == removed.project {
-                links.retain(|link| !Arc::ptr_eq(link, removed));
-            }
-            !links.is_empty()
-        });
+        let mut projects = self.by_project.lock();
+        if let Some(links) = projects.get_mut(&removed.project) {
+            links.retain(|link| !Arc::ptr_eq(link, removed));
+        }
+        projects.retain(|_, links| !links.is_empty());
+        drop(projects);
+
         self.notify_nearby(removed);
     }
 
@@ -263,7 +263,7 @@ impl Caches {
                 name: token.name,
                 listener: peer
                     .listener
-                    .and_then(|listener| listener.validated(&|_| true)),
+                    .and_then(|listener| listener.validated(&|_any_address| true)),
                 device: token.id,
             });
         }

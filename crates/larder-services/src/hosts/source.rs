@@ -104,11 +104,8 @@ impl HostChunkSource {
         let sources = devices.source_devices(self.project, file);
         connections.sort_by_cached_key(|HostLink { link, host }| {
             let is_rejected = sources.rejected.contains(&host.device);
-            (
-                link.is_stalled(),
-                is_rejected,
-                !sources.used.contains(&host.device),
-            )
+            let is_unused = !sources.used.contains(&host.device);
+            (link.is_stalled(), is_rejected, is_unused)
         });
     }
 
@@ -168,6 +165,7 @@ impl HostChunkSource {
             let mut is_missing = false;
             let HostLink { link, host } = &connections[0];
             let result = link.fetch(host.node, &ids[next..], &is_cancelled, &mut |_, body| {
+                // The drive verifies every chunk, so verify here only if there is a fallback.
                 is_missing = initial_count > 1 && !matches_id(body.as_ref(), &ids[next]);
                 if is_missing {
                     bad_reply = body;
@@ -175,9 +173,9 @@ impl HostChunkSource {
                     // calls need.
                     return Err(Error::unavailable("the device does not have the chunk"));
                 }
-                // The drive verifies each chunk in any case.
+                let index = next;
                 next += 1;
-                on_chunk(next - 1, body)
+                on_chunk(index, body)
             });
 
             if !is_missing {
@@ -243,10 +241,10 @@ impl ChunkSource for HostChunkSource {
 
     fn may_have(&self, file: NodeId) -> bool {
         // On any error except `NotFound`, return true, so that the fetch itself reports the error.
-        self.hosted(file).map_or_else(
-            |error| error.kind() != ErrorKind::NotFound,
-            |hosted| hosted.is_some(),
-        )
+        match self.hosted(file) {
+            Ok(hosted) => hosted.is_some(),
+            Err(error) => error.kind() != ErrorKind::NotFound,
+        }
     }
 
     fn should_store(&self, file: NodeId) -> bool {
@@ -265,9 +263,11 @@ impl ChunkSource for HostChunkSource {
             return folder.rejection(file);
         }
         let hosted = self.hosted(file).ok()??;
-        self.connections(&hosted)
-            .is_empty()
-            .then(|| self.offline_error(&hosted))
+        if self.connections(&hosted).is_empty() {
+            Some(self.offline_error(&hosted))
+        } else {
+            None
+        }
     }
 
     fn device_name(&self, id: &str) -> Result<String> {
@@ -339,7 +339,7 @@ fn fetch_one(
 /// Returns the time until the first host device resumes sending. Returns `None` unless every device
 /// has a pause with a known end, because any other device may come back at any moment.
 fn time_until_resume(hosts: &[HostInfo], now: Timestamp) -> Option<Duration> {
-    let existing_hosts = hosts.iter().filter(|host| !host.name.is_empty());
+    let existing_hosts = hosts.iter().filter(|host| !host.is_removed());
     // `None` sorts before any time, so a single host without a known resume time makes the result
     // `None`.
     let until = existing_hosts.map(|host| host.pause?.until).min()??;
@@ -358,7 +358,7 @@ fn describe_host(host: &HostInfo) -> String {
         ..
     } = host;
     match (pause, last_seen) {
-        _ if name.is_empty() => "the device that hosted it was removed".to_owned(),
+        _ if host.is_removed() => "the device that hosted it was removed".to_owned(),
         (Some(SendingPause { until: Some(until) }), _) => {
             format!(
                 "{name} has it, but has paused sending until {}",

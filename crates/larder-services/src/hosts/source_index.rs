@@ -63,7 +63,7 @@ impl SourceIndex {
             return sources.clone();
         }
         // Skip projects whose lock is held, for example while they are loading. They are counted
-        // when the next project is added.
+        // when the next project is added. Each project also counts as one entry itself.
         let sizes = projects
             .values()
             .filter_map(|sources| Some(1 + sources.try_lock()?.transfers.len()));

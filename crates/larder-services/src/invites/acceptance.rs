@@ -164,7 +164,9 @@ impl Invites {
             ..new_account(&request.name, ServerRole::User, hash)
         };
         self.projects.add_private(&mut changes, &mut account)?;
-        self.accounts.insert_account(&mut changes, &account, None)?;
+        let home_role = None;
+        self.accounts
+            .insert_account(&mut changes, &account, home_role)?;
 
         let member = self.members.join(
             &mut changes,
@@ -206,7 +208,7 @@ impl Invites {
         let found: Option<Versioned<ProjectRecord>> =
             self.records.find(&ProjectRecord::key_for(invite.project))?;
         found
-            .filter(|project| project.record.purge_at.is_none())
+            .filter(|project| !project.record.is_deleted())
             .ok_or_else(unknown_invite)
     }
 
@@ -268,12 +270,9 @@ impl Invites {
             Precondition::Version(*version),
         );
 
-        let is_admin = creator.is_none_or(|creator| creator.record.is_active_admin());
-        Ok(if invite.is_from_admin && is_admin {
-            None
-        } else {
-            Some(0)
-        })
+        let is_still_admin = creator.is_none_or(|creator| creator.record.is_active_admin());
+        let has_unlimited_quota = invite.is_from_admin && is_still_admin;
+        Ok(if has_unlimited_quota { None } else { Some(0) })
     }
 }
 

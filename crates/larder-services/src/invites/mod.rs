@@ -110,7 +110,7 @@ impl Invites {
             version,
             record: project,
         } = self.records.project(found.number)?;
-        if project.purge_at.is_some() {
+        if project.is_deleted() {
             return Err(unknown_project());
         }
         self.make_room(&mut changes, &project)?;
@@ -247,10 +247,9 @@ impl Invites {
         creator: Option<&Versioned<Account>>,
     ) -> Result<()> {
         loop {
-            let (found, _) = self.records.page::<InviteRecord>(
+            let found = self.records.first_page::<InviteRecord>(
                 Some(index),
                 range.clone(),
-                None,
                 REMOVAL_BATCH_SIZE,
             )?;
             if found.is_empty() {

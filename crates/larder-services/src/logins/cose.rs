@@ -51,6 +51,7 @@ impl CborMap {
         let Value::Map(entries) = Value::decode(&mut reader).ok()? else {
             return None;
         };
+        // Asking for the whole length yields everything that the decoder has not consumed.
         let Ok(Reference::Long(rest)) = reader.fill(bytes.len()) else {
             return None;
         };

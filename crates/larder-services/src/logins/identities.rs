@@ -113,7 +113,8 @@ impl Logins {
             caller.check_account(&account.record)?;
             match self.linked_account(identity)? {
                 None => self.add_identity(caller, account, identity),
-                Some(other) if other.record.name == caller.user => self.records.wait_durable(),
+                // The commit that linked the identity may not be durable yet.
+                Some(linked) if linked.record.name == caller.user => self.records.wait_durable(),
                 Some(_) => Err(already_linked_error()),
             }
         })
@@ -163,7 +164,9 @@ impl Logins {
             };
             let mut changes = RecordChanges::default();
             self.projects.add_private(&mut changes, &mut account)?;
-            self.accounts.insert_account(&mut changes, &account, None)?;
+            let home_role = None;
+            self.accounts
+                .insert_account(&mut changes, &account, home_role)?;
             changes.audit(home_event(&identity.caller(&account), "user-added", name));
             self.records.commit(changes)
         })

@@ -87,10 +87,13 @@ impl Logins {
     /// `NotFound` for an unknown user; `Corrupt` for a damaged record; catalog errors.
     pub fn passkeys(&self, caller: &Caller) -> Result<Vec<Passkey>> {
         let ids = self.records.user(&caller.user)?.record.passkeys;
-        let found = ids
-            .iter()
-            .filter_map(|id| self.records.find(id.as_bytes()).transpose());
-        found.map(|stored| Ok(stored?.record)).collect()
+        let mut passkeys = Vec::new();
+        for id in ids {
+            if let Some(stored) = self.records.find::<Passkey>(id.as_bytes())? {
+                passkeys.push(stored.record);
+            }
+        }
+        Ok(passkeys)
     }
 
     /// Renames a passkey of the caller's user.
@@ -157,6 +160,7 @@ impl Logins {
             } = self.records.user(&caller.user)?;
             caller.check_account(&account)?;
             if account.needs_passkey == is_required {
+                // The commit that made this change may not be durable yet.
                 return self.records.wait_durable();
             }
             if is_required && account.passkeys.is_empty() {

@@ -18,7 +18,9 @@ const SECRET_BYTES: usize = 20;
 const STEP_SECS: u64 = 30;
 /// The number of recovery codes that a user gets.
 const RECOVERY_CODES: usize = 10;
-/// The number of four-character groups in a recovery code, which gives 80 random bits.
+/// The number of characters in each group of a recovery code.
+const RECOVERY_GROUP_CHARS: usize = 4;
+/// The number of groups in a recovery code, which gives 80 random bits.
 const RECOVERY_GROUPS: usize = 4;
 
 /// The secret that an authenticator app needs. It is shown once.
@@ -160,7 +162,7 @@ impl Logins {
         }
 
         let codes: Vec<String> = (0..RECOVERY_CODES)
-            .map(|_| random_groups(self.random, RECOVERY_GROUPS, 4))
+            .map(|_| random_groups(self.random, RECOVERY_GROUPS, RECOVERY_GROUP_CHARS))
             .collect();
         let recovery_hashes = codes
             .iter()
@@ -198,6 +200,7 @@ impl Logins {
             } = self.records.user(&caller.user)?;
             caller.check_account(&account)?;
             if account.second_factor.is_none() {
+                // The commit that removed the factor may not be durable yet.
                 return self.records.wait_durable();
             }
             let mut changes = RecordChanges::default();
@@ -229,7 +232,9 @@ impl Logins {
         // To prevent replay, the guard record stores the time step of the last accepted code. If
         // that step is in the future, it was stored while the clock was wrong, and is ignored.
         let last_step = self.records.guard(&last_code_guard(&account.name))?;
-        if (step..=now_secs / STEP_SECS + 1).contains(&last_step.record.count) {
+        let next_step = now_secs / STEP_SECS + 1;
+        let is_replay = (step..=next_step).contains(&last_step.record.count);
+        if is_replay {
             return Ok(false);
         }
         changes.set_count(&last_step, step);

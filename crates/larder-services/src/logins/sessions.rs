@@ -84,7 +84,7 @@ impl Logins {
         caller: &Caller,
         origin: &SessionOrigin,
     ) -> Result<(BrowserSession, String)> {
-        // The first admin has no private project until now.
+        // This creates the private project of the first admin, who starts without one.
         if let Err(error) = self.projects.private_project(&caller.user) {
             tracing::debug!(%error, "cannot create a private project");
         }

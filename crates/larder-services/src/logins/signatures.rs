@@ -36,6 +36,7 @@ impl Logins {
     /// # Errors
     /// Errors from [`crate::Services::cipher`].
     pub fn passkey_challenge(&self) -> Result<String> {
+        // A challenge is its issue time, followed by 16 random bytes.
         let mut plain = [0; 24];
         (self.random)(&mut plain);
         plain[..8].copy_from_slice(&self.clock.now().0.to_be_bytes());
@@ -140,13 +141,13 @@ impl Logins {
     /// server.
     fn challenge_time(&self, text: &str) -> Result<Option<Timestamp>> {
         let plain = self.secrets_key.cipher()?.decrypt(CHALLENGE_CONTEXT, text);
-        let issued = plain
-            .and_then(|plain| plain.first_chunk().copied())
-            .map(i64::from_be_bytes);
-        let now = self.clock.now().0;
-        let issued = issued
-            .filter(|issued| (0..CHALLENGE_LIFETIME_NS).contains(&now.saturating_sub(*issued)));
-        Ok(issued.map(Timestamp))
+        let Some(time_bytes) = plain.and_then(|plain| plain.first_chunk().copied()) else {
+            return Ok(None);
+        };
+        let issued = Timestamp(i64::from_be_bytes(time_bytes));
+        let age_ns = self.clock.now().0.saturating_sub(issued.0);
+        let is_valid = (0..CHALLENGE_LIFETIME_NS).contains(&age_ns);
+        Ok(is_valid.then_some(issued))
     }
 }
 

@@ -103,11 +103,13 @@ impl ClientData {
         let (id, rest) = rest
             .split_at_checked(u16::from_be_bytes(*length).into())
             .ok_or(MALFORMED)?;
-        let (key, extensions) = CoseKey::decode_prefix(rest).ok_or("its key is not supported")?;
-        let public_key = &rest[..rest.len() - extensions.len()];
-        let trailing = match data.flags & HAS_EXTENSIONS {
-            0 => extensions,
-            _ => CborMap::decode_prefix(extensions).ok_or(MALFORMED)?.1,
+        let (key, after_key) = CoseKey::decode_prefix(rest).ok_or("its key is not supported")?;
+        let public_key = &rest[..rest.len() - after_key.len()];
+        let trailing = if data.flags & HAS_EXTENSIONS == 0 {
+            after_key
+        } else {
+            let (_extensions, trailing) = CborMap::decode_prefix(after_key).ok_or(MALFORMED)?;
+            trailing
         };
 
         if !trailing.is_empty() {
@@ -148,7 +150,8 @@ impl ClientData {
         }
         // Authenticators without a counter always send 0. Otherwise, a counter that does not grow
         // is a sign of a cloned authenticator (§ 6.1.1).
-        if (counter != 0 || passkey.counter != 0) && counter <= passkey.counter {
+        let has_counter = counter != 0 || passkey.counter != 0;
+        if has_counter && counter <= passkey.counter {
             return Err("the signature counter did not grow");
         }
         Ok(counter)
@@ -232,6 +235,7 @@ pub(crate) fn fuzz_check(input: &[u8]) {
     // The input also serves as the authenticator data that follows the hash of the domain.
     let data = [&Sha256::digest("drive.example")[..], input].concat();
     let length = (data.len() as u32).to_be_bytes();
+    // The CBOR encoding of `{"authData": data}`.
     let wrapped = [&b"\xa1\x68authData\x5a"[..], &length, &data].concat();
 
     for attestation in [input, &wrapped] {

@@ -202,6 +202,7 @@ impl AuditEntry {
 
     /// Returns true if this event and all events listed after it are older than `since`.
     pub(crate) fn is_before(&self, since: Timestamp) -> bool {
+        // Keys start with the inverted time, so a greater key is an older event.
         self.key
             .get(..TIME_BYTES)
             .is_some_and(|time| *time > inverted_time(since)[..])
@@ -259,21 +260,13 @@ impl Stored for AuditEntry {
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
         let time = inverted_time(self.at);
-        let by_actor = (
-            Self::BY_ACTOR,
-            [Self::actor_prefix(&self.actor), time.to_vec()].concat(),
-        );
-        let by_project = |project| {
-            (
-                Self::BY_PROJECT,
-                [Self::project_prefix(project), time.to_vec()].concat(),
-            )
-        };
-        self.project
-            .map(by_project)
-            .into_iter()
-            .chain([by_actor])
-            .collect()
+        let index_key = |prefix: Vec<u8>| [prefix, time.to_vec()].concat();
+        let mut indexes = Vec::new();
+        if let Some(project) = self.project {
+            indexes.push((Self::BY_PROJECT, index_key(Self::project_prefix(project))));
+        }
+        indexes.push((Self::BY_ACTOR, index_key(Self::actor_prefix(&self.actor))));
+        indexes
     }
 
     fn expires(&self) -> Option<Timestamp> {

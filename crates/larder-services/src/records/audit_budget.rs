@@ -58,7 +58,8 @@ impl AuditBudget {
             key: entry.key_at(hour_end),
             events: 0,
         });
+        let earlier_events = aggregate.events;
         aggregate.events += 1;
-        entry.into_aggregate(aggregate.key.clone(), aggregate.events - 1)
+        entry.into_aggregate(aggregate.key.clone(), earlier_events)
     }
 }

@@ -22,6 +22,20 @@ struct ChangeLog {
     count: u64,
 }
 
+impl ChangeLog {
+    /// Returns the keys that may have changed in `project` since the count was `since`, or `None`
+    /// if the log does not reach back that far.
+    fn keys_since(&self, since: u64, project: ProjectNumber) -> Option<HashSet<Vec<u8>>> {
+        let unseen_count = usize::try_from(self.count - since).ok()?;
+        let first_unseen = self.recent.len().checked_sub(unseen_count)?;
+        let relevant = self
+            .recent
+            .range(first_unseen..)
+            .filter(|change| change.project.is_none_or(|changed| changed == project));
+        Some(relevant.map(|change| change.key.clone()).collect())
+    }
+}
+
 /// A change of a transfer.
 pub(super) struct ChangedTransfer {
     key: Vec<u8>,
@@ -54,14 +68,7 @@ impl Records {
         since: Option<u64>,
     ) -> (u64, Option<HashSet<Vec<u8>>>) {
         let log = self.changed_transfers_log.0.lock();
-        let unseen = since.and_then(|since| usize::try_from(log.count - since).ok());
-        let first_unseen = unseen.and_then(|unseen| log.recent.len().checked_sub(unseen));
-        let keys = first_unseen.map(|first_unseen| {
-            let unseen = log.recent.range(first_unseen..);
-            let relevant =
-                unseen.filter(|change| change.project.is_none_or(|changed| changed == project));
-            relevant.map(|change| change.key.clone()).collect()
-        });
+        let keys = since.and_then(|since| log.keys_since(since, project));
         (log.count, keys)
     }
 }

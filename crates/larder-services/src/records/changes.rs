@@ -1,7 +1,10 @@
 //! Collects record changes for one atomic commit. Any table that affects access rights must be
 //! listed in `affects_access`, or caches will keep stale permissions.
 
-use super::{AuditEntry, AuditEvent, BY_EXPIRY, GuardRecord, Stored, Versioned, sortable_time};
+use super::{
+    ABSENT_VERSION, AuditEntry, AuditEvent, BY_EXPIRY, GuardRecord, Stored, Versioned,
+    sortable_time,
+};
 use larder_store::catalog::{NewRecord, RawTable, RecordTable, RecordVersion};
 use larder_store::{Expect, Op};
 
@@ -30,7 +33,7 @@ impl RecordChanges {
         let key = record.key();
         if precondition != Precondition::Any {
             let version = match precondition {
-                Precondition::Version(version) if version != RecordVersion(0) => Some(version),
+                Precondition::Version(version) if version != ABSENT_VERSION => Some(version),
                 _ => None,
             };
             self.preconditions.push(Expect::RecordVersion {
@@ -79,7 +82,7 @@ impl RecordChanges {
                 },
                 Precondition::Version(current.version),
             );
-        } else if current.version != RecordVersion(0) {
+        } else if current.version != ABSENT_VERSION {
             self.remove(current);
         }
     }
@@ -131,6 +134,7 @@ impl RecordChanges {
             Op::Put(record) => record.feed_project,
             _ => None,
         };
+        // The new private project has the highest number, so the minimum is the joined project.
         let project = self.ops.iter().filter_map(notified_project).min();
         for op in &mut self.ops {
             if let Op::Put(record) = op

@@ -1,6 +1,8 @@
 //! Record lookups shared by several services. They do not check permissions.
 
-use super::{Account, LastUse, MemberRecord, ProjectRecord, Records, Token, Transfer, Versioned};
+use super::{
+    Account, BY_KEY, LastUse, MemberRecord, ProjectRecord, Records, Token, Transfer, Versioned,
+};
 use larder_core::{Error, ErrorCode, ProjectNumber, Result};
 use larder_policy::transfer::TransferState;
 use larder_rest_proto::AccountState;
@@ -42,7 +44,7 @@ impl Records {
             index: None,
             range: RecordRange::All,
         };
-        let mut similar = String::new();
+        let mut similar = None;
         for record in self
             .scan_raw(scan, MAX_RECORDS_PER_PAGE)
             .take(MAX_SEARCHED_ACCOUNTS)
@@ -50,12 +52,13 @@ impl Records {
             let key = record?.key;
             let name = String::from_utf8_lossy(&key);
             if name.to_lowercase() == lowercase {
-                similar = name.into_owned();
+                similar = Some(name.into_owned());
             }
         }
-        match self.account(typed)? {
-            Some(exact) => Ok(Some(exact)),
-            None => self.account(&similar),
+        match (self.account(typed)?, similar) {
+            (Some(exact), _) => Ok(Some(exact)),
+            (None, Some(similar)) => self.account(&similar),
+            (None, None) => Ok(None),
         }
     }
 
@@ -138,7 +141,7 @@ impl Records {
     /// Returns a transfer, even if it has expired and is waiting for the next sweep to remove or
     /// fail it.
     pub(crate) fn stored_transfer(&self, key: &[u8]) -> Result<Option<Versioned<Transfer>>> {
-        self.find_in(None, key)
+        self.find_in(BY_KEY, key)
     }
 
     /// Returns a project's open, unpaused transfers: up to [`MAX_RECORDS_PER_PAGE`] that are in
@@ -150,7 +153,7 @@ impl Records {
             let index = Some(Transfer::BY_STATE);
             // Include expired transfers, because a progress report that arrives before the next
             // sweep still renews them.
-            let (found, _) = self.page::<Transfer>(index, range, None, MAX_RECORDS_PER_PAGE)?;
+            let found = self.first_page::<Transfer>(index, range, MAX_RECORDS_PER_PAGE)?;
             open.extend(found.into_iter().map(|stored| stored.record));
         }
         Ok(open)

@@ -73,8 +73,12 @@ use tokio::sync::watch;
 /// [`MAX_RECORD_EXPECTS`] preconditions, and the remainder are available for other records that the
 /// commit depends on.
 pub(crate) const REMOVAL_BATCH_SIZE: usize = 50;
+/// Selects a table's primary key instead of one of its indexes.
+pub(crate) const BY_KEY: Option<u8> = None;
 /// The index by expiry time, which exists in every table.
 pub(crate) const BY_EXPIRY: u8 = u8::MAX;
+/// The version of a record that does not exist.
+pub(crate) const ABSENT_VERSION: RecordVersion = RecordVersion(0);
 
 /// Fields of a record that this release does not know.
 pub type UnknownFields = serde_json::Map<String, serde_json::Value>;
@@ -213,11 +217,10 @@ impl Records {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub fn find<T: Stored>(&self, key: &[u8]) -> Result<Option<Versioned<T>>> {
-        let found = self.catalog.versioned_record(T::TABLE, key)?;
-        found
-            .filter(|record| !self.has_expired(record.expires))
-            .map(decode_record)
-            .transpose()
+        match self.catalog.versioned_record(T::TABLE, key)? {
+            Some(record) if !self.has_expired(record.expires) => decode_record(record).map(Some),
+            _ => Ok(None),
+        }
     }
 
     /// Returns true once a record with this expiry counts as absent.
@@ -226,14 +229,25 @@ impl Records {
     }
 
     /// Returns the first record with this key in `index`, or the record with this primary key if
-    /// `index` is `None`. Includes expired records.
+    /// `index` is [`BY_KEY`]. Includes expired records.
     pub(crate) fn find_in<T: Stored>(
         &self,
         index: Option<u8>,
         key: &[u8],
     ) -> Result<Option<Versioned<T>>> {
-        let (found, _) = self.page(index, RecordRange::Exact(key.to_vec()), None, 1)?;
+        let found = self.first_page(index, RecordRange::Exact(key.to_vec()), 1)?;
         Ok(found.into_iter().next())
+    }
+
+    /// Returns the first `limit` records of a range, including expired records.
+    pub(crate) fn first_page<T: Stored>(
+        &self,
+        index: Option<u8>,
+        range: RecordRange,
+        limit: usize,
+    ) -> Result<Vec<Versioned<T>>> {
+        let (records, _next) = self.page(index, range, None, limit)?;
+        Ok(records)
     }
 
     /// Returns up to `limit` records after a cursor, ordered by key or by an index, along with the
@@ -327,7 +341,7 @@ impl Records {
         &self,
         mut visit: impl FnMut(Versioned<T>) -> Result<()>,
     ) -> Result<()> {
-        self.scan(None, RecordRange::All, MAX_RECORDS_PER_PAGE)
+        self.scan(BY_KEY, RecordRange::All, MAX_RECORDS_PER_PAGE)
             .try_for_each(|stored| visit(stored?))
     }
 
@@ -338,7 +352,7 @@ impl Records {
     pub fn guard(&self, name: &str) -> Result<Versioned<GuardRecord>> {
         let found = self.find(name.as_bytes())?;
         let absent = || Versioned {
-            version: RecordVersion(0),
+            version: ABSENT_VERSION,
             record: GuardRecord {
                 name: name.to_owned(),
                 count: 0,
@@ -403,13 +417,7 @@ impl Records {
     fn audit_entry(&self, event: AuditEvent, at: Timestamp) -> AuditEntry {
         let mut random = [0; 8];
         (self.random)(&mut random);
-        let expires = Timestamp(
-            self.home
-                .retention()
-                .known_now()
-                .0
-                .saturating_add(self.audit_retention_ns),
-        );
+        let expires = self.expiry_after(self.audit_retention_ns);
         let is_limited = event.is_rate_limited;
         let entry = AuditEntry::new(event, at, random, expires);
         if is_limited {
@@ -424,9 +432,7 @@ impl Records {
     /// # Errors
     /// `Corrupt` for a damaged record; catalog errors.
     pub(crate) fn expired<T: Stored>(&self, limit: usize) -> Result<Vec<Versioned<T>>> {
-        Ok(self
-            .page(Some(BY_EXPIRY), self.before_now(), None, limit)?
-            .0)
+        self.first_page(Some(BY_EXPIRY), self.before_now(), limit)
     }
 
     /// Removes a batch of expired records from `table`, which must be a table that no other records

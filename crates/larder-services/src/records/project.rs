@@ -135,6 +135,11 @@ impl ProjectRecord {
         self.created_for.is_some() && self.created_for == self.payer && self.members == 1
     }
 
+    /// Returns true if the project was deleted, whether or not it can still be restored.
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.purge_at.is_some()
+    }
+
     /// Returns true if no caller may see the project, because it is being purged or is not complete
     /// yet.
     pub fn is_hidden(&self) -> bool {
@@ -182,15 +187,14 @@ impl Stored for ProjectRecord {
     }
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
-        let id = (Self::BY_ID, self.id.clone().into_bytes());
-        let payer = self
-            .payer
-            .iter()
-            .map(|payer| (Self::BY_PAYER, payer.clone().into_bytes()));
-        let purge = self
-            .purge_at
-            .map(|at| (Self::BY_PURGE, sortable_time(at).to_vec()));
-        [id].into_iter().chain(payer).chain(purge).collect()
+        let mut indexes = vec![(Self::BY_ID, self.id.clone().into_bytes())];
+        if let Some(payer) = &self.payer {
+            indexes.push((Self::BY_PAYER, payer.clone().into_bytes()));
+        }
+        if let Some(purge_at) = self.purge_at {
+            indexes.push((Self::BY_PURGE, sortable_time(purge_at).to_vec()));
+        }
+        indexes
     }
 }
 

@@ -114,17 +114,18 @@ pub struct LastRun {
 /// outcomes.
 pub(crate) fn truncate_outcome(outcome: &RunOutcome) -> RunOutcome {
     let mut bytes = 0;
-    let counts = outcome.counts.iter().take_while(|count| {
-        bytes += json_len(count);
-        bytes <= MAX_COUNTS_BYTES
-    });
-    let counts = counts
-        .map(|(name, amount)| (name.clone(), *amount))
-        .collect();
-    RunOutcome {
-        counts,
+    let mut truncated = RunOutcome {
         error: outcome.error.as_deref().map(truncate_error),
+        ..RunOutcome::default()
+    };
+    for (name, amount) in &outcome.counts {
+        bytes += json_len((name, amount));
+        if bytes > MAX_COUNTS_BYTES {
+            break;
+        }
+        truncated.counts.insert(name.clone(), *amount);
     }
+    truncated
 }
 
 /// Truncates a long error message for storage, ending it with an ellipsis.
@@ -133,12 +134,17 @@ fn truncate_error(error: &str) -> String {
         return error.to_owned();
     }
     let mut bytes = json_len('…');
-    let start = error.chars().take_while(|character| {
+    let mut truncated = String::new();
+    for character in error.chars() {
         // Subtract the two quotation marks that JSON puts around a character.
         bytes += json_len(character) - 2;
-        bytes <= MAX_ERROR_BYTES
-    });
-    start.chain(['…']).collect()
+        if bytes > MAX_ERROR_BYTES {
+            break;
+        }
+        truncated.push(character);
+    }
+    truncated.push('…');
+    truncated
 }
 
 /// Returns the length of a value in JSON.
@@ -164,10 +170,15 @@ impl Schedule {
     /// The index of schedules by runner and due time.
     pub(crate) const BY_RUNNER: u8 = 1;
 
-    /// Returns the key prefix in [`Schedule::BY_RUNNER`] for a device, or for the server. Ids of
-    /// devices contain no NUL.
+    /// Returns the key prefix in [`Schedule::BY_RUNNER`] for a device, or for the server. The
+    /// prefix ends in NUL, which device IDs cannot contain, so it does not match a longer ID.
     pub(crate) fn runner_prefix(device: Option<&str>) -> Vec<u8> {
         [device.unwrap_or_default().as_bytes(), &[0]].concat()
+    }
+
+    /// Returns true if the device watches its folder, instead of syncing it at fixed times.
+    pub(crate) fn is_watched(&self) -> bool {
+        self.timing.is_none()
     }
 
     /// Returns when the schedule next needs attention: the time of the next run or attempt, or the
@@ -215,15 +226,13 @@ impl Stored for Schedule {
     }
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
-        let by_user = (Self::BY_USER, self.user.clone().into_bytes());
-        let runner = Self::runner_prefix(self.task.device());
-        let due_at = self.due_at().map(|at| {
-            (
-                Self::BY_RUNNER,
-                [runner, sortable_time(at).to_vec()].concat(),
-            )
-        });
-        [by_user].into_iter().chain(due_at).collect()
+        let mut indexes = vec![(Self::BY_USER, self.user.clone().into_bytes())];
+        if let Some(due_at) = self.due_at() {
+            let mut key = Self::runner_prefix(self.task.device());
+            key.extend(sortable_time(due_at));
+            indexes.push((Self::BY_RUNNER, key));
+        }
+        indexes
     }
 }
 

@@ -69,10 +69,15 @@ impl ShareLink {
     /// The index of share links by ID.
     pub(crate) const BY_ID: u8 = 1;
 
+    /// Returns true for a one-time link, whose file is deleted when the link expires.
+    pub(crate) fn is_parcel(&self) -> bool {
+        self.parcel_version.is_some()
+    }
+
     /// Returns the node that the link leads to in its project's catalog. A one-time link keeps its
     /// first node.
     pub fn current_node(&self, catalog: &dyn Catalog) -> larder_core::Result<NodeId> {
-        if self.parcel_version.is_some() {
+        if self.is_parcel() {
             Ok(self.node)
         } else {
             documents::current_node(catalog, self.node)

@@ -96,12 +96,11 @@ impl Transfer {
     /// Returns the key prefix of a project's transfers in the index by project, or, with a state,
     /// in the index by state.
     pub(crate) fn project_prefix(project: ProjectNumber, state: Option<TransferState>) -> Vec<u8> {
-        project
-            .0
-            .to_be_bytes()
-            .into_iter()
-            .chain(state.map(|state| state as u8))
-            .collect()
+        let mut prefix = project.0.to_be_bytes().to_vec();
+        if let Some(state) = state {
+            prefix.push(state as u8);
+        }
+        prefix
     }
 
     /// Extracts a transfer's project from its index keys.

@@ -204,13 +204,18 @@ impl Upload {
         self.state == UploadState::Open
     }
 
+    /// Returns true if the file is made up of partial uploads, and receives no parts of its own.
+    pub(crate) fn is_concatenation(&self) -> bool {
+        !self.partial_ids.is_empty()
+    }
+
     /// Returns the quota reserved until the file is published. For a concatenated file, the partial
     /// uploads hold the reservation.
     pub(crate) fn reserved_bytes(&self) -> u64 {
-        if self.partial_ids.is_empty() {
-            self.size_bytes
-        } else {
+        if self.is_concatenation() {
             0
+        } else {
+            self.size_bytes
         }
     }
 
@@ -247,7 +252,7 @@ impl Upload {
             partial_ids,
             ..
         } = self;
-        let is_concatenated = !partial_ids.is_empty() && self.state != UploadState::Cancelled;
+        let is_concatenated = self.is_concatenation() && self.state != UploadState::Cancelled;
         let is_identifiable =
             matches!(layout, UploadLayout::Fixed(_)) && (hash.is_some() || mtime.is_some());
         let is_resumable = is_concatenated || (is_identifiable && self.is_open());
@@ -315,22 +320,19 @@ impl Stored for Upload {
     }
 
     fn indexes(&self) -> Vec<(u8, Vec<u8>)> {
-        let user = (Self::BY_USER, self.user.clone().into_bytes());
-        let expires_at = (Self::BY_EXPIRY, sortable_time(self.expires_at).to_vec());
-        let purpose = self
-            .resume_key()
-            .map(|purpose| (Self::BY_RESUME_KEY, purpose));
-        let last_used_at = [
-            Self::user_prefix(&self.user),
-            sortable_time(self.last_used_at).to_vec(),
-        ]
-        .concat();
-        let last_used_at = self.is_open().then_some((Self::BY_LAST_USE, last_used_at));
-        [user, expires_at]
-            .into_iter()
-            .chain(purpose)
-            .chain(last_used_at)
-            .collect()
+        let mut indexes = vec![
+            (Self::BY_USER, self.user.clone().into_bytes()),
+            (Self::BY_EXPIRY, sortable_time(self.expires_at).to_vec()),
+        ];
+        if let Some(resume_key) = self.resume_key() {
+            indexes.push((Self::BY_RESUME_KEY, resume_key));
+        }
+        if self.is_open() {
+            let mut key = Self::user_prefix(&self.user);
+            key.extend(sortable_time(self.last_used_at));
+            indexes.push((Self::BY_LAST_USE, key));
+        }
+        indexes
     }
 
     fn notified_project(&self) -> Option<ProjectNumber> {

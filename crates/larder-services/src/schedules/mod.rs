@@ -164,9 +164,10 @@ impl Schedules {
         let device = self.tokens.find(caller, id)?;
         let is_managed = (device.record.user == caller.user || self.manages_all(caller))
             && device.record.kind == TokenKind::Device;
-        is_managed
-            .then_some(device)
-            .ok_or_else(|| Error::not_found(format!("you have no device {id}")))
+        if !is_managed {
+            return Err(Error::not_found(format!("you have no device {id}")));
+        }
+        Ok(device)
     }
 
     /// Returns a page of schedules, in no particular order: the server's own if `for_server` is

@@ -88,9 +88,9 @@ impl Schedules {
     /// schedule.
     fn try_claim(&self, caller: Option<&Caller>, device: Option<&str>) -> Result<Option<RunClaim>> {
         let range = RecordRange::StartsWith(Schedule::runner_prefix(device));
-        let (found, _) =
-            self.records
-                .page::<Schedule>(Some(Schedule::BY_RUNNER), range, None, 1)?;
+        let found = self
+            .records
+            .first_page::<Schedule>(Some(Schedule::BY_RUNNER), range, 1)?;
         let Some(stored) = found.into_iter().next() else {
             return Ok(Some(RunClaim::default()));
         };
@@ -105,11 +105,8 @@ impl Schedules {
             }));
         }
 
-        let Schedule {
-            timing,
-            current_run,
-            ..
-        } = &stored.record;
+        let is_watched = stored.record.is_watched();
+        let current_run = &stored.record.current_run;
         // Postpone the run if it is outside the schedule's time window. This does not apply to a
         // run that has already begun, or that a user has triggered.
         if current_run.is_none() {
@@ -131,13 +128,14 @@ impl Schedules {
             Some(run) => run.failures,
             None => 0,
         };
-        if failures >= MAX_ATTEMPTS && timing.is_some() {
+        if failures >= MAX_ATTEMPTS && !is_watched {
             let error = Some("the runner stopped without reporting a result".to_owned());
             let outcome = RunOutcome {
                 error,
                 ..RunOutcome::default()
             };
-            self.finish_attempt(caller, stored, outcome, false)?;
+            let may_retry = false;
+            self.finish_attempt(caller, stored, outcome, may_retry)?;
             return Ok(None);
         }
 
@@ -149,7 +147,11 @@ impl Schedules {
             failures,
             due_at,
         };
-        let deadline = timing.is_some().then(|| add_ns(now, MAX_RUN_NS));
+        let deadline = if is_watched {
+            None
+        } else {
+            Some(add_ns(now, MAX_RUN_NS))
+        };
         let schedule = Schedule {
             started_up_to: now,
             next_run: None,
@@ -214,19 +216,21 @@ impl Schedules {
         };
 
         let now = self.clock.now();
-        if schedule.timing.is_some() && now > add_ns(run.started_at, MAX_RUN_NS) {
+        if !stored.record.is_watched() && now > add_ns(run.started_at, MAX_RUN_NS) {
             let outcome = RunOutcome {
                 error: Some("it took longer than a day".to_owned()),
                 ..progress.clone()
             };
-            self.finish_attempt(caller, stored, outcome, false)?;
+            let may_retry = false;
+            self.finish_attempt(caller, stored, outcome, may_retry)?;
             return Err(cancelled_error());
         }
 
         let remaining_ns = run.due_at.0.saturating_sub(now.0);
-        let is_fresh = (LEASE_NS - MIN_RENEWAL_INTERVAL_NS..=LEASE_NS).contains(&remaining_ns);
+        let was_just_renewed =
+            (LEASE_NS - MIN_RENEWAL_INTERVAL_NS..=LEASE_NS).contains(&remaining_ns);
         let has_progress = *progress != RunOutcome::default();
-        if is_fresh && !has_progress {
+        if was_just_renewed && !has_progress {
             return Ok(());
         }
 
@@ -265,8 +269,7 @@ impl Schedules {
         let max_delay_ns = i64::try_from(MAX_RETRY_DELAY.as_nanos()).unwrap_or(i64::MAX);
         // If the folder has been watched for a long time, treat this failure as unrelated to the
         // previous one.
-        let resets_failures =
-            schedule.timing.is_none() && now > add_ns(run.started_at, max_delay_ns);
+        let resets_failures = schedule.is_watched() && now > add_ns(run.started_at, max_delay_ns);
         let failures = if resets_failures { 1 } else { run.failures + 1 };
 
         let mut changes = RecordChanges::default();
@@ -280,7 +283,7 @@ impl Schedules {
                 ..run
             });
         } else {
-            if schedule.timing.is_none() {
+            if schedule.is_watched() {
                 // If the device stopped watching without an error, it resumes as soon as it
                 // restarts. Otherwise, it waits for the maximum retry delay.
                 let was_stopped = outcome.error.is_none() && may_retry;
@@ -317,6 +320,8 @@ pub(super) fn with_next_run(mut schedule: Schedule, now: Timestamp) -> Schedule 
     if !schedule.is_enabled {
         return schedule;
     }
+
+    // A stored time beyond `latest` means that the clock has been set back since.
     let latest = add_ns(now, CLOCK_SETBACK_TOLERANCE_NS);
     if schedule.started_up_to > latest {
         schedule.started_up_to = now;
@@ -351,8 +356,7 @@ pub(super) fn audit_cancellation(
     schedule: &Schedule,
     changes: &mut RecordChanges,
 ) -> Option<LastRun> {
-    let is_watched = schedule.timing.is_none();
-    if is_watched {
+    if schedule.is_watched() {
         return None;
     }
     let run = schedule.current_run.as_ref()?;
@@ -398,15 +402,15 @@ fn run_event(caller: Option<&Caller>, id: &str, outcome: &RunOutcome) -> AuditEv
     } else {
         "schedule-failed"
     };
-    let base = caller.map_or_else(
-        || AuditEvent {
+    let base = match caller {
+        Some(caller) => caller.audit_event(kind, id),
+        None => AuditEvent {
             actor: SERVER.to_owned(),
             event: kind,
             object: id.to_owned(),
             ..AuditEvent::default()
         },
-        |caller| caller.audit_event(kind, id),
-    );
+    };
     AuditEvent {
         outcome: Some(outcome.clone()),
         ..base

@@ -64,13 +64,13 @@ impl ShareLinks {
         let needed = file_limit(link)
             .saturating_mul(2)
             .saturating_add(byte_limit(link) / MIN_AVERAGE_PART_BYTES);
+        let limit = needed
+            .saturating_mul(RECEIVE_LIMIT_FACTOR)
+            .saturating_add(SPARE_RECORDS);
+
         let mut received = self.received.lock();
         let count = &mut received.entry(link.id.clone()).or_default().records;
-        if *count
-            >= needed
-                .saturating_mul(RECEIVE_LIMIT_FACTOR)
-                .saturating_add(SPARE_RECORDS)
-        {
+        if *count >= limit {
             return Err(over_upload_limit());
         }
         *count += 1;

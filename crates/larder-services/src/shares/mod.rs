@@ -211,7 +211,7 @@ impl ShareLinks {
             let link = self.find_editable(caller, project, id)?;
             let mut changes = RecordChanges::default();
             changes.audit(share_event(&link.record, caller, "share-removed"));
-            if link.record.parcel_version.is_some() {
+            if link.record.is_parcel() {
                 self.expire_parcel(&link.record)?;
                 return self.records.commit(changes);
             }

@@ -62,14 +62,17 @@ impl ShareLinks {
             let removed = self.delete_parcel_file(&link.record).and_then(|()| {
                 self.remove_links(RecordChanges::default(), link.record.project, &[link])
             });
-            outcome = outcome.and(removed.or_else(ignore_if_busy));
+            if outcome.is_ok() {
+                outcome = removed.or_else(ignore_if_busy);
+            }
         }
         outcome?;
-        let (first, _) =
+
+        let earliest =
             self.records
-                .page::<ShareLink>(Some(BY_EXPIRY), RecordRange::All, None, 1)?;
+                .first_page::<ShareLink>(Some(BY_EXPIRY), RecordRange::All, 1)?;
         let now = self.home.retention().accepted_now();
-        let expiry = first.first().and_then(|link| link.record.expires);
+        let expiry = earliest.first().and_then(|link| link.record.expires);
         Ok(expiry.map(|expiry| {
             Duration::from_nanos(expiry.0.saturating_sub(now.0).max(0).unsigned_abs())
         }))
@@ -98,7 +101,8 @@ impl ShareLinks {
         };
 
         let actor = Actor::new(Frontend::Api, node.uid, node.gid, &link.creator);
-        if node.nlink > 0 {
+        let is_linked = node.nlink > 0;
+        if is_linked {
             if node.version != version {
                 return Ok(());
             }
@@ -118,7 +122,8 @@ impl ShareLinks {
             // Ignore `NotFound`, because the file's folder may have been deleted.
             existing(drive.commit(&actor, expect, vec![unlink], Durability::Power))?;
         } else if node.version > version + 1 {
-            // A user changed the file and later deleted it, so leave it in the history.
+            // The deletion accounts for only one version, so a user changed the file before that.
+            // Leave it in the history.
             return Ok(());
         }
 

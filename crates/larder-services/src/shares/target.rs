@@ -4,14 +4,14 @@
 
 use super::{ShareLinks, fetch_budget};
 use crate::access::ProjectAction;
-use crate::callers::Caller;
 use crate::passwords::verify_password;
-use crate::records::{LinkVisits, Precondition, RecordChanges, ShareLink, Versioned};
+use crate::records::{
+    ABSENT_VERSION, LinkVisits, Precondition, RecordChanges, ShareLink, Versioned,
+};
 use crate::{id_offset, retry};
 use larder_core::{Error, ErrorCode, Name, Node, NodeId, ProjectNumber, Result, existing};
 use larder_drive::{Drive, desktop_trash, is_in_tree, is_purged};
 use larder_store::Durability;
-use larder_store::catalog::RecordVersion;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -125,13 +125,16 @@ impl ShareLinks {
     /// If a record cannot be read, the link is assumed to be valid. One-time links always pass,
     /// because they expire while their last bytes are in flight and cannot be downloaded again.
     pub fn is_still_valid(&self, link: &ShareLink) -> bool {
-        link.parcel_version.is_some()
-            || self
-                .live_share(&link.key)
-                .map_or(true, |found| found.is_some())
+        if link.is_parcel() {
+            return true;
+        }
+        match self.live_share(&link.key) {
+            Ok(found) => found.is_some(),
+            Err(_) => true,
+        }
     }
 
-    /// Returns the link with this key, unless its creator has lost the right to share.
+    /// Returns the link with this key, unless it has expired or its creator may no longer share.
     fn live_share(&self, key: &[u8]) -> Result<Option<ShareLink>> {
         let found: Option<Versioned<ShareLink>> = self.records.find(key)?;
         let Some(Versioned { record: link, .. }) = found else {
@@ -143,13 +146,13 @@ impl ShareLinks {
         {
             return Ok(None);
         }
-        let creator = Caller::operator(&link.creator);
-        let is_active = self.callers.active_account(&link.creator)?.is_some();
-        Ok((is_active
-            && self
-                .access
-                .permits(&creator, link.project, ProjectAction::Share)?)
-        .then_some(link))
+        if self.callers.active_account(&link.creator)?.is_none() {
+            return Ok(None);
+        }
+        let may_share =
+            self.access
+                .permits_user(&link.creator, link.project, ProjectAction::Share)?;
+        Ok(may_share.then_some(link))
     }
 
     /// Returns true if `password` is correct or the link has no password. Verification takes as
@@ -179,7 +182,7 @@ impl ShareLinks {
             let stored: Option<Versioned<LinkVisits>> = self.records.find(&link.record.key)?;
             let (version, count) = match stored {
                 Some(stored) => (stored.version, stored.record.count),
-                None => (RecordVersion(0), 0),
+                None => (ABSENT_VERSION, 0),
             };
             let visits = LinkVisits {
                 key: link.record.key.clone(),

@@ -61,7 +61,7 @@ impl ShareLinks {
             )?;
 
             let before = current.record;
-            if before.parcel_version.is_some() {
+            if before.is_parcel() {
                 // A one-time link that was downloaded or revoked is stored as expired until the
                 // next sweep.
                 if before

@@ -50,10 +50,9 @@ impl Transfers {
     fn remove_transfers(&self, index: u8, prefix: Vec<u8>) -> Result<()> {
         let range = RecordRange::StartsWith(prefix);
         loop {
-            let (found, _) = self.records.page::<Transfer>(
+            let found = self.records.first_page::<Transfer>(
                 Some(index),
                 range.clone(),
-                None,
                 REMOVAL_BATCH_SIZE,
             )?;
             if found.is_empty() {

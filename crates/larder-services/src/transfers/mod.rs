@@ -19,8 +19,8 @@ use crate::access::ProjectHandle;
 use crate::callers::Caller;
 use crate::hosts::HostDevices;
 use crate::records::{
-    LoggedTransferEvent, Precondition, RecordChanges, RecordPage, Records, Stored, Transfer,
-    Versioned,
+    BY_KEY, LoggedTransferEvent, Precondition, RecordChanges, RecordPage, Records, Stored,
+    Transfer, Versioned,
 };
 use crate::{SharedDeps, retry};
 use larder_core::{DAY_NS, Error, ProjectNumber, Result, Role, Timestamp};
@@ -215,7 +215,7 @@ impl Transfers {
         limit: usize,
     ) -> Result<RecordPage<LoggedTransferEvent>> {
         self.records.list(
-            None,
+            BY_KEY,
             RecordRange::StartsWith(transfer.key.clone()),
             after,
             limit,
@@ -267,6 +267,7 @@ impl Transfers {
     /// # Errors
     /// `Conflict` for a command to a finished transfer; catalog errors.
     pub fn observe(&self, key: &[u8], input: &TransferInput) -> Result<()> {
+        // The results are nested because only the outer error is retried; see `advance_transfer`.
         retry(|| match self.records.stored_transfer(key)? {
             Some(stored) => Ok(self.advance_transfer(stored, input.clone())?.map(drop)),
             None => Ok(Ok(())),
@@ -353,12 +354,12 @@ impl Transfers {
             Err(error) => return Ok(Err(error)),
         };
 
-        let is_progress = is_report
+        let is_only_progress = is_report
             && transfer.file.state() == stored.file.state()
             && events.iter().all(|event| *event == TransferEvent::Progress);
         let should_store = if stored.file.state().is_finished() {
             false
-        } else if is_progress {
+        } else if is_only_progress {
             let due = self.running.record_progress(&transfer, now);
             if due.should_notify {
                 self.notify(&transfer, Some(TransferEvent::Progress));
@@ -375,7 +376,7 @@ impl Transfers {
         let step =
             |bytes: u64| bytes.saturating_mul(PROGRESS_STEPS) / stored.file.total_bytes().max(1);
         let is_new_step = step(stored.file.done_bytes()) != step(transfer.file.done_bytes());
-        if !is_progress || is_new_step {
+        if !is_only_progress || is_new_step {
             for event in &events {
                 self.log_event(&mut changes, &mut transfer, *event);
             }
@@ -388,7 +389,7 @@ impl Transfers {
         changes.put(&transfer, Precondition::Version(version));
 
         // It is fine to lose progress in a power failure, and sources are looked up again anyway.
-        let may_be_lost = is_progress || is_about_source;
+        let may_be_lost = is_only_progress || is_about_source;
         let durability = if may_be_lost {
             Durability::Process
         } else {
@@ -396,7 +397,7 @@ impl Transfers {
         };
         self.records.commit_with(changes, durability)?;
 
-        if !is_progress {
+        if !is_only_progress {
             self.running.update_meter(&transfer, now);
             self.notify_change(&transfer, &events);
         }

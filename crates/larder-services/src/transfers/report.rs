@@ -110,8 +110,10 @@ pub(super) fn to_blake3(drive: &Drive, content: &ManifestRoot, hash: &str) -> Re
     let is_read = drive
         .hashes()
         .visit_content(content, |bytes| hasher.update(bytes))?;
-    let found = if is_read { hasher.verify(hash) } else { None };
-    Ok(found.map_or_else(|| hash.to_owned(), |found| found.to_string()))
+    if is_read && let Some(blake3_hash) = hasher.verify(hash) {
+        return Ok(blake3_hash.to_string());
+    }
+    Ok(hash.to_owned())
 }
 
 /// Returns the requested content, or `None` if it no longer exists. The file may have changed since

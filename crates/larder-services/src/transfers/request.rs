@@ -84,6 +84,7 @@ impl Transfers {
         let sources = if hosts.is_empty() {
             vec![TransferSource::Server]
         } else {
+            // `refresh_hosts` adds the reachable devices below.
             Vec::new()
         };
         let mut transfer = Transfer {
@@ -197,10 +198,9 @@ impl Transfers {
         ] {
             let range =
                 RecordRange::StartsWith(Transfer::project_prefix(requested.project, Some(state)));
-            let (found, _) = self.records.page::<Transfer>(
+            let found = self.records.first_page::<Transfer>(
                 Some(Transfer::BY_STATE),
                 range,
-                None,
                 MAX_SCANNED,
             )?;
             for stored in found {
@@ -222,9 +222,9 @@ impl Transfers {
     /// may read a file without sending reports.
     fn replace_old_transfer(&self, changes: &mut RecordChanges, user: &str) -> Result<()> {
         let range = RecordRange::StartsWith(Transfer::user_prefix(user));
-        let (oldest, _) =
+        let oldest =
             self.records
-                .page::<Transfer>(Some(Transfer::BY_USER), range, None, MAX_SCANNED)?;
+                .first_page::<Transfer>(Some(Transfer::BY_USER), range, MAX_SCANNED)?;
         let is_unused = |old: &Transfer| old.started_at.is_none() && old.file.source().is_some();
         let finished = oldest
             .iter()

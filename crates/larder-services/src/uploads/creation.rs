@@ -111,7 +111,8 @@ impl Uploads {
         link: &ShareLink,
         spec: &UploadSpec,
     ) -> Result<Prepared<Upload>> {
-        let name = Name::truncated(spec.path.rsplit('/').next().unwrap_or_default())?;
+        let last_component = spec.path.rsplit('/').next().unwrap_or_default();
+        let name = Name::truncated(last_component)?;
         let spec = UploadSpec {
             project: String::new(),
             path: name.to_text().into_owned(),
@@ -298,6 +299,7 @@ impl Uploads {
             mtime,
             metadata,
             resume_token: random_hex(self.random, RESUME_TOKEN_BYTES),
+            // `touch` sets both times.
             last_used_at: Timestamp::default(),
             expires_at: Timestamp::default(),
             state: UploadState::Open,
@@ -388,7 +390,7 @@ impl Uploads {
             let Some(oldest) = inactive.iter().find(|upload| !is_needed(&upload.id())) else {
                 return Ok(open_counter);
             };
-            self.remove_upload(&oldest.key, |upload| !self.is_active(upload))?;
+            self.remove_upload_if(&oldest.key, |upload| !self.is_active(upload))?;
         }
     }
 

@@ -31,8 +31,8 @@ use crate::access::{Access, ProjectAction};
 use crate::callers::{Caller, Callers};
 use crate::drives::Drives;
 use crate::records::{
-    Precondition, Receipt, RecordChanges, RecordPage, Records, Upload, UploadLayout, UploadPart,
-    UploadState, UploadedFile, Versioned, unknown_project,
+    ABSENT_VERSION, BY_KEY, Precondition, Receipt, RecordChanges, RecordPage, Records, Upload,
+    UploadLayout, UploadPart, UploadState, UploadedFile, Versioned, unknown_project,
 };
 use crate::shares::ShareLinks;
 use crate::{SharedDeps, retry};
@@ -41,7 +41,7 @@ use larder_core::{
 };
 use larder_drive::{Drive, KeyedLocks};
 use larder_store::Durability;
-use larder_store::catalog::{RecordCursor, RecordRange, RecordVersion};
+use larder_store::catalog::{RecordCursor, RecordRange};
 use std::ops::Range;
 use std::sync::Arc;
 use writer::Writers;
@@ -85,7 +85,7 @@ pub struct UploadStatus {
 
 impl UploadStatus {
     fn new(upload: Upload, receipt: &Receipt) -> Self {
-        let is_fully_received = !upload.is_open() || !upload.partial_ids.is_empty();
+        let is_fully_received = !upload.is_open() || upload.is_concatenation();
         let received_bytes = if is_fully_received {
             upload.size_bytes
         } else {
@@ -258,9 +258,7 @@ impl Uploads {
     /// `NotFound` for a purged project; store errors.
     pub fn missing_ranges(&self, upload: &Upload, limit: usize) -> Result<Vec<Range<u64>>> {
         let mut missing_ranges = Vec::new();
-        if !upload.is_open()
-            || !upload.partial_ids.is_empty()
-            || upload.layout == UploadLayout::Numbered
+        if !upload.is_open() || upload.is_concatenation() || upload.layout == UploadLayout::Numbered
         {
             return Ok(missing_ranges);
         }
@@ -269,14 +267,17 @@ impl Uploads {
             .records
             .with_catalog(self.drives.open(upload.project)?.shared_catalog());
         let mut end = 0;
-        for_each_part(&records, &upload.key, |part| {
+        for stored in scan_parts(&records, &upload.key) {
+            let part = stored?.record;
             let offset = part.offset();
             if offset > end {
                 missing_ranges.push(end..offset);
             }
             end = offset.saturating_add(part.manifest_root.size_bytes);
-            Ok(missing_ranges.len() < limit)
-        })?;
+            if missing_ranges.len() >= limit {
+                break;
+            }
+        }
         if end < upload.size_bytes && missing_ranges.len() < limit {
             missing_ranges.push(end..upload.size_bytes);
         }
@@ -371,7 +372,7 @@ impl Uploads {
         let records = self.records.with_catalog(drive.shared_catalog());
         let receipt: Option<Versioned<Receipt>> = records.find(&Receipt::key_for(&key))?;
         let receipt = receipt.unwrap_or_else(|| Versioned {
-            version: RecordVersion(0),
+            version: ABSENT_VERSION,
             record: Receipt::new(&key),
         });
         // Read the upload again, because the receipt must be read before the upload; see the module
@@ -389,7 +390,7 @@ impl Uploads {
     /// receipt, so this creates the receipt if it is missing.
     fn session_for_update(&self, caller: &Caller, id: &str) -> Result<UploadSession> {
         let session = self.session(caller, id)?;
-        if session.receipt.version != RecordVersion(0) || !session.upload.is_open() {
+        if session.receipt.version != ABSENT_VERSION || !session.upload.is_open() {
             return Ok(session);
         }
 
@@ -434,19 +435,13 @@ impl Uploads {
     }
 }
 
-/// Calls `visit` for each part of an upload in offset order, until it returns false.
-fn for_each_part(
+/// Iterates over the parts of an upload, in offset order.
+fn scan_parts(
     records: &Records,
     upload_key: &[u8],
-    mut visit: impl FnMut(UploadPart) -> Result<bool>,
-) -> Result<()> {
+) -> impl Iterator<Item = Result<Versioned<UploadPart>>> {
     let range = RecordRange::StartsWith(upload_key.to_vec());
-    for part in records.scan::<UploadPart>(None, range, PART_BATCH_SIZE) {
-        if !visit(part?.record)? {
-            break;
-        }
-    }
-    Ok(())
+    records.scan::<UploadPart>(BY_KEY, range, PART_BATCH_SIZE)
 }
 
 /// Returns the folder and the name of the file at `path`.

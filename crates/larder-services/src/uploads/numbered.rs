@@ -3,18 +3,17 @@
 //! Often only the final request gives the file's size and path, so the caller publishes the
 //! concatenated content itself and then finishes the upload.
 
-use super::{PartWriter, UploadSession, UploadStatus, Uploads, for_each_part, resolve_location};
+use super::{PartWriter, UploadSession, UploadStatus, Uploads, resolve_location, scan_parts};
 use crate::access::ProjectAction;
 use crate::callers::Caller;
 use crate::records::{
-    Precondition, Receipt, RecordChanges, Stored, Upload, UploadPart, UploadState, UploadedFile,
-    Versioned,
+    ABSENT_VERSION, Precondition, Receipt, RecordChanges, Stored, Upload, UploadPart, UploadState,
+    UploadedFile, Versioned,
 };
 use crate::{PartLayout, UploadSpec, retry};
 use larder_core::{DAY_NS, Error, ErrorKind, ManifestRoot, Result, Role};
 use larder_drive::{Drive, FinalizedUpload};
 use larder_store::Durability;
-use larder_store::catalog::RecordVersion;
 use std::sync::Arc;
 
 /// The maximum number of parts listed. Clients send at most 10,000.
@@ -49,6 +48,7 @@ impl Uploads {
             let spec = UploadSpec {
                 project: project.to_owned(),
                 path: String::new(),
+                // Reserve a byte even if the size is not known, so that the quota is checked.
                 size_bytes: size_bytes.max(1),
                 layout: PartLayout::Numbered,
                 hash: None,
@@ -99,13 +99,14 @@ impl Uploads {
     pub fn numbered_parts(&self, caller: &Caller, id: &str) -> Result<Vec<NumberedPart>> {
         let session = self.session(caller, id)?;
         let mut parts = Vec::new();
-        for_each_part(&session.records, &session.upload.key, |part| {
+        for stored in scan_parts(&session.records, &session.upload.key).take(MAX_LISTED_PARTS) {
+            let part = stored?.record;
+            // A numbered part is stored with its number in place of an offset.
             parts.push(NumberedPart {
                 number: part.offset(),
                 size_bytes: part.manifest_root.size_bytes,
             });
-            Ok(parts.len() < MAX_LISTED_PARTS)
-        })?;
+        }
         Ok(parts)
     }
 
@@ -187,16 +188,15 @@ impl Uploads {
             ..
         } = &session;
         let mut content = drive.upload();
-        for_each_part(records, &upload.key, |part| {
-            content.append_from(&session.drive, &part.manifest_root)?;
-            Ok(true)
-        })?;
+        for part in scan_parts(records, &upload.key) {
+            content.append_from(&session.drive, &part?.record.manifest_root)?;
+        }
 
         // Garbage collection may have deleted chunks before `content` took a lease on them. That
         // cannot have happened if the part records still reference the chunks, so check that the
         // receipt is unchanged.
         let current: Option<Versioned<Receipt>> = records.find(&receipt.record.key)?;
-        if current.map_or(RecordVersion(0), |current| current.version) != receipt.version {
+        if current.map_or(ABSENT_VERSION, |current| current.version) != receipt.version {
             return Err(Error::conflict(format!(
                 "the parts of upload {id} were changed concurrently"
             )));
@@ -221,7 +221,8 @@ impl Uploads {
     pub fn finish_numbered(&self, caller: &Caller, id: &str, names: &[String]) -> Result<()> {
         let upload = self.own_upload(caller, id)?.record;
         let reported = self.report_numbered(caller, &upload, names);
-        self.remove_upload(&upload.key, |_| true).and(reported)
+        self.remove_upload_if(&upload.key, |_| true)?;
+        reported
     }
 
     /// Records a finished upload for the file's project, which may differ from the project that

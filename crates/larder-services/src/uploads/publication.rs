@@ -5,7 +5,7 @@
 use super::file_hasher::FileHasher;
 use super::removal::remove_parts;
 use super::{
-    UploadSession, UploadStatus, Uploads, for_each_part, not_a_partial_upload, resolve_location,
+    UploadSession, UploadStatus, Uploads, not_a_partial_upload, resolve_location, scan_parts,
     unknown_upload,
 };
 use crate::access::ProjectAction;
@@ -34,6 +34,8 @@ const FOLDER_MODE: u16 = 0o755;
 /// The file version that is stored in the receipt as a placeholder. The real version is known only
 /// after the commit, and is never lower.
 const PROVISIONAL_VERSION: u64 = 1;
+/// The value of [`Upload::if_version`] for a file that must not exist yet.
+const MUST_NOT_EXIST: u64 = 0;
 
 /// The destination of an upload.
 #[derive(Clone)]
@@ -99,6 +101,7 @@ impl Uploads {
         id: &str,
         destination: Option<&UploadDestination>,
     ) -> Result<UploadStatus> {
+        // Check that the upload is the caller's before taking its lock.
         self.own_upload(caller, id)?;
         // Reading a large file may outlast the client's timeout, so make a retry wait for this
         // request.
@@ -167,18 +170,15 @@ impl Uploads {
         caller: &Caller,
         session: &UploadSession,
     ) -> Result<Vec<Versioned<Receipt>>> {
-        let partials = session.upload.partial_ids.iter().map(|id| {
+        let mut receipts = vec![session.receipt.clone()];
+        for id in &session.upload.partial_ids {
             let partial = self.session_for_update(caller, id)?;
-            if partial.upload.is_open() {
-                Ok(partial.receipt)
-            } else {
-                Err(not_a_partial_upload(id))
+            if !partial.upload.is_open() {
+                return Err(not_a_partial_upload(id));
             }
-        });
-        [Ok(session.receipt.clone())]
-            .into_iter()
-            .chain(partials)
-            .collect()
+            receipts.push(partial.receipt);
+        }
+        Ok(receipts)
     }
 
     /// Publishes the file and updates its receipt in one commit.
@@ -265,8 +265,12 @@ impl Uploads {
         };
 
         if let Some(link) = caller.link() {
+            // A guest's file gets a unique name, so it never replaces another.
+            let is_new = true;
             self.shares
-                .publish_upload_with(link, content, &actor, target, |node| extra_ops(node, true))?;
+                .publish_upload_with(link, content, &actor, target, |node| {
+                    extra_ops(node, is_new)
+                })?;
         } else {
             let location = (target.parent, target.name.clone());
             target
@@ -392,7 +396,7 @@ fn default_destination(
     };
     let Some((parent, name)) = location else {
         return match upload.if_version {
-            None | Some(0) => Ok(None),
+            None | Some(MUST_NOT_EXIST) => Ok(None),
             Some(_) => Err(no_longer_exists(&upload.path)),
         };
     };
@@ -466,7 +470,7 @@ fn expected_version(
             Err(Error::conflict(message))
         }
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
-        Err(_) if expected == 0 => Ok(Some(Expect::Name(parent, name.clone(), None))),
+        Err(_) if expected == MUST_NOT_EXIST => Ok(Some(Expect::Name(parent, name.clone(), None))),
         Err(_) => Err(no_longer_exists(name)),
     }
 }
@@ -479,9 +483,9 @@ fn concatenate_parts(
 ) -> Result<FinalizedUpload> {
     let mut content = drive.upload();
     for receipt in receipts {
-        for_each_part(records, receipt.record.upload_key(), |part| {
-            content.append(&part.manifest_root).map(|()| true)
-        })?;
+        for part in scan_parts(records, receipt.record.upload_key()) {
+            content.append(&part?.record.manifest_root)?;
+        }
     }
     content.finalize()
 }
@@ -501,10 +505,11 @@ fn verify_hash(content: &FinalizedUpload, expected: &str) -> Result<ChunkId> {
 /// Returns the file's current version if it still has the published content, and an earlier version
 /// otherwise.
 fn current_version(drive: &Drive, file: &UploadedFile) -> u64 {
-    let node = drive.node(file.node).ok();
-    let unchanged = node.filter(|node| {
-        node.manifest_root()
-            .is_some_and(|root| root.etag() == file.etag)
-    });
-    unchanged.map_or(file.version, |node| node.version)
+    if let Ok(node) = drive.node(file.node)
+        && let Some(root) = node.manifest_root()
+        && root.etag() == file.etag
+    {
+        return node.version;
+    }
+    file.version
 }

@@ -4,7 +4,7 @@
 use super::{PART_BATCH_SIZE, Uploads, count_guard_name, reservation_guard_name};
 use crate::callers::Caller;
 use crate::records::{
-    Precondition, Receipt, RecordChanges, Records, ShareLink, Stored, Upload, UploadPart,
+    BY_KEY, Precondition, Receipt, RecordChanges, Records, ShareLink, Stored, Upload, UploadPart,
     UploadState, Versioned,
 };
 use crate::retry;
@@ -22,7 +22,7 @@ impl Uploads {
     /// `NotFound` for an unknown upload or another user's upload; store errors.
     pub fn cancel(&self, caller: &Caller, id: &str) -> Result<()> {
         let upload = self.own_upload(caller, id)?.record;
-        self.remove_upload(&upload.key, |_| true)
+        self.remove_upload_if(&upload.key, |_| true)
     }
 
     /// Removes expired uploads.
@@ -76,7 +76,8 @@ impl Uploads {
         {
             let upload = upload?.record;
             if should_remove(&upload) {
-                outcome = outcome.and(self.remove_upload(&upload.key, &should_remove));
+                let removed = self.remove_upload_if(&upload.key, &should_remove);
+                outcome = outcome.and(removed);
             }
         }
         outcome
@@ -87,7 +88,7 @@ impl Uploads {
     ///
     /// # Errors
     /// `Corrupt` for a damaged record; store errors.
-    pub(super) fn remove_upload(
+    pub(super) fn remove_upload_if(
         &self,
         key: &[u8],
         should_remove: impl Fn(&Upload) -> bool,
@@ -165,7 +166,7 @@ pub(super) fn remove_parts(records: &Records, upload_key: &[u8]) -> Result<()> {
     records.commit_with(changes, Durability::Process)?;
     loop {
         let range = RecordRange::StartsWith(upload_key.to_vec());
-        let (parts, _) = records.page::<UploadPart>(None, range, None, PART_BATCH_SIZE)?;
+        let parts = records.first_page::<UploadPart>(BY_KEY, range, PART_BATCH_SIZE)?;
         if parts.is_empty() {
             return Ok(());
         }

@@ -6,7 +6,7 @@
 
 use super::{Uploads, reservation_guard_name};
 use crate::records::{
-    MemberRecord, Precondition, RecordChanges, ShareLink, Upload, UploadLayout, Versioned,
+    BY_KEY, MemberRecord, Precondition, RecordChanges, ShareLink, Upload, UploadLayout, Versioned,
     project_range,
 };
 use larder_core::{Error, Result};
@@ -79,7 +79,7 @@ impl Uploads {
 
         let evicted = select_for_eviction(self.idle_uploads(incoming)?, bytes).ok_or(rejection)?;
         for upload in &evicted {
-            self.remove_upload(&upload.key, |current| !self.is_active(current))?;
+            self.remove_upload_if(&upload.key, |current| !self.is_active(current))?;
         }
         Err(Error::conflict(
             "other uploads were evicted to make room for this one",
@@ -94,7 +94,7 @@ impl Uploads {
         } else {
             for member in self
                 .records
-                .all::<MemberRecord>(None, &project_range(incoming.project))?
+                .all::<MemberRecord>(BY_KEY, &project_range(incoming.project))?
             {
                 prefixes.push(Upload::user_prefix(&member.record.user));
             }
@@ -151,13 +151,13 @@ fn select_for_eviction(uploads: Vec<Upload>, bytes: u64) -> Option<Vec<Upload>> 
     let mut surplus_bytes = reserved_bytes.checked_sub(bytes)?;
     // A large upload can make it unnecessary to evict small ones that were chosen earlier. For
     // example, uploads whose size is not known reserve only a single byte.
-    chosen.reverse();
-    chosen.retain(|upload| {
-        let is_needed = upload.reserved_bytes() > surplus_bytes;
-        if !is_needed {
+    let mut needed = Vec::new();
+    for upload in chosen.into_iter().rev() {
+        if upload.reserved_bytes() > surplus_bytes {
+            needed.push(upload);
+        } else {
             surplus_bytes -= upload.reserved_bytes();
         }
-        is_needed
-    });
-    Some(chosen)
+    }
+    Some(needed)
 }

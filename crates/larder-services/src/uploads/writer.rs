@@ -119,6 +119,7 @@ impl PartWriter {
             }
         }
 
+        // Take the content, so that a failed write discards it.
         if let Some(mut content) = self.content.take() {
             content.write(bytes)?;
             self.content = Some(content);
@@ -163,7 +164,7 @@ impl PartWriter {
             guard.uploads.shares.count_record(link)?;
         }
         let content = content.finalize()?;
-        let offset = guard.key.1;
+        let (_, offset) = guard.key;
         let stored = retry(|| guard.uploads.store_part(&caller, &id, offset, &content))?;
         stored.ok_or_else(|| unexpected_offset(offset))
     }
@@ -185,7 +186,7 @@ impl Uploads {
         offset: u64,
     ) -> Result<PartWriter> {
         let session = self.session_for_update(caller, id)?;
-        if !session.upload.partial_ids.is_empty() {
+        if session.upload.is_concatenation() {
             return Err(Error::denied(
                 "this file is a concatenation of partial uploads, and has no parts of its own",
             ));
@@ -209,7 +210,8 @@ impl Uploads {
 
         let max_bytes = max_part_size(&upload, offset)?;
         if is_needed && !self.was_used_within(&upload, TOUCH_INTERVAL_NS) {
-            self.renew(caller, id, None)?;
+            let new_if_version = None;
+            self.renew(caller, id, new_if_version)?;
         }
 
         let is_exact = matches!(upload.layout, UploadLayout::Fixed(_));
