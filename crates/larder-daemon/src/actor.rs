@@ -2,6 +2,7 @@
 
 use larder_drive::actor::SERVER_MACHINE;
 use larder_drive::{Actor, Frontend};
+use larder_services::Caller;
 use std::path::PathBuf;
 
 /// Returns the actor for the server and for commands: the drive's owner, with this process's uid
@@ -16,6 +17,11 @@ pub fn server() -> Actor {
     }
 }
 
+/// Returns the server's operator, acting on behalf of no user.
+pub(crate) fn operator() -> Caller {
+    Caller::operator("")
+}
+
 /// Returns this process's uid and gid. Files created over WebDAV are owned by them.
 pub fn ids() -> (u32, u32) {
     (
@@ -26,25 +32,40 @@ pub fn ids() -> (u32, u32) {
 
 /// Returns the name of the local user with this uid, or the uid as a string if it has no name.
 pub fn user_name(uid: u32) -> String {
-    find_account(|_, id| id == uid.to_string()).map_or_else(|| uid.to_string(), |[name, ..]| name)
+    let uid = uid.to_string();
+    match find_account(|account| account.uid == uid) {
+        Some(account) => account.name,
+        None => uid,
+    }
 }
 
 /// Returns the home directory of the user `name`.
 pub fn home_directory(name: &str) -> Option<PathBuf> {
-    find_account(|account_name, _| account_name == name).map(|[_, _, home]| home.into())
+    find_account(|account| account.name == name).map(|account| account.home)
 }
 
-/// Returns the name, uid and home directory of the first `/etc/passwd` entry whose name and uid
-/// satisfy `is_wanted`.
-fn find_account(is_wanted: impl Fn(&str, &str) -> bool) -> Option<[String; 3]> {
+/// An entry of `/etc/passwd`.
+struct Account {
+    name: String,
+    uid: String,
+    home: PathBuf,
+}
+
+/// Returns the first account that satisfies `is_wanted`.
+fn find_account(is_wanted: impl Fn(&Account) -> bool) -> Option<Account> {
     let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     passwd.lines().find_map(|line| {
         // Source: passwd(5).
         let fields: Vec<&str> = line.split(':').collect();
-        let [name, _, id, _, _, home, _] = fields[..] else {
+        let [name, _, uid, _, _, home, _] = fields[..] else {
             return None;
         };
-        is_wanted(name, id).then(|| [name, id, home].map(str::to_owned))
+        let account = Account {
+            name: name.to_owned(),
+            uid: uid.to_owned(),
+            home: home.into(),
+        };
+        is_wanted(&account).then_some(account)
     })
 }
 

@@ -25,7 +25,10 @@ impl ServerAddress {
         } else {
             "http"
         };
-        let needs_host_name = !matches!(certificate, None | Some(CertificateSource::SelfSigned));
+        let needs_host_name = matches!(
+            certificate,
+            Some(CertificateSource::Files(_) | CertificateSource::Acme(_))
+        );
         Self {
             listen,
             scheme,
@@ -88,6 +91,7 @@ pub(crate) fn network_ip(listen: SocketAddr) -> Option<IpAddr> {
 
 /// Returns the first host in the destination network of a line of `/proc/net/route`.
 fn first_host(route: &str) -> Option<IpAddr> {
+    // The second column is the destination, in hexadecimal and in network byte order.
     let network = u32::from_str_radix(route.split_whitespace().nth(1)?, 16).ok()?;
     Some(Ipv4Addr::from_bits(u32::from_be(network) | 1).into())
 }

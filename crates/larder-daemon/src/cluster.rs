@@ -121,16 +121,14 @@ async fn run_standby_then_primary(
         () = wait_for_signal(&mut signals) => {
             is_stopped = true;
             stop.set();
-            timeout(FAILOVER_TIMEOUT, promotion).await.unwrap_or(Ok(Ok(None)))
+            let not_promoted = Ok(Ok(None));
+            timeout(FAILOVER_TIMEOUT, promotion).await.unwrap_or(not_promoted)
         }
     };
     plan.store.backup = promoted.unwrap_or_else(|_| Err(Error::internal("the standby crashed")))?;
-    let Some(primary_lease) = plan
-        .store
-        .backup
-        .as_ref()
-        .and_then(|backup| backup.primary_lease.clone())
-    else {
+    let backup = plan.store.backup.as_ref();
+    let Some(primary_lease) = backup.and_then(|backup| backup.primary_lease.clone()) else {
+        // A signal stopped the standby before it became the primary.
         return Ok(ExitReason::Signal);
     };
 
@@ -223,17 +221,17 @@ async fn run_as_primary(
     // up by the next primary before it can serve requests, and is lost if the database has been
     // lost. This is safe without the lease, because a newer primary's epoch marker stops the
     // upload.
-    let is_primary = matches!(exit_reason, ExitReason::Signal);
+    let is_still_primary = matches!(exit_reason, ExitReason::Signal);
     let handler = daemon.handler.clone();
     let back_up = move || {
-        if is_primary {
+        if is_still_primary {
             handler.opened().store_deferred_records();
         }
         store.backup().map(LogBackup::flush)
     };
     let _ = timeout(FINAL_BACKUP_TIMEOUT, spawn_blocking(back_up)).await;
 
-    if is_primary {
+    if is_still_primary {
         let closed = timeout(CLOSE_TIMEOUT, daemon.shut_down()).await;
         if let Ok(Err(error)) = closed {
             tracing::warn!(%error, "failed to close the store");

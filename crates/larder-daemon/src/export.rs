@@ -143,7 +143,7 @@ fn export_projects(
             seen: HashSet::new(),
             links: HashMap::new(),
         };
-        let path = free_path(child(target, &Name::truncated(&name)?), number.0.into());
+        let path = unused_path(child(target, &Name::truncated(&name)?), number.0.into());
         let written = project.write_project(&path);
         project.skip_on_error(written, &path)?;
     }
@@ -174,6 +174,7 @@ fn project_names(
         let Ok(project) = serde_json::from_slice::<ProjectRecord>(&record.value) else {
             continue;
         };
+        // The project has a record after all, so drop its placeholder name.
         names.remove(&project.number);
         if project.purge_at.is_some() || project.is_hidden() {
             continue;
@@ -228,7 +229,7 @@ impl ProjectExport<'_> {
     fn write_project(&mut self, path: &Path) -> Result<()> {
         self.write_folder(NodeId::ROOT, path)?;
         if self.report.is_log_incomplete {
-            self.write_orphans(&free_path(path.join(LOST_FOLDER), 1))?;
+            self.write_orphans(&unused_path(path.join(LOST_FOLDER), 1))?;
         }
         if let Some(root) = existing(self.catalog.node(NodeId::ROOT))? {
             set_attributes(&root, path);
@@ -297,7 +298,7 @@ impl ProjectExport<'_> {
                 continue;
             };
 
-            let path = free_path(folder.join(path), id.0);
+            let path = unused_path(folder.join(path), id.0);
             let written = match fs::create_dir_all(path.parent().unwrap_or(folder)) {
                 Ok(()) => self.write_node(id, &path),
                 Err(error) => Err(write_error(error)),
@@ -316,6 +317,7 @@ impl ProjectExport<'_> {
         let mut names = Vec::new();
         let mut ancestors = HashSet::from([NodeId::ROOT]);
         let mut id = file;
+        // Walk up until the root is reached, or until the parents form a cycle.
         while ancestors.insert(id) {
             let Some(node) = existing(self.catalog.node(id))? else {
                 names.push(Name::new(id.to_string())?);
@@ -324,7 +326,10 @@ impl ProjectExport<'_> {
             if !is_current(&node) || (id == file && !node.is_file()) {
                 return Ok(None);
             }
-            names.push(node.name.map_or_else(|| Name::new(id.to_string()), Ok)?);
+            names.push(match node.name {
+                Some(name) => name,
+                None => Name::new(id.to_string())?,
+            });
             id = node.parent;
         }
         Ok(Some(
@@ -338,12 +343,11 @@ impl ProjectExport<'_> {
 
     fn write_file(&mut self, node: &Node, root: &ManifestRoot, path: &Path) -> Result<()> {
         // A file system without hard links gets another copy.
-        if self
-            .links
-            .get(&node.id)
-            .is_some_and(|first| fs::hard_link(first, path).is_ok())
-        {
-            return Ok(());
+        if let Some(first) = self.links.get(&node.id) {
+            let is_linked = fs::hard_link(first, path).is_ok();
+            if is_linked {
+                return Ok(());
+            }
         }
         let file = File::create_new(path).map_err(write_error)?;
         if let Err(error) = self.write_content(root, &file, path) {
@@ -399,7 +403,8 @@ impl ProjectExport<'_> {
             progress.done += len;
             (self.progress)(&progress);
         }
-        file.set_len(progress.total).map_err(write_error)
+        // Holes are not written, so a file that ends with one is still too short.
+        file.set_len(root.size_bytes).map_err(write_error)
     }
 }
 
@@ -409,7 +414,7 @@ fn is_current(node: &Node) -> bool {
 }
 
 /// Appends `number` to `path` for as long as the path is taken.
-fn free_path(mut path: PathBuf, number: u64) -> PathBuf {
+fn unused_path(mut path: PathBuf, number: u64) -> PathBuf {
     while path.symlink_metadata().is_ok() {
         path.as_mut_os_string().push(format!(" ({number})"));
     }

@@ -223,6 +223,7 @@ impl Samples {
     fn complete_period(&mut self, totals: ActivitySample) {
         self.completed.push_back(self.current(totals));
         self.totals = totals;
+        // Leave room for the sample in progress.
         if self.completed.len() == MAX_SAMPLES {
             self.completed.pop_front();
         }
@@ -237,6 +238,7 @@ impl Samples {
             .collect()
     }
 
+    /// Returns the sample in progress, given the `totals` since startup.
     fn current(&self, totals: ActivitySample) -> ActivitySample {
         ActivitySample {
             received_bytes: totals

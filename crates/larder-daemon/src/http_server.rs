@@ -79,10 +79,10 @@ pub struct HttpServer {
 pub fn reserve(address: SocketAddr) -> Result<TcpSocket> {
     let bind = || {
         let socket = if address.is_ipv4() {
-            TcpSocket::new_v4()
+            TcpSocket::new_v4()?
         } else {
-            TcpSocket::new_v6()
-        }?;
+            TcpSocket::new_v6()?
+        };
         // Lingering connections from a previous server must not block the address.
         socket.set_reuseaddr(true)?;
         socket.bind(address).map(|()| socket)
@@ -231,6 +231,7 @@ impl HttpServer {
 /// Creates the bandwidth limiter from the saved limits, overridden by the configured ones.
 fn limiter(http: &ServerSettings, drive: &Drive, services: &Services) -> Result<Arc<Limiter>> {
     let loaded = LimitTable::load(drive.catalog())?;
+    // Remove the limits of deleted users and devices, in the catalog as well.
     let saved = loaded.without_deleted(services)?;
     saved.save(drive, &loaded, Vec::new())?;
     Ok(Limiter::new(LimitTable {
@@ -336,9 +337,11 @@ fn renewal(http: &ServerSettings, tls: Option<&Arc<Tls>>, data: &Path) -> Option
 
 /// Returns every host name and IP address that the server knows itself by.
 fn known_names(http: &ServerSettings) -> Vec<String> {
-    let listen = Some(http.listen.ip())
-        .filter(|ip| !ip.is_unspecified())
-        .or_else(|| network_ip(http.listen));
+    let listen = if http.listen.ip().is_unspecified() {
+        network_ip(http.listen)
+    } else {
+        Some(http.listen.ip())
+    };
     let public_host = http
         .public_url
         .as_ref()

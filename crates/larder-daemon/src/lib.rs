@@ -48,7 +48,8 @@
 //!     command_prefix: "larder".to_owned(),
 //!     json: false,
 //! };
-//! larder_daemon::start(plan, false)?;
+//! let in_background = false;
+//! larder_daemon::start(plan, in_background)?;
 //! # Ok::<(), larder_core::Error>(())
 //! ```
 
@@ -102,11 +103,10 @@ pub fn start(plan: DaemonPlan, in_background: bool) -> Result<ExitCode> {
 /// Like [`start`], but runs arbitrary `work`, which must announce its readiness through
 /// [`ready::Ready`].
 pub fn start_with(in_background: bool, work: impl FnOnce() -> Result<()>) -> Result<ExitCode> {
-    if in_background && !background::is_child() {
-        return background::start();
-    }
     if background::is_child() {
         background::detach();
+    } else if in_background {
+        return background::start();
     }
     work().map(|()| ExitCode::SUCCESS)
 }

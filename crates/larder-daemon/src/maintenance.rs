@@ -68,10 +68,9 @@ pub fn start(
     if handler.opened().is_point_in_time_view() {
         return tasks;
     }
-    tasks.push(tokio::spawn(collect_daily(
-        handler.clone(),
-        counters.is_some(),
-    )));
+
+    let is_server = counters.is_some();
+    tasks.push(tokio::spawn(collect_daily(handler.clone(), is_server)));
     tasks.push(tokio::spawn(collect_when_disk_full(handler.clone())));
     tasks.push(tokio::spawn(retry_unsaved(handler.clone())));
     tasks.push(tokio::spawn(reports::run(handler.clone())));
@@ -103,7 +102,9 @@ async fn collect_daily(handler: Arc<RequestHandler>, is_server: bool) {
         let task_handler = handler.clone();
         let _ = tokio::task::spawn_blocking(move || task_handler.opened().store_deferred_records())
             .await;
-        if !is_server || !scheduler::is_scheduled(&handler, ServerTask::GarbageCollection).await {
+        let has_schedule =
+            is_server && scheduler::is_scheduled(&handler, ServerTask::GarbageCollection).await;
+        if !has_schedule {
             collect_garbage(handler.clone()).await;
         }
     }
@@ -126,7 +127,8 @@ async fn wait_for_uploads(period: Duration, mut log_bytes: impl FnMut() -> u64) 
 async fn collect_garbage(handler: Arc<RequestHandler>) {
     let activity = Activity::register("larder-gc");
     let collected = tokio::task::spawn_blocking(move || {
-        activity.run(|| handler.opened().collect_garbage(false, &|_| {}))
+        let accept_clock = false;
+        activity.run(|| handler.opened().collect_garbage(accept_clock, &|_| {}))
     })
     .await;
     match collected {
@@ -153,17 +155,20 @@ async fn sweep_hourly(handler: Arc<RequestHandler>) {
             // Record the current time, because the clock may have been set from the network since
             // boot. After a restart, that time is only trusted if it was recorded.
             let recorded = opened.drive.retention().record_time_if_needed();
-            opened.services()?.sweep().and(recorded).map(|()| false)
+            opened.services()?.sweep().and(recorded)
         };
         sweep_batch(&handler, sweep).await;
-        let mut started = Instant::now();
-        while !sweep_batch(&handler, |opened| {
-            opened.services()?.remove_expired_records()
-        })
-        .await
-        {
+
+        let remove_expired = |opened: &OpenDrive| opened.services()?.remove_expired_records();
+        loop {
+            let started = Instant::now();
+            let Some(is_done) = sweep_batch(&handler, remove_expired).await else {
+                break;
+            };
+            if is_done {
+                break;
+            }
             tokio::time::sleep(started.elapsed() * BATCH_PAUSE_FACTOR).await;
-            started = Instant::now();
         }
     }
 }
@@ -180,27 +185,27 @@ async fn remove_expired_links(handler: Arc<RequestHandler>) {
             tokio::task::spawn_blocking(move || services.shares().remove_expired()).await;
         // Ignore errors, because the hourly sweep reports them. The wait is capped so that a jump
         // of the clock cannot delay the removal for long.
-        let wait = next_expiry
-            .ok()
-            .and_then(Result::ok)
-            .flatten()
-            .unwrap_or(SWEEP_INTERVAL)
-            .min(SWEEP_INTERVAL);
+        let wait = match next_expiry {
+            Ok(Ok(Some(until_expiry))) => until_expiry.min(SWEEP_INTERVAL),
+            _ => SWEEP_INTERVAL,
+        };
         let _ = tokio::time::timeout(wait, changes.changed()).await;
         tokio::time::sleep(LINK_REMOVAL_DELAY).await;
     }
 }
 
-/// Runs one batch of a sweep. Returns true if `batch` reports that nothing is left, or if it fails,
-/// in which case the error is logged.
-async fn sweep_batch(handler: &Arc<RequestHandler>, batch: fn(&OpenDrive) -> Result<bool>) -> bool {
+/// Runs one batch of a sweep. If `batch` fails, logs the error and returns `None`.
+async fn sweep_batch<T: Send + 'static>(
+    handler: &Arc<RequestHandler>,
+    batch: fn(&OpenDrive) -> Result<T>,
+) -> Option<T> {
     let handler = handler.clone();
     let swept = tokio::task::spawn_blocking(move || batch(handler.opened())).await;
     let swept = swept.unwrap_or_else(|_| Err(Error::internal("removing expired records failed")));
-    swept.unwrap_or_else(|error| {
+    if let Err(error) = &swept {
         tracing::error!(%error, "failed to remove expired records");
-        true
-    })
+    }
+    swept.ok()
 }
 
 /// Hashes large files in the background, a few milliseconds at a time.
@@ -244,20 +249,20 @@ impl Traffic {
     /// Returns true if the transfer rate since the last call exceeded
     /// [`HEAVY_TRAFFIC_BYTES_PER_S`].
     fn is_heavy(&mut self) -> bool {
-        let elapsed = std::mem::replace(&mut self.measured_at, Instant::now()).elapsed();
-        let previous_bytes = std::mem::replace(
-            &mut self.transferred_bytes,
-            self.counters.transferred_bytes(),
-        );
-        (self.transferred_bytes - previous_bytes) as f64
-            > HEAVY_TRAFFIC_BYTES_PER_S as f64 * elapsed.as_secs_f64()
+        let elapsed = self.measured_at.elapsed();
+        let previous_bytes = self.transferred_bytes;
+        self.measured_at = Instant::now();
+        self.transferred_bytes = self.counters.transferred_bytes();
+
+        let new_bytes = self.transferred_bytes - previous_bytes;
+        new_bytes as f64 > HEAVY_TRAFFIC_BYTES_PER_S as f64 * elapsed.as_secs_f64()
     }
 }
 
 /// Reclaims the space of failed and aborted writes whenever the disk is full.
 async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
     // A mirror evicts chunks instead.
-    if handler.opened().evictor().is_some() {
+    if handler.opened().is_mirror() {
         return;
     }
     loop {
@@ -280,7 +285,7 @@ async fn collect_when_disk_full(handler: Arc<RequestHandler>) {
 /// quota was full.
 async fn retry_unsaved(handler: Arc<RequestHandler>) {
     // On a device, the pusher thread does this.
-    if handler.opened().remote_session().is_some() {
+    if handler.opened().is_mirror() {
         return;
     }
     let mut pause = UNSAVED_RETRY_INTERVAL;

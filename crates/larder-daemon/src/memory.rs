@@ -16,7 +16,8 @@ const MAX_CACHE_MIB: u64 = 64;
 
 /// Returns the size of the index cache, and the default size of the chunk cache.
 pub(crate) fn cache_mib() -> u32 {
-    ((limit_bytes() >> 20) / CACHE_DIVISOR).clamp(MIN_CACHE_MIB, MAX_CACHE_MIB) as u32
+    let limit_mib = limit_bytes() >> 20;
+    (limit_mib / CACHE_DIVISOR).clamp(MIN_CACHE_MIB, MAX_CACHE_MIB) as u32
 }
 
 /// Returns the memory for all thumbnail decoders together.
@@ -42,6 +43,7 @@ fn lowest_limit(read: impl Fn(&Path) -> String) -> Option<u64> {
     let mut limits = vec![total_kib.map(|kib| kib << 10)];
 
     for line in read(Path::new("/proc/self/cgroup")).lines() {
+        // A line is `ID:CONTROLLERS:GROUP`. Version 2 of cgroups lists no controllers.
         let (mount, group, files) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
             [_, "", group] => ("/sys/fs/cgroup", group, &["memory.max", "memory.high"][..]),
             [_, "memory", group] => (

@@ -174,11 +174,11 @@ impl Ready {
     /// Returns the backup key if it was newly generated, unless printing it would leave it in a
     /// service's journal.
     fn new_key(&self) -> Option<String> {
-        let backup = self
-            .backup
-            .as_ref()
-            .filter(|backup| backup.record.has_new_key && !sd_notify::is_enabled());
-        backup.map(|backup| hex::encode(&backup.record.key))
+        let record = &self.backup.as_ref()?.record;
+        if !record.has_new_key || sd_notify::is_enabled() {
+            return None;
+        }
+        Some(hex::encode(&record.key))
     }
 
     /// Suggests what to do next.
@@ -297,22 +297,23 @@ impl Ready {
 
     fn json(&self) -> serde_json::Value {
         // Paths that are not UTF-8 cannot be serialized to JSON directly.
-        let shown = |path: &PathBuf| path.display().to_string();
+        let display = |path: &PathBuf| path.display().to_string();
+        let is_first_start = self.generated_password.is_some();
         json!({
             "ready": true,
             "pid": std::process::id(),
-            "user": self.generated_password.as_ref().map(|_| larder_services::ADMIN),
+            "user": is_first_start.then_some(larder_services::ADMIN),
             "password": self.generated_password,
             "app": self.app_url(),
             "url": self.url,
             "public_url": self.public_url,
             "fingerprint": self.fingerprint,
-            "mount": self.mount.as_ref().map(shown),
-            "published": self.published.as_ref().map(shown),
+            "mount": self.mount.as_ref().map(display),
+            "published": self.published.as_ref().map(display),
             "shown": self.shown,
             "projects": self.projects,
             "no_mount": self.mount_error,
-            "data": shown(&self.data),
+            "data": display(&self.data),
             "backup": self.backup.as_ref().map(|backup| &backup.record.url),
             "backup_key": self.new_key(),
             "view_of": self.backup.as_ref().and_then(|backup| Some(&backup.record.view.as_ref()?.as_of)),

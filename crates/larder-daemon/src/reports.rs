@@ -42,7 +42,7 @@ pub async fn run(handler: Arc<RequestHandler>) {
     let mut wanted = WantedFiles::default();
     let activity = Activity::register("larder-report");
     loop {
-        let interval = wanted.report_interval();
+        let interval = wanted.next_report_interval();
         tokio::select! {
             changed = requests.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(interval.unwrap_or_default()), if interval.is_some() => {}
@@ -188,6 +188,7 @@ fn reported_fetch(drive: &Drive, file: &FileFetch) -> Option<ReportedFetch> {
         id: file.node.to_string(),
         path: path_text(&drive.path_of(file.node).ok()?)?,
         status: file.progress.state,
+        // A fetch that was requested has a priority of at least 1.
         pinned: file.priority == 0,
         bytes_transferred: file.progress.done.bytes,
         total_bytes: file.progress.total.bytes,

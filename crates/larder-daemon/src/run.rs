@@ -271,12 +271,17 @@ pub(super) async fn start(plan: DaemonPlan) -> Result<Daemon> {
 /// In a cluster, backs up the certificate before any client sees it, because another server may
 /// have to present it after a failover.
 async fn back_up_certificate(opened: &OpenDrive) -> Result<()> {
-    let Some(store) = opened.primary_lease().map(|_| opened.store.clone()) else {
+    let is_in_cluster = opened.primary_lease().is_some();
+    if !is_in_cluster {
         return Ok(());
+    }
+
+    let store = opened.store.clone();
+    let flush = move || match store.backup() {
+        Some(backup) => backup.flush(),
+        None => Ok(()),
     };
-    let sent =
-        tokio::task::spawn_blocking(move || store.backup().map_or(Ok(()), |backup| backup.flush()))
-            .await;
+    let sent = tokio::task::spawn_blocking(flush).await;
     sent.unwrap_or_else(|_| Err(Error::internal("backing up the certificate failed")))
 }
 
@@ -307,7 +312,7 @@ fn create_mount(
         Ok(()) => {
             ready.mount = Some(mount.dir.clone());
             ready.is_read_only = options.iter().any(|option| option == "ro");
-            ready.is_remote = opened.remote_session().is_some();
+            ready.is_remote = opened.is_mirror();
         }
         Err(error) if mount.is_optional => {
             // The denial can come from fusermount3 or from the kernel.
@@ -467,6 +472,7 @@ impl Tasks {
             Err(error) => tracing::error!(%error, "cannot send changes"),
         }
 
+        // Cancel any wait for the server first, because dropping the worker joins its thread.
         handler.stop();
         drop(saving);
         handler.mounts().map_or(Ok(()), Mounts::shut_down)
@@ -513,10 +519,10 @@ async fn watchdog(period: Duration, handler: Arc<RequestHandler>) {
 }
 
 fn reload_certificate(tls: Option<&Tls>) {
-    match tls.map(Tls::reload) {
-        None => {}
-        Some(Ok(())) => tracing::info!("certificate reloaded"),
-        Some(Err(error)) => tracing::error!(%error, "failed to reload the certificate"),
+    let Some(tls) = tls else { return };
+    match tls.reload() {
+        Ok(()) => tracing::info!("certificate reloaded"),
+        Err(error) => tracing::error!(%error, "failed to reload the certificate"),
     }
 }
 
@@ -556,8 +562,10 @@ impl Daemon {
     pub(super) async fn shut_down(self) -> Result<()> {
         let Self { handler, tasks, .. } = self;
         sd_notify::notify("STOPPING=1");
+        // Held workers and rate-limited maintenance must not delay the shutdown.
         workers::release_all();
         handler.opened().maintenance.lock.stop_pacing();
+
         let unmounted = tasks.shut_down(handler.clone()).await;
         if let Err(error) = &unmounted {
             tracing::error!(%error, "unmount failed");

@@ -26,18 +26,21 @@ pub async fn run(handler: Arc<RequestHandler>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Treat the first check as a clock change: the clock or the time zone rules may have changed
     // while the server was down.
-    let mut last_check = Timestamp(i64::MAX);
+    let mut last_check: Option<Timestamp> = None;
 
     loop {
         ticks.tick().await;
-        let previous = std::mem::replace(&mut last_check, handler.drive().clock().now());
-        let clock_went_back = previous.0.saturating_sub(last_check.0) > CLOCK_JUMP_THRESHOLD_NS;
+        let now = handler.drive().clock().now();
+        let has_clock_changed =
+            last_check.is_none_or(|last| last.0.saturating_sub(now.0) > CLOCK_JUMP_THRESHOLD_NS);
+        last_check = Some(now);
 
         let claim = move |services: &Services| {
-            if clock_went_back {
+            if has_clock_changed {
                 services.schedules().reschedule_all()?;
             }
-            services.schedules().claim_run(None)
+            let device = None;
+            services.schedules().claim_run(device)
         };
         match with_services(&handler, claim).await.map(|claim| claim.run) {
             Ok(Some(run)) => run_task(&handler, run).await,
@@ -164,7 +167,8 @@ fn execute(handler: &RequestHandler, task: ServerTask, since: Timestamp) -> Resu
 async fn report(handler: &Arc<RequestHandler>, id: &str, report: RunReport) -> Result<()> {
     let id = id.to_owned();
     with_services(handler, move |services| {
-        services.schedules().report_run(None, &id, &report)
+        let device = None;
+        services.schedules().report_run(device, &id, &report)
     })
     .await
 }

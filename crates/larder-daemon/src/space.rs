@@ -17,14 +17,22 @@ use std::time::{Duration, Instant};
 const MAX_WAIT: Duration = Duration::from_millis(500);
 /// A measurement that is faster than this can be repeated immediately.
 const NEGLIGIBLE_DURATION: Duration = Duration::from_millis(100);
-/// A slower measurement is followed by a pause of this many times the excess.
+/// A slower measurement is followed by a pause of this many times its duration beyond
+/// [`NEGLIGIBLE_DURATION`].
 const PAUSE_FACTOR: u32 = 50;
 
 /// Runs measurements and remembers the last result.
 #[derive(Default)]
 pub(crate) struct SpaceMeter {
-    shared: Arc<(Mutex<MeterState>, Condvar)>,
+    shared: Arc<Shared>,
     worker: Mutex<Option<Worker<Stop>>>,
+}
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<MeterState>,
+    /// Notified when a measurement ends.
+    finished: Condvar,
 }
 
 #[derive(Default)]
@@ -46,7 +54,7 @@ impl MeterState {
         let is_paused = self.paused_until.is_some_and(|until| now < until);
         // Reading offloaded manifest pages costs money, so do it no more often than garbage
         // collection does.
-        let is_allowed = self.has_collected || !(is_paused || has_offloaded);
+        let is_allowed = self.has_collected || (!is_paused && !has_offloaded);
         has_changed && is_allowed && !self.is_running && !self.is_stopped
     }
 }
@@ -60,7 +68,7 @@ impl SpaceMeter {
         has_offloaded: bool,
         measure: impl FnOnce() -> Result<SpaceReport> + Send + 'static,
     ) -> Result<Option<SpaceReport>> {
-        let (state, finished) = &*self.shared;
+        let Shared { state, finished } = &*self.shared;
         let mut state = state.lock();
         let started = Instant::now();
         if state.is_due(log_bytes, has_offloaded, started) {
@@ -68,7 +76,7 @@ impl SpaceMeter {
             let worker = Worker::spawn("larder-space", &Arc::new(Stop::new()), move |stop| {
                 let measured = stop.scope(measure);
 
-                let (state, finished) = &*shared;
+                let Shared { state, finished } = &*shared;
                 let mut state = state.lock();
                 match measured {
                     Ok(report) => {
@@ -95,12 +103,12 @@ impl SpaceMeter {
 
     /// Allows the next measurement without a pause, because a garbage collection has finished.
     pub(crate) fn record_collection(&self) {
-        self.shared.0.lock().has_collected = true;
+        self.shared.state.lock().has_collected = true;
     }
 
     /// Cancels a running measurement and waits for its thread. No measurement starts afterward.
     pub(crate) fn stop(&self) {
-        self.shared.0.lock().is_stopped = true;
+        self.shared.state.lock().is_stopped = true;
         let worker = self.worker.lock().take();
         drop(worker);
     }

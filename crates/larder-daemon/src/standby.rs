@@ -83,13 +83,16 @@ pub fn wait_until_primary(plan: &StandbyPlan, stop: &Stop) -> Result<Option<Driv
             report_state(&plan.instance_lock, &state);
             reported = state;
         }
-        if !stop.pause(pause) {
+        let should_continue = stop.pause(pause);
+        if !should_continue {
             return Ok(None);
         }
     }
 }
 
+/// The outcome of one poll of the database.
 enum Step {
+    /// The server with this host name is the primary.
     Following(String),
     NoPrimary,
     TakenOver(Box<DriveBackup>),
@@ -164,7 +167,8 @@ impl<'a> PrimaryWatch<'a> {
         let url = &self.backup.record.url;
         let standby = Standby::new(&self.plan.store.data, &self.deps, &self.backup.deps);
         let epoch = standby.latest_epoch().map_err(|error| error.context(url))?;
-        if primary.has_backup && epoch == 0 {
+        let is_location_empty = epoch == 0;
+        if primary.has_backup && is_location_empty {
             return Err(Error::invalid(format!(
                 "this drive's backup is not at {url}"
             )));

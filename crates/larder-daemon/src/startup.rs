@@ -34,7 +34,7 @@ pub fn with_progress<T>(task: &str, work: impl FnOnce() -> T) -> T {
 
 fn report(task: &str, stop: &Stop, finished: &Receiver<()>) {
     let started = Instant::now();
-    let mut next_line = Duration::ZERO;
+    let mut next_log_at = Duration::ZERO;
     // The first sample of the current phase.
     let mut first = Progress::default();
     let mut first_at = started;
@@ -55,10 +55,10 @@ fn report(task: &str, stop: &Stop, finished: &Receiver<()>) {
         };
 
         sd_notify::still_starting(&status);
-        if elapsed >= next_line {
+        if elapsed >= next_log_at {
             // Only warnings are logged by default, and the drive is unavailable meanwhile.
             tracing::warn!("{status}");
-            next_line = elapsed + elapsed.min(MAX_LOG_INTERVAL);
+            next_log_at = elapsed + elapsed.min(MAX_LOG_INTERVAL);
         }
     }
 }
@@ -72,6 +72,7 @@ fn describe(progress: Progress, steps: u64, elapsed: Duration) -> Option<String>
         return None;
     }
 
+    // Assume that the rate stays the same. Without any steps, there is no estimate.
     let minutes_left = ((total - done) * elapsed.as_secs()).checked_div(steps * 60);
     let estimate = match minutes_left {
         None | Some(0) => String::new(),

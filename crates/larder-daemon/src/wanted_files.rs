@@ -43,7 +43,8 @@ struct Fetch {
 
 impl WantedFiles {
     /// Returns how long to wait before the next report, or `None` if no progress is expected.
-    pub(crate) fn report_interval(&mut self) -> Option<Duration> {
+    /// Each call doubles the interval, and [`Self::update`] resets it when there is progress.
+    pub(crate) fn next_report_interval(&mut self) -> Option<Duration> {
         self.interval = (self.interval * 2).clamp(MIN_INTERVAL, MAX_INTERVAL);
         let is_active = |fetch: &Fetch| fetch.applied.as_ref().is_none_or(|file| !file.paused);
         self.fetches
@@ -111,7 +112,8 @@ impl Fetch {
                 // The mirror only knows the files in folders that it has listed.
                 drive.resolve(&DrivePath::from_text(&file.path)?)?;
             }
-            fetcher.request_files(node, Priority::new(file.priority)?, None, None)?;
+            let (ttl, rate_limit) = (None, None);
+            fetcher.request_files(node, Priority::new(file.priority)?, ttl, rate_limit)?;
         }
         self.applied = Some(file.clone());
         self.failing_since = None;
@@ -142,6 +144,7 @@ impl Fetch {
             change.status = Some(TransferState::InProgress);
             change.bytes_transferred = Some(self.reported_bytes);
         } else if fetcher.summary(node)?.files == 0 {
+            // The summary only counts files that still need to be fetched.
             change.status = Some(TransferState::Completed);
         } else if fetch.is_some_and(|fetch| fetch.progress.state == TransferState::Cancelled) {
             change.status = Some(TransferState::Cancelled);
@@ -155,7 +158,8 @@ impl Fetch {
     /// Returns the report that fails the transfer, once errors have persisted for
     /// [`START_TIMEOUT`].
     fn failure(&mut self, error: &Error, now: Duration) -> Option<TransferChange> {
-        if now.saturating_sub(*self.failing_since.get_or_insert(now)) < START_TIMEOUT {
+        let failing_since = *self.failing_since.get_or_insert(now);
+        if now.saturating_sub(failing_since) < START_TIMEOUT {
             return None;
         }
         let error_message = Some(shorten(error.message()));

@@ -40,7 +40,9 @@ pub(super) fn attach(
     }
 
     let marker = Directory::create(path, crate::random::array())?;
-    if device(path) == data.ancestors().find_map(device) {
+    // The data directory may not exist yet, so use its nearest ancestor that does.
+    let data_device = data.ancestors().find_map(device);
+    if device(path) == data_device {
         tracing::warn!(path = %path.display(), "the backup is on the same disk as the drive");
     }
     Ok(marker)

@@ -86,7 +86,9 @@ pub fn drill(
     remove_scratch_folder(&settings.data)?;
     let response = restore_and_check(&settings, &backup, progress);
     let removed = remove_scratch_folder(&settings.data);
-    response.and_then(|response| removed.map(|()| response))
+    let response = response?;
+    removed?;
+    Ok(response)
 }
 
 fn remove_scratch_folder(folder: &Path) -> Result<()> {
@@ -144,7 +146,8 @@ fn restore_and_check(
 fn check(opened: &OpenDrive, response: &mut DrillResponse) -> Result<()> {
     opened.store.check_complete()?;
     let projects = &opened.maintenance.projects;
-    if !projects.recount(opened.drive.now())?.is_empty() {
+    let mismatches = projects.recount(opened.drive.now())?;
+    if !mismatches.is_empty() {
         let message = "the restored drive's file count does not match its counters";
         return Err(Error::corrupt(message)
             .with_hint("run `larder admin scrub` and `larder backup verify`"));
@@ -155,9 +158,14 @@ fn check(opened: &OpenDrive, response: &mut DrillResponse) -> Result<()> {
         let mut seen = HashSet::new();
         for _ in 0..SAMPLES_PER_PROJECT {
             stop::check()?;
-            if response.read_files < MAX_FILES
-                && let Some(file) = pick_random_file(drive)?.filter(|file| seen.insert(file.id))
-            {
+            if response.read_files >= MAX_FILES {
+                continue;
+            }
+            let Some(file) = pick_random_file(drive)? else {
+                continue;
+            };
+            let is_new = seen.insert(file.id);
+            if is_new {
                 response.read_bytes += read_both_ends(drive, &file)?;
                 response.read_files += 1;
             }
@@ -172,13 +180,17 @@ fn pick_random_file(drive: &Drive) -> Result<Option<Node>> {
     let mut folder = NodeId::ROOT;
     for _ in 0..name::MAX_PATH_DEPTH {
         let mut entries = drive.tree().list(folder, None, MAX_ENTRIES)?;
-        let Some(index) = (crate::random::jitter() as usize).checked_rem(entries.len()) else {
+        if entries.is_empty() {
             break;
-        };
+        }
+        let index = crate::random::jitter() as usize % entries.len();
         let node = entries.swap_remove(index).node;
+        if node.is_file() {
+            let (state, _) = drive.local_state(&node)?;
+            return Ok((state == LocalState::Available).then_some(node));
+        }
         if !node.is_folder() {
-            let is_stored = node.is_file() && drive.local_state(&node)?.0 == LocalState::Available;
-            return Ok(is_stored.then_some(node));
+            break;
         }
         folder = node.id;
     }
@@ -190,17 +202,11 @@ fn pick_random_file(drive: &Drive) -> Result<Option<Node>> {
 fn read_both_ends(drive: &Arc<Drive>, file: &Node) -> Result<u64> {
     let reader = drive.reader(file)?;
     let size_bytes = reader.size_bytes();
-    let first_range_end = size_bytes.min(MAX_READ_BYTES);
+    let head_end = size_bytes.min(MAX_READ_BYTES);
+    let tail_start = size_bytes.saturating_sub(MAX_READ_BYTES).max(head_end);
+
     let mut read_bytes = 0;
-    for (mut offset, end) in [
-        (0, first_range_end),
-        (
-            size_bytes
-                .saturating_sub(MAX_READ_BYTES)
-                .max(first_range_end),
-            size_bytes,
-        ),
-    ] {
+    for (mut offset, end) in [(0, head_end), (tail_start, size_bytes)] {
         while offset < end {
             let length = reader.read(offset, (end - offset) as usize)?.len() as u64;
             if length == 0 {

@@ -41,7 +41,8 @@ pub fn prepare(store: &StoreSettings, config: &BackupConfig) -> Result<Option<Dr
     }
     let key = existing_key.unwrap_or_else(crate::random::array);
 
-    let mut record = record(url, data, config, saved.as_ref(), !has_backup(data))?;
+    let may_create = !has_backup(data);
+    let mut record = build_record(url, data, config, saved.as_ref(), may_create)?;
     record.key = key;
     // An earlier start may have generated the key and then failed before showing it.
     let was_never_shown = saved.as_ref().is_some_and(|saved| saved.has_new_key);
@@ -117,7 +118,8 @@ pub fn restore(
         None => RestoreMode::TakeOver,
     };
     let deps = log_deps(store)?;
-    let record = record(url, data, config, None, false)?;
+    let may_create = false;
+    let record = build_record(url, data, config, None, may_create)?;
     let key = match config.key {
         Some(key) => key,
         None => prompt_for_key()?,
@@ -210,14 +212,13 @@ fn check_takeover(
 /// if it only adds query parameters to the configured one. Otherwise, forgetting to set
 /// `AWS_ENDPOINT_URL` would silently send the backup to the same bucket and prefix on Amazon S3.
 fn url(config: &BackupConfig, saved: Option<&BackupRecord>) -> Option<String> {
-    let configured = config.url.clone();
-    let saved = saved.map(|saved| saved.url.clone());
-    let matching_saved = saved.filter(|url| {
-        configured
-            .as_ref()
-            .is_none_or(|configured| url.starts_with(&format!("{configured}?")))
-    });
-    matching_saved.or(configured)
+    match (&config.url, saved) {
+        (Some(configured), Some(saved)) if saved.url.starts_with(&format!("{configured}?")) => {
+            Some(saved.url.clone())
+        }
+        (Some(configured), _) => Some(configured.clone()),
+        (None, _) => saved.map(|saved| saved.url.clone()),
+    }
 }
 
 /// Returns the configured key, falling back to the key saved in the data directory.
@@ -236,26 +237,24 @@ fn existing_key(
             )
         }
         (Some(key), _) => Ok(Some(key)),
-        (None, _) => file
-            .exists()
-            .then(|| read_key(&file, "the backup key"))
-            .transpose(),
+        (None, _) if file.exists() => read_key(&file, "the backup key").map(Some),
+        (None, _) => Ok(None),
     }
 }
 
 /// Builds the backup record, except for its key. Settings that are not given keep their saved
-/// values. `is_new` is true if the location does not have to contain a backup yet.
-fn record(
+/// values. `may_create` is true if the location does not have to contain a backup yet.
+fn build_record(
     url: String,
     data: &Path,
     config: &BackupConfig,
     saved: Option<&BackupRecord>,
-    is_new: bool,
+    may_create: bool,
 ) -> Result<BackupRecord> {
     let (credentials, marker) = match (as_directory(&url), saved) {
         (Some(_), Some(saved)) if saved.url == url => (None, saved.marker.clone()),
         (Some(path), _) => {
-            let marker = directory::attach(path, data, config.mount_point.as_deref(), is_new)?;
+            let marker = directory::attach(path, data, config.mount_point.as_deref(), may_create)?;
             (None, Some(marker))
         }
         (None, _) => {
@@ -302,11 +301,12 @@ fn check_location(store: &StoreSettings, backup: &DriveBackup, is_shared: bool) 
     let url = &backup.record.url;
     probe(&*backup.deps.objects).map_err(|error| error.context(url))?;
     let is_new = !is_shared && !has_backup(&store.data);
-    let has_drive = match Standby::new(&store.data, &log_deps(store)?, &backup.deps).latest_epoch()
-    {
+    let latest_epoch = Standby::new(&store.data, &log_deps(store)?, &backup.deps).latest_epoch();
+    let has_drive = match latest_epoch {
         // The location holds a backup that is encrypted with a different key.
         Err(error) if error.kind() == ErrorKind::Denied && is_new => true,
-        epoch => epoch.map_err(|error| error.context(url))? > 0,
+        Err(error) => return Err(error.context(url)),
+        Ok(epoch) => epoch > 0,
     };
     if has_drive && is_new {
         let hint = "choose another location, or restore that drive with `larder up --restore-from` \

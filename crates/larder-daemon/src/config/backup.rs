@@ -50,11 +50,11 @@ impl Config {
     /// `Invalid`, naming the offending flag or configuration key.
     pub fn backup(&self, options: &BackupOptions) -> Result<BackupConfig> {
         let file = &self.file;
-        let url = self.parse_setting("backup", [&options.backup, &file.backup], url)?;
+        let url = self.parse_setting("backup", [&options.backup, &file.backup], parse_url)?;
         let restore_url = self.parse_setting(
             "restore-from",
             [&options.restore_from, &file.restore_from],
-            self::url,
+            parse_url,
         )?;
         if url.is_some() && restore_url.is_some() && url != restore_url {
             let hint = "a restored drive keeps using the backup that it was restored from: remove \
@@ -112,14 +112,16 @@ impl Config {
         [flag, in_file]: [&Option<String>; 2],
         parse: impl Fn(&str) -> Result<T>,
     ) -> Result<Option<T>> {
-        let parsed_setting = flag
-            .as_ref()
-            .or(in_file.as_ref())
-            .map(|text| parse(text))
-            .transpose();
-        parsed_setting.map_err(|error| error.context(self.origin(flag.is_some(), key)))
+        let Some(text) = flag.as_ref().or(in_file.as_ref()) else {
+            return Ok(None);
+        };
+        parse(text)
+            .map(Some)
+            .map_err(|error| error.context(self.origin(flag.is_some(), key)))
     }
 
+    /// Reads the key from the file that the setting names. Only the environment variable may hold
+    /// the key itself instead of a path.
     fn backup_key(&self, options: &BackupOptions) -> Result<Option<[u8; 32]>> {
         let Some(path) = options
             .backup_key
@@ -132,7 +134,8 @@ impl Config {
         let Some(key) = path.to_str().and_then(parse_key) else {
             return read_key(path, &origin).map(Some);
         };
-        if env_var("LARDER_BACKUP_KEY").as_deref() == path.to_str() {
+        let is_from_environment = env_var("LARDER_BACKUP_KEY").as_deref() == path.to_str();
+        if is_from_environment {
             return Ok(Some(key));
         }
         let hint = "other users could see the key there: put it in a file, or in LARDER_BACKUP_KEY";
@@ -145,7 +148,7 @@ impl Config {
 
 /// Parses and normalizes a backup location. A bucket's endpoint and region default to the standard
 /// AWS environment variables.
-fn url(text: &str) -> Result<String> {
+fn parse_url(text: &str) -> Result<String> {
     let path = expand_tilde(text.into());
     if path.is_absolute() {
         return Ok(path.components().collect::<PathBuf>().display().to_string());
@@ -197,8 +200,13 @@ fn parse_size_or_off(text: &str) -> Result<u64> {
 }
 
 fn parse_size_limit(text: &str) -> Result<u64> {
-    let bytes = Some(parse_size(text)?).filter(|bytes| *bytes >= MIN_SIZE_BYTES);
-    bytes.ok_or_else(|| Error::invalid(format!("{text:?} is too small: expected at least 16MiB")))
+    let bytes = parse_size(text)?;
+    if bytes < MIN_SIZE_BYTES {
+        return Err(Error::invalid(format!(
+            "{text:?} is too small: expected at least 16MiB"
+        )));
+    }
+    Ok(bytes)
 }
 
 #[cfg(test)]

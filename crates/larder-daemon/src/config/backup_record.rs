@@ -147,15 +147,14 @@ impl BackupRecord {
 
     /// Records that the generated key has been shown to the user.
     pub fn mark_key_shown(&self, data: &Path) -> Result<()> {
-        if self.has_new_key {
-            Self {
-                has_new_key: false,
-                ..self.clone()
-            }
-            .save(data)
-        } else {
-            Ok(())
+        if !self.has_new_key {
+            return Ok(());
         }
+        let shown = Self {
+            has_new_key: false,
+            ..self.clone()
+        };
+        shown.save(data)
     }
 
     /// Removes the record, including the credentials. The key is kept, because the encrypted
@@ -255,7 +254,8 @@ impl DriveBackup {
                 Err(Error::invalid(message)
                     .with_hint("start it once with --backup, --backup-key and the credentials"))
             }
-            record => record.map(BackupRecord::connect).transpose(),
+            None => Ok(None),
+            Some(record) => record.connect().map(Some),
         }
     }
 }

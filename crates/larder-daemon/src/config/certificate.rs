@@ -27,6 +27,7 @@ impl Config {
             .or(self.file.tls_self_signed)
             .unwrap_or(false);
         let self_signed = is_self_signed.then_some(CertificateSource::SelfSigned);
+        // Each row has the setting's key, whether a flag set it, and the source that it selects.
         let sources = [
             (
                 "tls-cert",
@@ -105,6 +106,7 @@ impl Config {
             .or(self.file.tls_acme_ca.as_ref());
 
         let Some(names) = options.tls_acme.as_ref().or(self.file.tls_acme.as_ref()) else {
+            // Each row has the setting's key, whether a flag set it, and whether it is set at all.
             let acme_options = [
                 (
                     "tls-acme-email",

@@ -38,7 +38,8 @@ pub fn ensure_private(data: &Path) -> Result<()> {
     let failed = |e| Error::io(format!("data directory {shown}"), e);
     let metadata = std::fs::metadata(data).map_err(failed)?;
     let mode = metadata.permissions().mode() & 0o7777;
-    if mode & 0o077 == 0 {
+    let is_private = mode & 0o077 == 0;
+    if is_private {
         return Ok(());
     }
 
@@ -69,13 +70,17 @@ pub fn ensure_private(data: &Path) -> Result<()> {
 /// # Errors
 /// `Denied`, with advice on how to run the command as the owner.
 pub fn check_owner(data: &Path) -> Result<()> {
-    let mut entries = DRIVE_ENTRIES
+    let drive_entry = DRIVE_ENTRIES
         .iter()
-        .filter_map(|name| std::fs::metadata(data.join(name)).ok());
-    let owner = entries.next().map_or(0, |entry| entry.uid());
-    if owner == 0 || !rustix::process::geteuid().is_root() {
+        .find_map(|name| std::fs::metadata(data.join(name)).ok());
+    let Some(owner) = drive_entry.map(|entry| entry.uid()) else {
+        return Ok(());
+    };
+    let belongs_to_root = owner == 0;
+    if belongs_to_root || !rustix::process::geteuid().is_root() {
         return Ok(());
     }
+
     let shown = data.display();
     let name = user_name(owner);
     let message =

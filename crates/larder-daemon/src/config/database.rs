@@ -35,9 +35,10 @@ impl Config {
             .parse()
             .map_err(|error: Error| error.context(&origin))?;
 
-        let is_on_command_line = options.cluster.is_some()
-            && std::env::var_os("LARDER_CLUSTER")
-                .is_none_or(|in_environment| in_environment != **text);
+        // `options` does not say whether a value came from the flag or from the environment.
+        let is_from_environment =
+            std::env::var_os("LARDER_CLUSTER").is_some_and(|value| value == text.as_str());
+        let is_on_command_line = options.cluster.is_some() && !is_from_environment;
         let reject = |reason: &str| Err(Error::invalid(format!("{origin} {reason}")));
         if url.has_password() && is_on_command_line {
             return reject(

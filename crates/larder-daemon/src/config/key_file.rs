@@ -14,10 +14,9 @@ const MIN_KEY_LIKE_DIGITS: usize = 32;
 /// `Invalid` if the file cannot be read, does not contain a key, or is accessible to other users.
 pub fn read_key(path: &Path, origin: &str) -> Result<[u8; 32]> {
     let shown = path.display().to_string();
-    if !shown.contains('/')
-        && shown.matches(|c: char| c.is_ascii_hexdigit()).count() >= MIN_KEY_LIKE_DIGITS
-        && !path.exists()
-    {
+    let hex_digits = shown.chars().filter(char::is_ascii_hexdigit).count();
+    let looks_like_key = !shown.contains('/') && hex_digits >= MIN_KEY_LIKE_DIGITS;
+    if looks_like_key && !path.exists() {
         return Err(Error::invalid(format!(
             "{origin}: this is neither a file nor 64 hexadecimal digits"
         )));
@@ -26,8 +25,9 @@ pub fn read_key(path: &Path, origin: &str) -> Result<[u8; 32]> {
     let text = std::fs::read_to_string(path).map_err(|e| {
         invalid("cannot be read; generate a key with `openssl rand -hex 32 > FILE`").with_source(e)
     })?;
-    let mode = std::fs::metadata(path).map_or(0, |metadata| metadata.permissions().mode());
-    if mode & 0o077 != 0 {
+    let is_exposed =
+        std::fs::metadata(path).is_ok_and(|metadata| metadata.permissions().mode() & 0o077 != 0);
+    if is_exposed {
         return Err(invalid("is readable by other users: run `chmod 600` on it"));
     }
     parse_key(&text).ok_or_else(|| invalid("does not contain 64 hexadecimal digits"))

@@ -46,10 +46,13 @@ impl<W: Write> Write for SingleLineWriter<W> {
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
         let text = event.strip_suffix(b"\n").unwrap_or(event);
         for (index, part) in text.split(|byte| *byte == b'\n').enumerate() {
-            self.0.write_all(if index > 0 { b"\\n" } else { b"" })?;
+            if index > 0 {
+                self.0.write_all(b"\\n")?;
+            }
             self.0.write_all(part)?;
         }
-        self.0.write_all(b"\n").map(|()| event.len())
+        self.0.write_all(b"\n")?;
+        Ok(event.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -46,6 +46,8 @@ const MAX_READER_DEADLINE_S: u32 = 3600;
 const MIN_CACHE_SIZE_BYTES: u64 = 64 << 20;
 /// Maximum of `--history-days` and `--audit-days`: a hundred years.
 const MAX_DAYS: u32 = 36_500;
+/// Allowed range of `--cache-mib`: 8 MiB to 1 TiB.
+const CACHE_RANGE_MIB: RangeInclusive<u32> = 8..=1 << 20;
 
 /// The contents of the configuration file. Every key is also available as a flag.
 #[derive(Debug, Default, Deserialize)]
@@ -201,10 +203,13 @@ impl Config {
 
     fn parse(text: &str, path: PathBuf) -> Result<Config> {
         let file = toml::from_str(text).map_err(|error| {
-            let line = error
-                .span()
-                .map(|span| text[..span.start.min(text.len())].matches('\n').count() + 1);
-            let line = line.map_or(String::new(), |line| format!(":{line}"));
+            let line = match error.span() {
+                Some(span) => {
+                    let before_error = &text[..span.start.min(text.len())];
+                    format!(":{}", before_error.matches('\n').count() + 1)
+                }
+                None => String::new(),
+            };
             Error::invalid(format!(
                 "{}{line}: {}",
                 path.display(),
@@ -220,9 +225,18 @@ impl Config {
     /// Describes where a setting came from, for error messages: either its flag, or its file and
     /// key.
     fn origin(&self, is_flag: bool, key: &str) -> String {
+        if is_flag {
+            format!("--{key}")
+        } else {
+            self.file_origin(key)
+        }
+    }
+
+    /// Like [`Self::origin`], for a setting that was not given as a flag.
+    fn file_origin(&self, key: &str) -> String {
         match &self.path {
-            Some(path) if !is_flag => format!("{}: key `{key}`", path.display()),
-            _ => format!("--{key}"),
+            Some(path) => format!("{}: key `{key}`", path.display()),
+            None => format!("--{key}"),
         }
     }
 
@@ -268,7 +282,7 @@ impl Config {
             .or(self.file.cache_mib)
             .unwrap_or_else(crate::memory::cache_mib);
         let origin = self.origin(options.cache_mib.is_some(), "cache-mib");
-        let cache_mib = check_range(cache_mib, &(8..=1 << 20), &origin)?;
+        let cache_mib = check_range(cache_mib, &CACHE_RANGE_MIB, &origin)?;
 
         let deadline_s = options
             .reader_deadline

@@ -477,14 +477,17 @@ pub enum ConflictMode {
 /// # Errors
 /// A message that describes the expected format.
 pub fn parse_listen_address(text: &str) -> Result<SocketAddr, &'static str> {
-    let ip_only = || text.parse::<IpAddr>().map(|ip| (ip, DEFAULT_PORT).into());
-    let resolve = || {
-        let resolved = text
-            .to_socket_addrs()
-            .or_else(|_| (text, DEFAULT_PORT).to_socket_addrs());
-        resolved.ok()?.next()
-    };
-    let resolved = text.parse().or_else(|_| ip_only()).ok().or_else(resolve);
+    if let Ok(address) = text.parse::<SocketAddr>() {
+        return Ok(address);
+    }
+    if let Ok(ip) = text.parse::<IpAddr>() {
+        return Ok((ip, DEFAULT_PORT).into());
+    }
+
+    let lookup = text
+        .to_socket_addrs()
+        .or_else(|_| (text, DEFAULT_PORT).to_socket_addrs());
+    let resolved = lookup.ok().and_then(|mut addresses| addresses.next());
     resolved.ok_or("expected a local address, such as 0.0.0.0 or 127.0.0.1:4918")
 }
 

@@ -12,11 +12,12 @@ pub fn home() -> Option<PathBuf> {
 /// Expands a leading `~` to the home directory. Shells do this for `--data ~/drive`, but not for
 /// `--data=~/drive`, and nothing does it for paths in the configuration file.
 pub fn expand_tilde(path: PathBuf) -> PathBuf {
-    let in_home = path
-        .strip_prefix("~")
-        .ok()
-        .and_then(|rest| Some(home()?.join(rest)));
-    in_home.unwrap_or(path)
+    if let Ok(rest) = path.strip_prefix("~")
+        && let Some(home) = home()
+    {
+        return home.join(rest);
+    }
+    path
 }
 
 /// Returns the current user's Larder configuration directory.
@@ -53,7 +54,10 @@ pub fn check_service_disk(data: &Path) -> Result<()> {
     if data != Path::new(SERVICE_DATA) || contains_drive(data) {
         return Ok(());
     }
-    if !rustix::process::geteuid().is_root() || !Path::new(SERVICE_DISK_DROP_IN).exists() {
+    // Other users cannot see inside the service's directory, so only root can tell.
+    let is_disk_missing =
+        rustix::process::geteuid().is_root() && Path::new(SERVICE_DISK_DROP_IN).exists();
+    if !is_disk_missing {
         return Ok(());
     }
     let dir = data.read_link().unwrap_or_else(|_| data.to_owned());
@@ -84,8 +88,12 @@ pub fn personal_data() -> Option<PathBuf> {
 /// Returns the drives found at the default location in each directory under `/home`, skipping any
 /// that the current user cannot see.
 pub fn drives_in_home_directories() -> Vec<PathBuf> {
-    let homes = std::fs::read_dir("/home").into_iter().flatten().flatten();
-    let drives = homes.map(|home| home.path().join(".local/share/larder"));
+    let Ok(homes) = std::fs::read_dir("/home") else {
+        return Vec::new();
+    };
+    let drives = homes
+        .flatten()
+        .map(|home| home.path().join(".local/share/larder"));
     drives.filter(|data| contains_drive(data)).collect()
 }
 
@@ -160,7 +168,7 @@ pub fn no_home_error() -> Error {
 fn user_directory(variable: &str, in_home: &str) -> Option<PathBuf> {
     let from_env = std::env::var_os(variable)
         .map(PathBuf::from)
-        .and_then(|path| path.is_absolute().then_some(path));
+        .filter(|path| path.is_absolute());
     from_env.or_else(|| home().map(|home| home.join(in_home)))
 }
 

@@ -83,7 +83,7 @@ impl Config {
             (Some(address), _) => *address,
             (None, None) => (Ipv4Addr::LOCALHOST, DEFAULT_PORT).into(),
             (None, Some(text)) => parse_listen_address(text).map_err(|expected| {
-                let origin = self.origin(false, "listen");
+                let origin = self.file_origin("listen");
                 Error::invalid(format!("{origin}: invalid address {text:?}: {expected}"))
             })?,
         };
@@ -128,7 +128,8 @@ impl Config {
         })
     }
 
-    /// Includes files whose setting is overridden by a flag, because they are still secret.
+    /// Returns the configuration file and every key or secret file that a setting names. A file is
+    /// still secret if a flag overrides the setting that names it.
     fn secret_files(&self, options: &ServerOptions) -> Vec<PathBuf> {
         let named = [
             &self.path,
@@ -304,7 +305,7 @@ impl Config {
             return Ok(TrustedProxies::new(networks.clone()));
         }
         let networks = self.file.trusted_proxy.iter().flatten().map(|text| {
-            let origin = self.origin(false, "trusted-proxy");
+            let origin = self.file_origin("trusted-proxy");
             text.parse()
                 .map_err(|error| Error::invalid(format!("{origin}: {error}")))
         });
@@ -328,7 +329,7 @@ impl Config {
             (None, _) => return Ok(None),
         };
         text.parse::<PublicUrl>().map(Some).map_err(|error| {
-            let origin = self.origin(false, "public-url");
+            let origin = self.file_origin("public-url");
             Error::invalid(format!("{origin}: {error}"))
         })
     }

@@ -124,7 +124,7 @@ pub fn execute(
             let mut fetched_bytes = 0;
             backup.detach_with(
                 loss,
-                &mut progress_counter("Fetching", &mut fetched_bytes, 0, progress),
+                &mut progress_counter("Fetching", &mut fetched_bytes, None, progress),
             )?;
             opened.mark_backup_stopped();
             BackupRecord::remove(opened.data())?;
@@ -148,7 +148,7 @@ fn verify(
 ) -> Result<VerifyResponse> {
     let mut done = 0;
     let total = backup.status().current_bytes;
-    let mut on_progress = progress_counter("Verifying", &mut done, total, progress);
+    let mut on_progress = progress_counter("Verifying", &mut done, Some(total), progress);
     let report = if is_quick {
         backup.verify_quickly(&mut on_progress)?
     } else {
@@ -164,17 +164,20 @@ fn verify(
     })
 }
 
-/// Returns a callback that adds a byte count to `done` and reports progress. `total` is 0 if
-/// unknown.
+/// Returns a callback that adds a byte count to `done` and reports progress.
 fn progress_counter(
     step: &'static str,
     done: &mut u64,
-    total: u64,
+    total: Option<u64>,
     progress: &dyn Fn(TaskProgress),
 ) -> impl FnMut(u64) {
     move |bytes| {
         *done += bytes;
-        let total = if total == 0 { 0 } else { total.max(*done) };
+        let total = match total {
+            Some(total) if total > 0 => total.max(*done),
+            // `TaskProgress` uses 0 for an unknown total.
+            _ => 0,
+        };
         progress(TaskProgress {
             step: step.into(),
             done: *done,
@@ -189,16 +192,13 @@ fn progress_counter(
 pub fn find_damage(store: &StoreSettings) -> Result<(Vec<String>, ScrubResponse)> {
     let opened = OpenDrive::open(store)?;
     let check = || {
-        let verified = opened
-            .store
-            .backup()
-            .map(|backup| backup.verify_quickly(&mut |_| ()))
-            .transpose()?;
-        let scrubbed = opened.maintenance.scrub(None, &|_| (), &|_, _| ())?;
-        Ok((
-            verified.unwrap_or_default().damaged,
-            ScrubResponse::new(&opened, scrubbed),
-        ))
+        let lost_objects = match opened.store.backup() {
+            Some(backup) => backup.verify_quickly(&mut |_| ())?.damaged,
+            None => Vec::new(),
+        };
+        let rate_limit = None;
+        let scrubbed = opened.maintenance.scrub(rate_limit, &|_| (), &|_, _| ())?;
+        Ok((lost_objects, ScrubResponse::new(&opened, scrubbed)))
     };
     let damage = check();
     opened.close().and(damage)

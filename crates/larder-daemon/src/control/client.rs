@@ -85,7 +85,11 @@ pub fn open(settings: &StoreSettings) -> Result<OpenDrive> {
         let is_busy = opened
             .as_ref()
             .is_err_and(|error| error.kind() == ErrorKind::Conflict);
-        if !is_busy || tick().since(started) >= BUSY_TIMEOUT || connect(settings)?.is_some() {
+        if !is_busy || tick().since(started) >= BUSY_TIMEOUT {
+            return opened;
+        }
+        // Only servers and mounts accept commands, and they are not about to release the drive.
+        if is_running(settings)? {
             return opened;
         }
         sleep_briefly();
@@ -137,13 +141,14 @@ fn send_through_mount(
         .ancestors()
         .find(|ancestor| ancestor.symlink_metadata().is_ok())?;
 
+    // Setting the attribute sends the request, and reading it back returns the response.
     let mut bytes = vec![0; MAX_XATTR_BYTES];
     let command = request_line(request);
     let result = setxattr(nearest, COMMAND_XATTR, &command, XattrFlags::empty())
         .and_then(|()| getxattr(nearest, COMMAND_XATTR, &mut bytes[..]));
 
     Some(match result {
-        Ok(length) => response(&bytes[..length], &|_| {}, &mut |_| true),
+        Ok(length) => read_response(&bytes[..length], &|_| {}),
         Err(Errno::ACCESS | Errno::PERM) => Err(Error::denied(format!(
             "you do not have permission to change {}",
             nearest.display()
@@ -177,7 +182,7 @@ pub fn send_to_running(
     let sent = passed_mount
         .send(stream.as_fd(), &request_line(&request))
         .map_err(connection_error);
-    let result = sent.and_then(|()| response(stream, &|_| {}, &mut |_| true));
+    let result = sent.and_then(|()| read_response(stream, &|_| {}));
     if result.is_err() {
         passed_mount.abandon();
     }
@@ -186,16 +191,14 @@ pub fn send_to_running(
 
 /// Requests the drive's status using [`send_to_running`].
 pub fn status(settings: &StoreSettings) -> Result<Option<StatusResponse>> {
-    send_to_running(
-        settings,
-        &ControlRequest::Status {
-            path: None,
-            space: false,
-        },
-    )?
-    .as_ref()
-    .map(decode)
-    .transpose()
+    let request = ControlRequest::Status {
+        path: None,
+        space: false,
+    };
+    match send_to_running(settings, &request)? {
+        Some(response) => decode(&response).map(Some),
+        None => Ok(None),
+    }
 }
 
 /// Returns true if a process has the drive open and is accepting commands.
@@ -216,7 +219,8 @@ pub fn subscribe(
     stream
         .write_all(&request_line(request))
         .map_err(connection_error)?;
-    response(stream, &|_| {}, on_event).map(|_| Some(()))
+    read_replies(stream, &|_| {}, on_event)?;
+    Ok(Some(()))
 }
 
 /// Like [`send_to_running`], but waits for a process that is starting or shutting down, and retries
@@ -259,7 +263,7 @@ pub fn wait_for_exit(settings: &StoreSettings, exiting_pid: Option<u32>) -> Resu
             // drive. A missing PID proves nothing, because the PID cannot be written if the disk is
             // full.
             Some(pid) => holder.parse::<u32>().is_ok_and(|holder| holder != pid),
-            None => connect(settings)?.is_some(),
+            None => is_running(settings)?,
         };
         if has_exited {
             break;
@@ -345,12 +349,12 @@ fn round_trip(
         .write_all(&request_line(request))
         .map_err(connection_error)?;
     if !is_read_only(request) {
-        return response(stream, progress, &mut |_| true);
+        return read_response(stream, progress);
     }
     stream
         .set_read_timeout(Some(SUSPEND_CHECK_INTERVAL))
         .map_err(connection_error)?;
-    response(CheckedStream { stream, settings }, progress, &mut |_| true)
+    read_response(CheckedStream { stream, settings }, progress)
 }
 
 /// Returns true for read-only requests, which are safe to abandon. A suspended process would still
@@ -424,8 +428,13 @@ fn request_line(request: &ControlRequest) -> Vec<u8> {
     request_line
 }
 
-/// Reads reply lines until the final response to a request arrives.
-fn response(
+/// Reads the final response to a request, ignoring any events before it.
+fn read_response(stream: impl Read, progress: &dyn Fn(TaskProgress)) -> Result<Value> {
+    read_replies(stream, progress, &mut |_event| true)
+}
+
+/// Reads reply lines until the final response arrives, or until `on_event` returns false.
+fn read_replies(
     stream: impl Read,
     progress: &dyn Fn(TaskProgress),
     on_event: &mut dyn FnMut(&Value) -> bool,
@@ -499,8 +508,8 @@ mod tests {
     fn unknown_command_suggests_a_restart() {
         let rejection =
             r#"{"failed":{"kind":"invalid","code":"unknown-command","message":"unknown variant"}}"#;
-        let error = response(rejection.as_bytes(), &|_| {}, &mut |_| true)
-            .expect_err("the request is rejected");
+        let error =
+            read_response(rejection.as_bytes(), &|_| {}).expect_err("the request is rejected");
         assert_eq!(error.hint(), Some(RESTART_HINT));
     }
 

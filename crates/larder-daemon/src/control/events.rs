@@ -119,7 +119,10 @@ impl EventSubscription {
         self.wakeup
             .wait_while_for(&mut pending, idle, POLL_INTERVAL);
         let missed = std::mem::take(&mut pending.missed);
-        (!pending.is_closed).then(|| (std::mem::take(&mut pending.changes), missed))
+        if pending.is_closed {
+            return None;
+        }
+        Some((std::mem::take(&mut pending.changes), missed))
     }
 }
 
@@ -140,7 +143,7 @@ pub fn send_events(
     let enqueue = move |event: &larder_drive::CommitEvent<'_>| {
         subscriber.enqueue(event.frontend, event.changes)
     };
-    let _subscription = opened
+    let _unsubscribe_on_drop = opened
         .drive
         .subscribers()
         .subscribe(Box::new(enqueue), None);
@@ -280,11 +283,12 @@ fn take_unreported<T: Clone + PartialEq>(
     let mut updates = Vec::new();
     for (node, state) in current {
         let old = previously_reported.remove(&node);
-        if old.as_ref() == Some(&state) || updates.len() == MAX_FETCHES_PER_POLL {
-            reported.extend(old.map(|old| (node, old)));
-        } else {
+        let has_changed = old.as_ref() != Some(&state);
+        if has_changed && updates.len() < MAX_FETCHES_PER_POLL {
             updates.push(state.clone());
             reported.insert(node, state);
+        } else if let Some(old) = old {
+            reported.insert(node, old);
         }
     }
     updates

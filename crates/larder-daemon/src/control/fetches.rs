@@ -79,14 +79,13 @@ pub struct RemainingFetches {
 impl RemainingFetches {
     fn from_files(files: &[FileFetch]) -> Self {
         let mut totals = Self::default();
-        for file in files
-            .iter()
-            .map(|file| file.progress)
-            .filter(|file| !file.state.is_finished())
-        {
+        for FileFetch { progress, .. } in files {
+            if progress.state.is_finished() {
+                continue;
+            }
             totals.files += 1;
-            totals.left_bytes += file.remaining_bytes();
-            totals.speed_bytes_per_s += file.speed_bytes_per_s as u64;
+            totals.left_bytes += progress.remaining_bytes();
+            totals.speed_bytes_per_s += progress.speed_bytes_per_s as u64;
         }
         Self {
             left_s: totals.left_bytes.checked_div(totals.speed_bytes_per_s),
@@ -95,14 +94,14 @@ impl RemainingFetches {
     }
 }
 
-fn write_word<S: Serializer>(
+fn serialize_state<S: Serializer>(
     state: &TransferState,
     serializer: S,
 ) -> std::result::Result<S::Ok, S::Error> {
     serializer.serialize_str(state.as_str())
 }
 
-fn read_word<'de, D: Deserializer<'de>>(
+fn deserialize_state<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> std::result::Result<TransferState, D::Error> {
     let name = String::deserialize(deserializer)?;
@@ -119,7 +118,10 @@ pub struct TransferResponse {
     /// Path of the file, or `node ID` if its path cannot be resolved.
     pub path: String,
     /// The current state of the fetch.
-    #[serde(serialize_with = "write_word", deserialize_with = "read_word")]
+    #[serde(
+        serialize_with = "serialize_state",
+        deserialize_with = "deserialize_state"
+    )]
     pub state: TransferState,
     /// Priority from 1 to 10. `None` if the file is only fetched because a rule pins it.
     pub priority: Option<u8>,
@@ -188,9 +190,10 @@ pub fn fetch(drive: &Drive, path: &DrivePath, options: FetchOptions) -> Result<F
         ttl,
         limit_bytes_per_s,
     } = options;
-    let fetch = require_fetcher(drive, &path.to_string())?;
+    let fetcher = require_fetcher(drive, &path.to_string())?;
     let node = drive.resolve(path)?;
-    let summary = fetch.request_files(node.id, Priority::new(priority)?, ttl, limit_bytes_per_s)?;
+    let summary =
+        fetcher.request_files(node.id, Priority::new(priority)?, ttl, limit_bytes_per_s)?;
     Ok(FetchResponse {
         path: path.to_string(),
         summary,
@@ -198,16 +201,16 @@ pub fn fetch(drive: &Drive, path: &DrivePath, options: FetchOptions) -> Result<F
 }
 
 /// Pauses, resumes or cancels transfers.
-pub fn order(
+pub fn apply_command(
     drive: &Drive,
-    order: FetchCommand,
+    command: FetchCommand,
     scope: TransferScope<Vec<u8>>,
 ) -> Result<TransferCommandResponse> {
     let fetcher = require_fetcher(drive, "the drive")?;
     let scope =
         scope.try_map(|path| drive.resolve(&DrivePath::parse(path)?).map(|node| node.id))?;
     Ok(TransferCommandResponse {
-        files: fetcher.command(order, scope)? as u64,
+        files: fetcher.command(command, scope)? as u64,
         data: None,
     })
 }
@@ -247,7 +250,8 @@ pub fn causes(drive: &Drive, root: &DrivePath) -> Result<Vec<FetchCauseResponse>
     let fetcher = require_fetcher(drive, &root.to_string())?;
     let causes = fetcher.causes().into_iter().filter_map(|cause| {
         let path = drive.path_of(cause.file).ok();
-        if !root.is_root() && !path.as_ref().is_some_and(|path| root.contains(path)) {
+        let is_under_root = root.is_root() || path.as_ref().is_some_and(|path| root.contains(path));
+        if !is_under_root {
             return None;
         }
         let (reason, process) = match &cause.reason {
@@ -282,13 +286,15 @@ pub fn progress(drive: &Drive, file: &FileFetch) -> TransferResponse {
         speed_bytes_per_s,
     } = file.progress;
     let speed_bytes_per_s = speed_bytes_per_s as u64;
+    // A requested fetch has a priority of at least 1. Other files are fetched because of a pin.
+    let is_requested = file.priority > 0;
 
     TransferResponse {
         focused_sync: FileProgress::new(&path, done.bytes, total.bytes, speed_bytes_per_s),
         path,
         state,
-        priority: (file.priority > 0).then_some(file.priority),
-        pinned: file.priority == 0,
+        priority: is_requested.then_some(file.priority),
+        pinned: !is_requested,
         done_bytes: done.bytes,
         total_bytes: total.bytes,
         done_chunks: done.chunks,

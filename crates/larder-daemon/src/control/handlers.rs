@@ -145,7 +145,7 @@ impl RequestHandler {
                 encode(Ok(response))
             }
             ControlRequest::Transfer { command, scope } => {
-                let result = fetches::order(drive, command, scope);
+                let result = fetches::apply_command(drive, command, scope);
                 // The resumed transfers may include pushes to the server.
                 if let Some(session) = opened.remote_session() {
                     session.pusher.retry_now();
@@ -214,7 +214,7 @@ impl RequestHandler {
                 let report = self.opened.scrub(rate, progress)?;
                 // If the result cannot be recorded, return it anyway: it matters most when the disk
                 // is too full or too damaged for a commit.
-                if self.opened.remote_session().is_none()
+                if !self.opened.is_mirror()
                     && let Err(error) = health::record_scrub(self.drive(), &report)
                 {
                     tracing::warn!(%error, "failed to record the scrub result");
@@ -249,7 +249,10 @@ impl RequestHandler {
 
     fn rules(&self, device: Option<&str>, change: Option<RulesChange>) -> Result<RulesResponse> {
         let editor = RulesEditor::open(&self.opened, device)?;
-        change.map_or_else(|| editor.current(), |change| editor.change(&change))
+        match change {
+            Some(change) => editor.change(&change),
+            None => editor.current(),
+        }
     }
 
     /// Pins a file or folder, and reports how many bytes still need to be fetched.
@@ -299,6 +302,7 @@ impl RequestHandler {
         Ok(MountPoint { dir })
     }
 
+    /// Checks that `dir` may be remounted with `options`. This does not change the mount.
     fn remount(&self, dir: PathBuf, options: &[String]) -> Result<MountPoint> {
         self.opened
             .validate_mount_options(self.opened.data(), options)?;
@@ -313,9 +317,10 @@ impl RequestHandler {
     }
 
     fn unmount(&self, dir: PathBuf) -> Result<Unmounted> {
-        let was_removed = self
-            .mounts()
-            .map_or(Ok(false), |mounts| mounts.remove(&dir))?;
+        let was_removed = match self.mounts() {
+            Some(mounts) => mounts.remove(&dir)?,
+            None => false,
+        };
         if !was_removed {
             return Err(not_mounted_error(&dir));
         }
@@ -337,19 +342,19 @@ impl RequestHandler {
     /// are still unsent. Gives up after `FINAL_PUSH_TIMEOUT`, or earlier if the server is
     /// unreachable.
     pub fn push_before_exit(&self) -> Result<UnsentFiles> {
-        self.opened
-            .remote_session()
-            .map_or(Ok(UnsentFiles::default()), |session| {
-                session.pusher.finish(FINAL_PUSH_TIMEOUT)
-            })
+        match self.opened.remote_session() {
+            Some(session) => session.pusher.finish(FINAL_PUSH_TIMEOUT),
+            None => Ok(UnsentFiles::default()),
+        }
     }
 
     /// Returns true if this process is exiting because its last mount is gone. After that, no
     /// mounts can be added.
     pub fn should_exit(&self) -> bool {
-        self.daemon
-            .as_ref()
-            .is_some_and(|daemon| daemon.is_mount_only && daemon.mounts.shut_down_if_empty())
+        match &self.daemon {
+            Some(daemon) if daemon.is_mount_only => daemon.mounts.shut_down_if_empty(),
+            _ => false,
+        }
     }
 }
 

@@ -68,6 +68,7 @@ pub fn prepare(stream: &UnixStream, request: &ControlRequest) -> Result<Handover
         return Ok(Handover::BindMounted(MountPoint { dir: dir.clone() }));
     }
 
+    // The command that replaces this mount if the server dies.
     let mut remount_options = options.clone();
     remount_options.retain(|option| option != REPLACE_DEAD_OPTION);
     remount_options.push(REPLACE_DEAD_OPTION.into());
@@ -103,20 +104,19 @@ pub fn accept(
     passed: PassedMount,
     request: ControlRequest,
 ) -> Result<MountPoint> {
-    let (
-        ControlRequest::Mount {
-            source,
-            dir,
-            options,
-            policy,
-        },
-        Some(mounts),
-    ) = (request, handler.mounts())
+    let unexpected =
+        || Error::invalid("a mount was passed with a request that does not accept one");
+    let ControlRequest::Mount {
+        source,
+        dir,
+        options,
+        policy,
+    } = request
     else {
-        return Err(Error::invalid(
-            "a mount was passed with a request that does not accept one",
-        ));
+        return Err(unexpected());
     };
+    let mounts = handler.mounts().ok_or_else(unexpected)?;
+
     let opened = handler.opened();
     let fuse_options = opened.validate_mount_options(&source, &options)?;
     opened.set_mount_policy(policy);

@@ -3,6 +3,7 @@
 //! next start.
 
 use super::handlers::RequestHandler;
+use crate::actor;
 use crate::remote::session::RemoteSession;
 use larder_core::{Error, Result};
 use larder_policy::{NetworkMode, Timetable};
@@ -12,7 +13,7 @@ use larder_server::bandwidth::limit_table::{
 };
 use larder_server::bandwidth::limiter::Limiter;
 use larder_server::system::clock;
-use larder_services::{Caller, SERVER};
+use larder_services::SERVER;
 use larder_store::Op;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -81,24 +82,24 @@ impl LimitsResponse {
     /// Returns the limits for `account`, or all limits if `account` is `None`.
     fn from_table(table: &LimitTable, account: Option<&LimitTarget>) -> Self {
         if let Some(account) = account {
-            return table.per_account.get(account).map_or_else(
-                || Self::from_limits(&RateLimits::default()),
-                Self::from_limits,
-            );
+            return match table.per_account.get(account) {
+                Some(limits) => Self::from_limits(limits),
+                None => Self::from_limits(&RateLimits::default()),
+            };
         }
         let mut response = Self::from_limits(&table.global);
         for (account, limits) in &table.per_account {
             match account {
-                LimitTarget::User(name) => drop(
+                LimitTarget::User(name) => {
                     response
                         .users
-                        .insert(name.clone(), Self::from_limits(limits)),
-                ),
-                LimitTarget::Device(id) => drop(
+                        .insert(name.clone(), Self::from_limits(limits));
+                }
+                LimitTarget::Device(id) => {
                     response
                         .devices
-                        .insert(id.clone(), Self::from_limits(limits)),
-                ),
+                        .insert(id.clone(), Self::from_limits(limits));
+                }
                 LimitTarget::File(_) | LimitTarget::Fetch(_) => {}
             }
         }
@@ -155,7 +156,7 @@ impl RequestHandler {
         }
         self.remove_orphaned_limits()?;
         let limits = RateLimits::parse(limits)?;
-        if self.opened().remote_session().is_none() {
+        if !self.opened().is_mirror() {
             limits.check_for_server()?;
         }
 
@@ -185,7 +186,7 @@ impl RequestHandler {
     /// Returns the operations that record a change to the limits of `account` in the audit log.
     /// Returns none on a device, which has no audit log.
     fn audit_ops(&self, account: Option<&LimitTarget>) -> Result<Vec<Op>> {
-        if self.opened().remote_session().is_some() {
+        if self.opened().is_mirror() {
             return Ok(Vec::new());
         }
         let object = match account {
@@ -193,7 +194,7 @@ impl RequestHandler {
             Some(LimitTarget::File(_) | LimitTarget::Fetch(_)) | None => SERVER,
         };
         Ok(self.opened().services()?.audit().event_ops(
-            &Caller::operator(""),
+            &actor::operator(),
             "limits-changed",
             object,
         ))
@@ -202,7 +203,7 @@ impl RequestHandler {
     /// Rejects unknown users and devices. Otherwise the limit would apply to a user or device that
     /// is later created with the same name.
     fn check_account_exists(&self, account: &LimitTarget) -> Result<()> {
-        if self.opened().remote_session().is_some() {
+        if self.opened().is_mirror() {
             let message = "user and device limits are set on the server: run `larder limit` there, \
                            without a mount";
             return Err(Error::invalid(message));
@@ -222,7 +223,7 @@ impl RequestHandler {
     /// when a device is removed through the server's API, either by the device itself or by its
     /// user.
     pub fn remove_orphaned_limits(&self) -> Result<()> {
-        if self.opened().remote_session().is_some() {
+        if self.opened().is_mirror() {
             // A device has no per-user or per-device limits, only per-file ones.
             return Ok(());
         }

@@ -64,6 +64,7 @@ struct OpenFolder {
     path: DrivePath,
     /// The entry that was visited last.
     last_visited: Option<Name>,
+    /// The unvisited entries of the current batch.
     entries: std::vec::IntoIter<DirEntry>,
 }
 
@@ -131,7 +132,8 @@ impl LocalFileBuilder<'_> {
         let Some(manifest_root) = node.manifest_root() else {
             return Ok(None);
         };
-        let synced_at = match drive.local_state(node)?.0 {
+        let (state, _) = drive.local_state(node)?;
+        let synced_at = match state {
             LocalState::Available => self.synced_at,
             LocalState::Pending => None,
             _ => return Ok(None),
@@ -188,7 +190,8 @@ fn rebuild_stack(drive: &Drive, root: OpenFolder, after: Option<&DrivePath>) -> 
             break;
         };
         let next = OpenFolder::new(child.id, folder.path.join(name.clone()));
-        folders.push(std::mem::replace(&mut folder, next));
+        folders.push(folder);
+        folder = next;
     }
     folders.push(folder);
     folders

@@ -33,11 +33,11 @@ pub fn data_directory(server: &str, remote_path: &str, dir: &Path) -> Option<Pat
         remote_path.as_bytes(),
         dir.as_os_str().as_bytes(),
     ];
-    let id = ChunkId::from_body(&parts.join(&0));
+    let ChunkId(hash) = ChunkId::from_body(&parts.join(&b'\0'));
     Some(paths::published_data()?.join(format!(
         "{}-{}",
         directory_name(server),
-        hex::encode(&id.0[..8])
+        hex::encode(&hash[..8])
     )))
 }
 
@@ -60,11 +60,11 @@ pub fn running() -> Vec<(PathBuf, PathBuf)> {
 
 /// Like [`running`], but includes the publications that have stopped.
 pub fn recorded() -> Vec<(PathBuf, PathBuf)> {
-    let entries = paths::published_data().and_then(|folder| std::fs::read_dir(folder).ok());
+    let Some(Ok(entries)) = paths::published_data().map(std::fs::read_dir) else {
+        return Vec::new();
+    };
     let read = |data: PathBuf| recorded_folder(&data).map(|dir| (data, dir));
     entries
-        .into_iter()
-        .flatten()
         .flatten()
         .filter_map(|entry| read(entry.path()))
         .collect()

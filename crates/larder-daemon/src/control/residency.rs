@@ -80,8 +80,8 @@ pub fn why(opened: &OpenDrive, path: &DrivePath) -> Result<WhyResponse> {
         placement: placement_label(decision).to_owned(),
         rule: decision
             .rule
-            .map(|rule| device_rules.rules.rules()[rule].to_string()),
-        rule_number: decision.rule.map(|rule| rule + 1),
+            .map(|index| device_rules.rules.rules()[index].to_string()),
+        rule_number: decision.rule.map(|index| index + 1),
         device: session.device.clone(),
         by: device_rules.record.by.clone(),
         on: device_rules.record.on.clone(),

@@ -1,6 +1,7 @@
 //! Implements `rules`, `pin` and `unpin`, which show and change a device's selective sync rules.
 //! The rules are stored on the server, so a device sends its changes there.
 
+use crate::actor;
 use crate::drive::open_drive::OpenDrive;
 use crate::remote::session::RemoteSession;
 use larder_api_common::rules::{self, RuleAuthor};
@@ -8,7 +9,7 @@ use larder_core::{Error, ErrorKind, Result, Timestamp};
 use larder_device_proto::{RulesRecord, WireRulesUpdate};
 use larder_drive::Drive;
 use larder_policy::selective_sync::RulesChange;
-use larder_services::{Caller, Services, Token};
+use larder_services::{Services, Token};
 use serde::{Deserialize, Serialize};
 
 /// Maximum number of attempts to update rules that are being modified concurrently.
@@ -45,11 +46,14 @@ pub struct RulesEditor<'a> {
 
 /// Where the rules of a device are stored.
 enum RulesLocation<'a> {
-    /// In this drive.
+    /// In this drive, for the device with this token.
     Local(Box<Token>),
-    /// On this mirror's server. The second field is the device ID, if the rules belong to another
-    /// device.
-    Remote(&'a RemoteSession, Option<&'a str>),
+    /// On this mirror's server.
+    Remote {
+        session: &'a RemoteSession,
+        /// The device's ID, if the rules belong to another device.
+        other_device: Option<&'a str>,
+    },
 }
 
 impl<'a> RulesEditor<'a> {
@@ -61,7 +65,10 @@ impl<'a> RulesEditor<'a> {
     /// not a mirror.
     pub fn open(opened: &'a OpenDrive, device: Option<&'a str>) -> Result<Self> {
         let location = match (opened.remote_session(), device) {
-            (Some(session), device) => RulesLocation::Remote(session, device),
+            (Some(session), other_device) => RulesLocation::Remote {
+                session,
+                other_device,
+            },
             (None, Some(device)) => {
                 RulesLocation::Local(Box::new(find_device(&*opened.services()?, device)?))
             }
@@ -80,7 +87,10 @@ impl<'a> RulesEditor<'a> {
     fn read(&self) -> Result<RulesRecord> {
         match &self.location {
             RulesLocation::Local(device) => rules::read(self.drive, &device.id),
-            RulesLocation::Remote(session, id) => session.origin().rules(*id),
+            RulesLocation::Remote {
+                session,
+                other_device,
+            } => session.origin().rules(*other_device),
         }
     }
 
@@ -101,18 +111,28 @@ impl<'a> RulesEditor<'a> {
                     },
                 )
             }
-            RulesLocation::Remote(session, None) => {
-                session.set_rules(self.drive, expected_version, &text)
-            }
-            RulesLocation::Remote(session, id) => {
-                session.origin().set_rules(*id, expected_version, &text)
-            }
+            RulesLocation::Remote {
+                session,
+                other_device: None,
+            } => session.set_rules(self.drive, expected_version, &text),
+            RulesLocation::Remote {
+                session,
+                other_device,
+            } => session
+                .origin()
+                .set_rules(*other_device, expected_version, &text),
         }
     }
 
     /// Returns the rules. This device's own rules are also available offline.
     pub fn current(&self) -> Result<RulesResponse> {
-        let is_this_device = matches!(self.location, RulesLocation::Remote(_, None));
+        let is_this_device = matches!(
+            self.location,
+            RulesLocation::Remote {
+                other_device: None,
+                ..
+            }
+        );
         let record = match self.drive.placements() {
             Some(placements) if is_this_device => placements.current().record.clone(),
             _ => self.read()?,
@@ -139,6 +159,7 @@ impl<'a> RulesEditor<'a> {
                 result => return result,
             }
         }
+        // The last attempt returns a conflict to the caller.
         self.try_change(change)
     }
 
@@ -153,8 +174,9 @@ impl<'a> RulesEditor<'a> {
     }
 }
 
+/// Finds a device by its ID or, failing that, by its name.
 fn find_device(services: &Services, device: &str) -> Result<Token> {
-    match services.tokens().find(&Caller::operator(""), device) {
+    match services.tokens().find(&actor::operator(), device) {
         Err(error) if error.kind() == ErrorKind::NotFound => {
             let mut matches = services.tokens().devices_named(device)?;
             if matches.len() > 1 {

@@ -157,18 +157,23 @@ impl CommandState {
     /// In a cluster, waits until the lease gate allows a response to be sent. The gate holds back a
     /// response until it is known to survive a failover.
     async fn wait_for_lease(&self) -> Result<()> {
-        match &self.gate {
-            Some(gate) if !gate.wait_for_release().await => {
-                Err(Error::unavailable(larder_server::lease_gate::NO_LEASE))
-            }
-            _ => Ok(()),
+        let Some(gate) = &self.gate else {
+            return Ok(());
+        };
+        let is_released = gate.wait_for_release().await;
+        if !is_released {
+            return Err(Error::unavailable(larder_server::lease_gate::NO_LEASE));
         }
+        Ok(())
     }
 
     /// Rejects requests that a server in a cluster may not execute.
     async fn admit(&self, request: ControlRequest) -> Result<ControlRequest> {
+        let is_in_cluster = self.gate.is_some();
+        if !is_in_cluster || bypasses_lease_gate(&request) {
+            return Ok(request);
+        }
         match request {
-            _ if self.gate.is_none() || bypasses_lease_gate(&request) => Ok(request),
             ControlRequest::Mount { .. } => Err(instance_lock::mounts_unsupported_error()),
             ControlRequest::Backup {
                 request: BackupRequest::Stop { .. },
@@ -370,6 +375,7 @@ async fn send_events(
         _ = state.stop.wait_for(|stop| *stop) => {}
     }
 
+    // Unblock the job, whether it is waiting for changes or for room in the queue.
     subscription.close();
     drop(events);
     job.await

@@ -285,7 +285,7 @@ impl RequestHandler {
 
         Ok(StatusResponse {
             running: daemon.is_some(),
-            pid: daemon.map(|_| std::process::id()),
+            pid: daemon.is_some().then(std::process::id),
             url: daemon.and_then(|daemon| Some(daemon.address?.dav_url())),
             local_url: daemon.and_then(|daemon| Some(daemon.address?.local_url())),
             public_url: daemon.and_then(|daemon| daemon.public_url.clone()),
@@ -387,7 +387,12 @@ impl RequestHandler {
             // Send changes now, even changes that would normally be delayed. This is what
             // distinguishes `larder push` from `larder status`, which only reports them.
             let started = tick();
-            while session.pusher.flush(FLUSH_TIMEOUT)? && self.daemon().is_none() {
+            let continues_in_background = self.daemon().is_some();
+            loop {
+                let is_still_sending = session.pusher.flush(FLUSH_TIMEOUT)?;
+                if !is_still_sending || continues_in_background {
+                    break;
+                }
                 if tick().since(started) >= STANDALONE_PUSH_TIMEOUT {
                     let message = format!(
                         "{} not sent yet",
@@ -439,7 +444,8 @@ impl RequestHandler {
         });
 
         let residency = drive.contents().residency(&node)?;
-        let state = match drive.local_state(&node)?.0 {
+        let (local_state, _) = drive.local_state(&node)?;
+        let state = match local_state {
             LocalState::NotStored => NOT_STORED,
             LocalState::OnlineOnly => "Online-only",
             LocalState::Partial => "Partly on this device",
@@ -476,13 +482,13 @@ impl RequestHandler {
     /// Returns the status of a new file that could not be stored, or the error `not_found` if
     /// `path` is not such a file.
     fn unsaved_path_status(&self, path: &DrivePath, not_found: Error) -> Result<PathStatus> {
-        let unsaved = self.drive().unsaved().list().into_iter();
-        let mut found = unsaved.filter(|(id, _)| {
+        let unsaved = self.drive().unsaved().list();
+        let found = unsaved.into_iter().find(|(id, _)| {
             self.drive()
                 .path_of(*id)
                 .is_ok_and(|unsaved_path| unsaved_path == *path)
         });
-        let Some((_, reason)) = found.next() else {
+        let Some((_, reason)) = found else {
             return Err(not_found);
         };
         Ok(PathStatus::Unsaved {

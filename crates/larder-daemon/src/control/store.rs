@@ -9,7 +9,6 @@ use larder_drive::maintenance::{
     Correction, DamagedFile, GcReport, Maintenance, RebuildReport, SCRUB_RATE, ScrubReport,
 };
 use larder_policy::Rate;
-use larder_services::Caller;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -125,13 +124,12 @@ pub struct StatsResponse {
 }
 
 impl From<GcReport> for GcResponse {
-    fn from(
-        GcReport {
+    fn from(report: GcReport) -> Self {
+        let GcReport {
             purged,
             garbage,
             freed_bytes,
-        }: GcReport,
-    ) -> Self {
+        } = report;
         Self {
             purged_versions: purged.count,
             clock_ahead_s: purged.clock_ahead.map(|ahead| ahead.as_secs()),
@@ -190,21 +188,21 @@ impl ScrubResponse {
             let message = "metadata is damaged and could not be repaired";
             return Some(Error::corrupt(message).with_hint("see Larder's log for details"));
         }
-        (self.unreadable_chunks > 0).then(|| {
-            Error::unavailable("some data could not be checked")
-                .with_hint("see Larder's log for details")
-        })
+        if self.unreadable_chunks > 0 {
+            let message = "some data could not be checked";
+            return Some(Error::unavailable(message).with_hint("see Larder's log for details"));
+        }
+        None
     }
 }
 
 impl From<RebuildReport> for RebuildResponse {
-    fn from(
-        RebuildReport {
+    fn from(report: RebuildReport) -> Self {
+        let RebuildReport {
             chunks,
             elapsed,
             recounted,
-        }: RebuildReport,
-    ) -> Self {
+        } = report;
         let took_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
         Self {
             chunks,
@@ -234,7 +232,7 @@ pub(super) fn project_name(opened: &OpenDrive, project: ProjectNumber) -> String
     let name = || {
         let services = opened.services()?;
         let id = services.projects().project_id(project)?.unwrap_or_default();
-        Ok::<_, Error>(services.projects().info(&Caller::operator(""), &id)?.name)
+        Ok::<_, Error>(services.projects().info(&actor::operator(), &id)?.name)
     };
     name().unwrap_or_else(|_| format!("project {project}"))
 }
@@ -252,7 +250,10 @@ fn usage_correction(recounted: Correction) -> Option<UsageCorrection> {
 /// # Errors
 /// `Invalid` for any other text.
 pub fn parse_scrub_rate(text: Option<&str>) -> Result<Option<Rate>> {
-    text.map_or(Ok(Some(SCRUB_RATE)), Rate::parse_limit)
+    match text {
+        Some(text) => Rate::parse_limit(text),
+        None => Ok(Some(SCRUB_RATE)),
+    }
 }
 
 /// Permanently removes deleted files at or under `path`, or in all projects if `path` is `None`.
@@ -261,7 +262,7 @@ pub fn parse_scrub_rate(text: Option<&str>) -> Result<Option<Rate>> {
 /// # Errors
 /// `NotFound` if nothing was deleted at `path`, `Invalid` on a device, and store errors.
 pub fn purge(opened: &OpenDrive, path: Option<&DrivePath>) -> Result<usize> {
-    if opened.remote_session().is_some() {
+    if opened.is_mirror() {
         let message = "this is a mount of a server's project";
         return Err(Error::invalid(message).with_hint("run this on the server"));
     }

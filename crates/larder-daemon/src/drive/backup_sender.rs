@@ -66,6 +66,7 @@ impl BackupSender {
         drop(self.fetcher);
         let state = &self.state;
         state.start_finishing();
+        // The pause ends as soon as the thread is done.
         state.done.pause(FINAL_UPLOAD_TIMEOUT);
         self.worker.shut_down();
         if let Some(status) = state.store.backup().map(LogBackup::status)
@@ -90,7 +91,8 @@ fn fetch_back(store: &LogStore, stop: &Stop) {
         // to fail.
         if backup.status().error.is_none() {
             let Err(error) = backup.fetch_back() else {
-                return tracing::info!("all data is back on the local disk");
+                tracing::info!("all data is back on the local disk");
+                return;
             };
             if stop.is_set() {
                 return;
@@ -100,7 +102,8 @@ fn fetch_back(store: &LogStore, stop: &Stop) {
                 return;
             }
         }
-        if !workers::idle(|| stop.pause(FETCH_RETRY_DELAY)) {
+        let should_continue = workers::idle(|| stop.pause(FETCH_RETRY_DELAY));
+        if !should_continue {
             return;
         }
     }
@@ -139,20 +142,23 @@ impl SenderState {
     fn run_until_finishing(&self, backup: &LogBackup) {
         let mut failures = 0;
         loop {
-            let outcome = backup.tick();
-            match &outcome {
-                Err(error) if failures == 0 && !self.stop.is_set() => {
-                    tracing::warn!(%error, hint = error.hint(), "backup failed");
+            match backup.tick() {
+                Ok(()) => {
+                    if failures > 0 {
+                        tracing::info!(failures, "backup recovered");
+                    }
+                    failures = 0;
+                    backup.wait_for_work(POLL_INTERVAL);
                 }
-                Ok(()) if failures > 0 => tracing::info!(failures, "backup recovered"),
-                _ => {}
-            }
-            failures = if outcome.is_ok() { 0 } else { failures + 1 };
-            if failures == 0 {
-                backup.wait_for_work(POLL_INTERVAL);
-            } else {
-                let delay = retry::delay(failures, retry::MAX_SYNC_DELAY, crate::random::jitter());
-                workers::idle(|| self.finishing.pause(POLL_INTERVAL.max(delay)));
+                Err(error) => {
+                    if failures == 0 && !self.stop.is_set() {
+                        tracing::warn!(%error, hint = error.hint(), "backup failed");
+                    }
+                    failures += 1;
+                    let delay =
+                        retry::delay(failures, retry::MAX_SYNC_DELAY, crate::random::jitter());
+                    workers::idle(|| self.finishing.pause(POLL_INTERVAL.max(delay)));
+                }
             }
             if self.finishing.is_set() {
                 return;

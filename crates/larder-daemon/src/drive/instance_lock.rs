@@ -41,6 +41,7 @@ impl InstanceLock {
             }
             TryLockError::Error(e) => io_error(e),
         })?;
+        // Make the new file durable, so that the directory is still marked after a crash.
         File::open(data)
             .and_then(|folder| folder.sync_all())
             .map_err(io_error)?;
@@ -74,10 +75,8 @@ impl InstanceLock {
 pub fn state(data: &Path) -> Option<String> {
     let text = std::fs::read_to_string(data.join(INSTANCE_LOCK_FILE)).ok()?;
     let (pid, state) = text.lines().next()?.split_once(' ')?;
-    Path::new("/proc")
-        .join(pid)
-        .exists()
-        .then(|| state.to_owned())
+    let is_running = Path::new("/proc").join(pid).exists();
+    is_running.then(|| state.to_owned())
 }
 
 /// Checks that `data` is not part of a cluster, and can therefore be opened without becoming the

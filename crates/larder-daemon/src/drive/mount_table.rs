@@ -74,8 +74,11 @@ impl MountEntry {
     pub fn write_permission_hint(&self) -> Option<String> {
         let dir = self.dir.clone();
         let (sender, response) = mpsc::channel();
-        let probe =
-            move || drop(sender.send((access(&dir, Access::WRITE_OK), std::fs::metadata(&dir))));
+        let probe = move || {
+            let outcome = (access(&dir, Access::WRITE_OK), std::fs::metadata(&dir));
+            // Fails if the caller has stopped waiting.
+            let _ = sender.send(outcome);
+        };
         // If the mount's process is suspended, this thread hangs instead of the caller.
         std::thread::Builder::new()
             .name("larder-access".into())
@@ -87,7 +90,8 @@ impl MountEntry {
             return None;
         };
         let dir = self.dir.display();
-        let hint = if metadata.permissions().mode() & 0o020 != 0 {
+        let is_group_writable = metadata.permissions().mode() & 0o020 != 0;
+        let hint = if is_group_writable {
             format!(
                 "join its group with `sudo adduser $USER $(stat -c %G {dir})`, then log in again"
             )
@@ -120,6 +124,7 @@ pub fn all() -> Result<Vec<MountEntry>> {
 /// Returns all users' Larder mounts, except those covered by another Larder mount.
 pub fn topmost() -> Result<Vec<MountEntry>> {
     let mut entries = all()?;
+    // Keep only the newest mount at each mount point.
     entries.reverse();
     let mut seen = HashSet::new();
     entries.retain(|mount| seen.insert(mount.dir.clone()));

@@ -92,9 +92,10 @@ struct MountState {
 impl MountState {
     /// Returns the mount points.
     fn mount_points(&self) -> Result<Vec<PathBuf>> {
-        self.mount
-            .as_ref()
-            .map_or(Ok(Vec::new()), FuseMount::mount_points)
+        match &self.mount {
+            Some(mount) => mount.mount_points(),
+            None => Ok(Vec::new()),
+        }
     }
 }
 
@@ -240,13 +241,14 @@ impl Mounts {
         let state = self.state.lock();
         let mount = state.mount.as_ref()?;
         let mount_points = mount.mount_points().unwrap_or_default();
-        let entry_counts = mount_points
-            .iter()
-            .filter_map(|mount_point| Some((mount_point, mount.hidden_entries(mount_point)?)));
-        let nonzero_counts = entry_counts.filter(|(_, entries)| *entries > 0);
-        let hidden: BTreeMap<_, _> = nonzero_counts
-            .map(|(mount_point, entries)| (mount_point.display().to_string(), entries))
-            .collect();
+        let mut hidden = BTreeMap::new();
+        for mount_point in &mount_points {
+            if let Some(entries) = mount.hidden_entries(mount_point)
+                && entries > 0
+            {
+                hidden.insert(mount_point.display().to_string(), entries);
+            }
+        }
         (!hidden.is_empty()).then_some(hidden)
     }
 
@@ -260,10 +262,13 @@ impl Mounts {
     pub fn shut_down_if_empty(&self) -> bool {
         let mut state = self.state.lock();
         // The drive may have been unmounted externally.
-        state
-            .mount
-            .take_if(|mount| mount.wait(Some(Duration::ZERO)));
-        state.is_shutting_down |= state.mount.is_none() && !state.is_unmounting;
+        let has_ended = |mount: &FuseMount| mount.wait(Some(Duration::ZERO));
+        if state.mount.as_ref().is_some_and(has_ended) {
+            state.mount = None;
+        }
+        if state.mount.is_none() && !state.is_unmounting {
+            state.is_shutting_down = true;
+        }
         state.is_shutting_down
     }
 
@@ -293,16 +298,17 @@ impl Mounts {
             return Ok(false);
         };
         drop(state);
-        mount.unmount().map(|()| true)
+        mount.unmount()?;
+        Ok(true)
     }
 
     /// Commits everything that was written through the mount so far.
     pub fn save(&self) -> Result<()> {
-        self.state
-            .lock()
-            .mount
-            .as_ref()
-            .map_or(Ok(()), FuseMount::save)
+        let state = self.state.lock();
+        match &state.mount {
+            Some(mount) => mount.save(),
+            None => Ok(()),
+        }
     }
 
     /// Unmounts the drive and stops accepting mounts. Returns once all writes are committed.
@@ -311,13 +317,15 @@ impl Mounts {
         state.is_shutting_down = true;
         let taken = self.begin_unmount(&mut state);
         let outcome = MutexGuard::unlocked(&mut state, || {
-            let (_guard, mount) = taken?;
-            Some(mount.unmount())
+            let Some((_guard, mount)) = taken else {
+                return Ok(());
+            };
+            mount.unmount()
         });
         // A command may still be unmounting it.
         self.unmounted
             .wait_while(&mut state, |state| state.is_unmounting);
-        outcome.unwrap_or(Ok(()))
+        outcome
     }
 }
 
@@ -368,10 +376,11 @@ pub fn remount_dead_mounts(mounts: &Mounts, drive: &Arc<Drive>, data: &Path) {
 /// # Errors
 /// `Invalid` for an unknown option, and errors from [`ProjectUrl::read`].
 pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::FuseOptions> {
+    let is_mirror = ProjectUrl::read(source)?.is_some();
     let mut parsed = larder_fuse::FuseOptions {
         source: source.display().to_string(),
         supervised: true,
-        default_permissions: ProjectUrl::read(source)?.is_none(),
+        default_permissions: !is_mirror,
         ..Default::default()
     };
 
@@ -402,6 +411,7 @@ pub fn parse_options(source: &Path, options: &[String]) -> Result<larder_fuse::F
         }
     }
 
+    // `allow_other` is on by default for root, so check whether it was given explicitly.
     let is_shared = options.iter().any(|option| option.trim() == "allow_other");
     if !parsed.default_permissions && !is_shared {
         parsed.allow_other = false;

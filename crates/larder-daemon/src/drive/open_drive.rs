@@ -27,7 +27,7 @@ use larder_policy::Rate;
 use larder_server::lease_gate::LeaseGate;
 use larder_services::{Services, ServicesDeps, ServicesSettings};
 use larder_store::catalog::HostedContent;
-use larder_store::log::backup::{LogBackup, TrustedTime};
+use larder_store::log::backup::{LogBackup, TailStore, TrustedTime};
 use larder_store::log::{self, LogStore};
 use larder_store::{Capacity, CapacityStore, ChunkStore, KvCatalog, ProjectStore, Projects};
 use larder_sync::PublishSettings;
@@ -275,7 +275,7 @@ impl OpenDrive {
     /// # Errors
     /// The same as for [`OpenDrive::services`].
     pub fn services_with(&self, settings: ServicesSettings) -> Result<Arc<Services>> {
-        if self.sync.is_some() {
+        if self.is_mirror() {
             let message =
                 "this drive mirrors a server's project: manage users and devices on that server";
             return Err(Error::unsupported(message));
@@ -330,7 +330,7 @@ impl OpenDrive {
     /// Waits half a second at most. Returns `None` for a mirror, and before the first measurement
     /// has finished.
     pub fn space(&self) -> Option<SpaceReport> {
-        if self.sync.is_some() {
+        if self.is_mirror() {
             return None;
         }
 
@@ -373,6 +373,7 @@ impl OpenDrive {
         }
         let drives = self.services()?.drives().by_id_offset()?;
         // When in doubt, delete, because a thumbnail can be generated again.
+        // The callback returns true to keep a thumbnail.
         larder_thumbnails::remove_stale(&folder, &|key| {
             let Some(drive) = drives.get(&key.project) else {
                 return false;
@@ -382,7 +383,7 @@ impl OpenDrive {
             };
             file.manifest_root()
                 .is_some_and(|root| root.digest() == key.digest)
-                && is_purged(drive.catalog(), &file).is_ok_and(|is_purged| !is_purged)
+                && matches!(is_purged(drive.catalog(), &file), Ok(false))
         })
     }
 
@@ -391,9 +392,9 @@ impl OpenDrive {
         accept_clock: bool,
         progress: &dyn Fn(TaskProgress),
     ) -> Result<GcReport> {
-        // A server needs its services even if it has only `home`, because they apply its retention
-        // period.
-        if self.sync.is_some() {
+        // Only a mirror can skip the services. A server needs them even if it has only `home`,
+        // because they apply its retention period.
+        if self.is_mirror() {
             return self.maintenance.collect_garbage(accept_clock, progress);
         }
 
@@ -426,9 +427,9 @@ impl OpenDrive {
     ) -> Result<ScrubReport> {
         let services = self.services.lock().clone();
         self.maintenance.scrub(rate, progress, &|project, id| {
-            services
-                .iter()
-                .for_each(|services| services.drives().heal(project, id));
+            if let Some(services) = &services {
+                services.drives().heal(project, id);
+            }
         })
     }
 
@@ -489,11 +490,11 @@ impl OpenDrive {
     /// allow this device to write.
     pub fn mount_options(&self, options: &[String]) -> Vec<String> {
         let read_only = self.sync.as_ref().is_some_and(|sync| !sync.is_writable());
+        let mut options = options.to_vec();
+        if read_only {
+            options.push("ro".into());
+        }
         options
-            .iter()
-            .cloned()
-            .chain(read_only.then(|| "ro".into()))
-            .collect()
     }
 
     /// Parses and validates the options for a mount of `source` that root creates or changes.
@@ -528,7 +529,8 @@ impl OpenDrive {
     /// Sets up handling of device-hosted content for a drive that this process has opened without
     /// running an HTTP server. A process that runs the server always has this set up.
     pub fn enable_hosted_content(&self) -> Result<()> {
-        if self.sync.is_none() && HostedContent::any_exists(self.drive.catalog())? {
+        if !self.is_mirror() && HostedContent::any_exists(self.drive.catalog())? {
+            // Opening the services is what sets it up.
             self.services()?;
         }
         Ok(())
@@ -552,6 +554,11 @@ impl OpenDrive {
             return Ok(());
         };
         sync.start_peer_exchange(&self.maintenance, self.data(), port)
+    }
+
+    /// Returns true if the drive mirrors a server's project.
+    pub(crate) fn is_mirror(&self) -> bool {
+        self.sync.is_some()
     }
 
     /// Returns the session that keeps a mirror in sync, or `None` if the drive is not a mirror.
@@ -608,9 +615,10 @@ fn primary_lease(settings: &StoreSettings) -> Option<&Arc<PrimaryLease>> {
 
 /// Returns the size limit of a mirror's log.
 fn cache_limit_bytes(settings: &StoreSettings) -> Result<u64> {
-    settings
-        .cache_size_bytes
-        .map_or_else(|| evictor::default_limit_bytes(&settings.data), Ok)
+    match settings.cache_size_bytes {
+        Some(bytes) => Ok(bytes),
+        None => evictor::default_limit_bytes(&settings.data),
+    }
 }
 
 /// Creates a data directory, or checks that this process may use an existing one.
@@ -630,11 +638,10 @@ pub fn prepare_directory(data: &Path) -> Result<()> {
 /// # Errors
 /// `Invalid` for a bad key file.
 pub fn log_deps(settings: &StoreSettings) -> Result<log::LogDeps> {
-    let key = settings
-        .encryption_key
-        .as_ref()
-        .map(|file| read_key(file, "--encryption-key"))
-        .transpose()?;
+    let key = match &settings.encryption_key {
+        Some(file) => Some(read_key(file, "--encryption-key")?),
+        None => None,
+    };
     let boot_id = std::fs::read_to_string(BOOT_ID_PATH)
         .unwrap_or_default()
         .trim()
@@ -653,7 +660,7 @@ fn trusted_clock(
     drive: &Arc<Drive>,
     retention_ns: i64,
 ) -> impl Fn() -> TrustedTime + Send + Sync + use<> {
-    // The drive owns the store, which owns this clock.
+    // The drive owns the store, which owns this clock, so a strong reference would be a cycle.
     let drive = Arc::downgrade(drive);
     move || match drive.upgrade() {
         Some(drive) => TrustedTime {
@@ -677,7 +684,9 @@ fn open_store(settings: &StoreSettings, log_settings: log::LogSettings) -> Resul
             log_settings,
             &deps,
             backup.deps,
-            backup.primary_lease.map(|tail| tail as _),
+            backup
+                .primary_lease
+                .map(|lease| lease as Arc<dyn TailStore>),
         ),
         None => LogStore::open(data, log_settings, &deps),
     };

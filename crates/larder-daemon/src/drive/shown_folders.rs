@@ -124,7 +124,9 @@ pub fn check(dirs: &[PathBuf], store: &StoreSettings, mount_point: Option<PathBu
 fn excluded_paths(dir: &Path, store: &StoreSettings, server: &ServerSettings) -> Vec<PathBuf> {
     let dir = resolved(dir);
     let mut private = own_folders(store);
-    private.extend(store.encryption_key.as_deref().map(resolved));
+    if let Some(key_file) = &store.encryption_key {
+        private.push(resolved(key_file));
+    }
     private.extend_from_slice(&server.secret_files);
     let mut excluded = paths::private_folders(&dir, None);
     excluded.extend(
@@ -141,12 +143,9 @@ fn excluded_paths(dir: &Path, store: &StoreSettings, server: &ServerSettings) ->
 fn own_folders(store: &StoreSettings) -> Vec<PathBuf> {
     let mut folders = vec![resolved(&store.data)];
     // The URL of a bucket is harmless here, because it is not an absolute path.
-    folders.extend(
-        store
-            .backup
-            .as_ref()
-            .map(|backup| resolved(Path::new(&backup.record.url))),
-    );
+    if let Some(backup) = &store.backup {
+        folders.push(resolved(Path::new(&backup.record.url)));
+    }
     folders
 }
 

@@ -71,8 +71,8 @@ impl Metrics {
             build,
         );
 
-        register_http(&mut registry, self.http.as_ref());
-        if self.http.is_some() {
+        if let Some(http) = &self.http {
+            register_http(&mut registry, http);
             let help = "Entries of large folders that are kept sorted by size and time";
             gauge(
                 &mut registry,
@@ -378,7 +378,7 @@ fn register_calls(registry: &mut Registry, session: &RemoteSession) {
             errors.push(([("call", call)], ConstCounter::new(failed)));
         }
     }
-    durations.retain(|(_, durations)| durations.0.total() > 0);
+    durations.retain(|(_, Durations(histogram))| histogram.total() > 0);
 
     let help = "Time until the server's complete response";
     registry.register("server_call_duration_seconds", help, Labeled(durations));
@@ -404,15 +404,12 @@ fn register_rooms(registry: &mut Registry, counts: RoomCounts) {
     counter(registry, "room_relayed_bytes", help, counts.relayed_bytes);
 }
 
-fn register_http(registry: &mut Registry, http: Option<&HttpMetrics>) {
-    let Some(HttpMetrics {
+fn register_http(registry: &mut Registry, http: &HttpMetrics) {
+    let HttpMetrics {
         counts,
         limits,
         rooms,
-    }) = http
-    else {
-        return;
-    };
+    } = http;
     register_rooms(registry, rooms.counts());
 
     let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
@@ -477,7 +474,7 @@ fn register_http(registry: &mut Registry, http: Option<&HttpMetrics>) {
             }
         }
     }
-    durations.retain(|(_, durations)| durations.0.total() > 0);
+    durations.retain(|(_, Durations(histogram))| histogram.total() > 0);
 
     registry.register(
         "requests",
@@ -508,7 +505,7 @@ fn register_mounts(registry: &mut Registry, mounts: &RequestMetrics) {
             }
         }
     }
-    durations.retain(|(_, durations)| durations.0.total() > 0);
+    durations.retain(|(_, Durations(histogram))| histogram.total() > 0);
 
     let help = "Time taken to respond to a kernel request";
     registry.register("mount_request_duration_seconds", help, Labeled(durations));

@@ -55,6 +55,7 @@ impl Message {
         larder: &str,
     ) -> Self {
         let (problem, advice) = describe(warning, larder);
+        // A warning serializes to a JSON string, which is its code.
         let code = serde_json::json!(warning);
         let details = format!(
             "Warning: {}\nTime: {}\n",
@@ -70,7 +71,7 @@ impl Message {
         }
     }
 
-    /// Reports a burst that began at `since`, with the command that takes it back.
+    /// Reports a burst that began at `since`, with the command that undoes it.
     pub(super) fn burst(
         project: &BurstProject,
         author: &Author,
@@ -160,7 +161,8 @@ pub fn shell_quote(word: &str) -> String {
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }
-    // Backslashes go outside the quotes too, because fish interprets them inside.
+    // Backslashes go outside the quotes too, because fish interprets them inside. NUL stands in for
+    // them until the quotes are escaped, since each escape adds the other character.
     format!(
         "'{}'",
         word.replace('\\', "\0")

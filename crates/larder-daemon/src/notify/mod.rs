@@ -47,12 +47,11 @@ impl Notifier {
     /// Creates a notifier. Must be called on a tokio runtime.
     pub fn new(target: NotifyTarget) -> Arc<Self> {
         let (queue, queued) = mpsc::channel(MAX_QUEUED);
-        let (queued, last_error) = (queued.into(), Mutex::default());
         Arc::new(Self {
             target,
             queue,
-            queued,
-            last_error,
+            queued: tokio::sync::Mutex::new(queued),
+            last_error: Mutex::default(),
             runtime: Handle::current(),
         })
     }
@@ -101,11 +100,8 @@ impl Notifier {
             body = message.body,
             "sending notification"
         );
-        if self
-            .queue
-            .try_send((message, Instant::now() + MAX_MESSAGE_AGE))
-            .is_err()
-        {
+        let deadline = Instant::now() + MAX_MESSAGE_AGE;
+        if self.queue.try_send((message, deadline)).is_err() {
             tracing::error!("notification dropped because too many are waiting");
         }
     }

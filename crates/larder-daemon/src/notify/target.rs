@@ -84,25 +84,31 @@ impl fmt::Debug for NotifyTarget {
 }
 
 fn parse_url(text: &str) -> Option<NotifyTarget> {
-    let (scheme, rest) = text
-        .split_once("://")
-        .filter(|(scheme, _)| ["http", "https"].contains(scheme))?;
+    let (scheme, rest) = text.split_once("://")?;
+    if !matches!(scheme, "http" | "https") {
+        return None;
+    }
+
     let (user_info, location) = rest.rsplit_once('@').unwrap_or(("", rest));
-    // It is unclear whether such an `@` ends a password or belongs to the path, and a wrong guess
-    // would send a secret to the wrong host.
+    // After one of these characters, the `@` could end a password or belong to the path, and a
+    // wrong guess would send a secret to the wrong host.
     if user_info.contains(['/', '?', '#']) {
         return None;
     }
     let uri: Uri = format!("{scheme}://{location}").parse().ok()?;
-    uri.host().filter(|host| !host.is_empty())?;
+    if uri.host().is_none_or(str::is_empty) {
+        return None;
+    }
+
     let mut authorization = None;
     if !user_info.is_empty() {
+        // Basic authentication requires the colon even without a password.
         let separator = if user_info.contains(':') { "" } else { ":" };
         let credentials = format!("{user_info}{separator}");
         let encoded = BASE64_STANDARD.encode(percent::decoded(credentials.as_bytes()).ok()?);
-        authorization
-            .insert(HeaderValue::try_from(format!("Basic {encoded}")).ok()?)
-            .set_sensitive(true);
+        let mut value = HeaderValue::try_from(format!("Basic {encoded}")).ok()?;
+        value.set_sensitive(true);
+        authorization = Some(value);
     }
     Some(NotifyTarget::Url { uri, authorization })
 }
@@ -146,10 +152,15 @@ struct RunningCommand(Child);
 impl Drop for RunningCommand {
     fn drop(&mut self) {
         // A command that has exited may have left a process behind on purpose, as `sendmail` does.
-        if matches!(self.0.try_wait(), Ok(None))
-            && kill_process_group(Pid::from_child(&self.0), Signal::KILL).is_ok()
-            && self.0.kill().is_ok()
-        {
+        let is_running = matches!(self.0.try_wait(), Ok(None));
+        if !is_running {
+            return;
+        }
+        if kill_process_group(Pid::from_child(&self.0), Signal::KILL).is_err() {
+            return;
+        }
+        // Waiting for a command that has survived would block, so make sure that it is killed.
+        if self.0.kill().is_ok() {
             let _ = self.0.wait();
         }
     }

@@ -109,7 +109,8 @@ async fn announce_warnings(notifier: Arc<Notifier>, source: WarningSource, comma
             continue;
         };
 
-        let was_failing = std::mem::replace(&mut is_failing, warnings.is_err());
+        let was_failing = is_failing;
+        is_failing = warnings.is_err();
         match warnings {
             Ok(warnings) => {
                 for (warning, change) in states.update(&warnings, tick()) {
@@ -152,11 +153,9 @@ impl WarningStates {
         }
         let mut changes = Vec::new();
         for (warning, debouncer) in &mut self.0 {
-            changes.extend(
-                debouncer
-                    .observe(current.contains(warning), now)
-                    .map(|change| (*warning, change)),
-            );
+            if let Some(change) = debouncer.observe(current.contains(warning), now) {
+                changes.push((*warning, change));
+            }
         }
         changes
     }

@@ -11,11 +11,11 @@ use rustls::pki_types::pem::PemObject;
 /// # Errors
 /// `Invalid` if the text is neither.
 pub fn parse_trust_anchors(text: Option<&str>) -> Result<Vec<TrustAnchor>> {
-    let Some(pem) = text else {
+    let Some(text) = text else {
         return Ok(Vec::new());
     };
 
-    if let Some(digits) = pem.strip_prefix(FINGERPRINT_PREFIX) {
+    if let Some(digits) = text.strip_prefix(FINGERPRINT_PREFIX) {
         // OpenSSL writes colons between the bytes.
         let hash = hex::decode(&digits.replace(':', ""))
             .and_then(|bytes| bytes.try_into().ok())
@@ -25,7 +25,7 @@ pub fn parse_trust_anchors(text: Option<&str>) -> Result<Vec<TrustAnchor>> {
 
     let invalid = || Error::invalid("--ca: the file contains no PEM certificates");
     let mut anchors = Vec::new();
-    for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
+    for certificate in CertificateDer::pem_slice_iter(text.as_bytes()) {
         let certificate = certificate.map_err(|e| invalid().with_source(e.to_string()))?;
         anchors.push(TrustAnchor::Certificate(certificate.to_vec()));
     }

@@ -146,12 +146,10 @@ impl RegisteredServer {
     /// Returns the URLs of all servers that this machine is registered with, most recent login
     /// first.
     pub fn registered_urls() -> Vec<String> {
-        let folder = logins_directory().and_then(|folder| std::fs::read_dir(folder).ok());
-        let files = folder
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
+        let Some(Ok(entries)) = logins_directory().map(std::fs::read_dir) else {
+            return Vec::new();
+        };
+        let files = entries.flatten().map(|entry| entry.path());
         let files = files.filter(|path| {
             path.extension()
                 .is_some_and(|extension| extension == "json")
@@ -198,12 +196,13 @@ impl RegisteredServer {
     pub fn connection(&self) -> Result<ApiClient> {
         let connection = self.connection_with(&Credentials::Token(&self.token))?;
         let url = self.url.clone();
-        let token = move || Self::load(&url).ok().map(|server| server.token);
+        let reload_token = move || Self::load(&url).ok().map(|server| server.token);
         let url = self.url.clone();
-        Ok(connection.with_renewal(
-            Box::new(token),
-            Box::new(move || parse_trust_anchors(Self::load(&url).ok()?.ca.as_deref()).ok()),
-        ))
+        let reload_trust_anchors = move || {
+            let server = Self::load(&url).ok()?;
+            parse_trust_anchors(server.ca.as_deref()).ok()
+        };
+        Ok(connection.with_renewal(Box::new(reload_token), Box::new(reload_trust_anchors)))
     }
 }
 

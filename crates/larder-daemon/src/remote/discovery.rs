@@ -61,7 +61,8 @@ impl DiscoveredServer {
 
         let mut failures = Vec::new();
         for url in candidate_urls(address)? {
-            if !address.contains("://") && is_downgrade(&url) {
+            let is_scheme_guessed = !address.contains("://");
+            if is_scheme_guessed && is_downgrade(&url) {
                 continue;
             }
             if !trust.insecure_http && is_insecure(&url) {
@@ -126,19 +127,17 @@ pub fn expand_known_url(address: &str) -> Option<String> {
 /// Returns the full URL that `address` refers to on the server at `url`: either the server itself
 /// or one of its projects.
 pub fn url_on_server(url: &str, address: &str) -> String {
-    let path = |url: &str| {
+    let path_of = |url: &str| {
         let rest = url.split_once("://").map_or(url, |(_, rest)| rest);
         rest.split_once('/')
             .map_or("", |(_, path)| path)
             .trim_end_matches('/')
             .to_owned()
     };
-    let base = path(url);
-    match path(address)
-        .strip_prefix(&base)
-        .unwrap_or_default()
-        .trim_start_matches('/')
-    {
+    let base_path = path_of(url);
+    let full_path = path_of(address);
+    let below_base = full_path.strip_prefix(&base_path).unwrap_or_default();
+    match below_base.trim_start_matches('/') {
         "" => url.to_owned(),
         project => format!("{url}/{project}"),
     }

@@ -88,14 +88,15 @@ impl Login {
 
         // Send the existing token, if any, so that the server recognizes this as the same device.
         let existing = RegisteredServer::load(&url).ok();
-        let token = existing.as_ref().map(|server| server.token.as_str());
+        let existing_token = existing.as_ref().map(|server| server.token.as_str());
         let name = self.device.unwrap_or_else(machine_name);
         let registered = if self.in_browser {
             let connection = ApiClient::new(&url, &Credentials::Browser, certificates)?;
             let show = |page: &str| prompts.show_page(page);
             let NewCredentials { user, token } =
-                register_in_browser(&connection, &name, token, show)?;
+                register_in_browser(&connection, &name, existing_token, show)?;
             RegisteredDevice {
+                // A browser login does not return the ID, and the saved login does not need it.
                 id: String::new(),
                 name,
                 user,
@@ -110,7 +111,11 @@ impl Login {
             let password = prompts.password(&user)?;
             let connection =
                 ApiClient::new(&url, &Credentials::Password(&user, &password), certificates)?;
-            register_device(&with_code(connection, self.code.as_deref()), &name, token)?
+            register_device(
+                &with_code(connection, self.code.as_deref()),
+                &name,
+                existing_token,
+            )?
         };
 
         let server = RegisteredServer {
@@ -139,7 +144,9 @@ fn register_device(
     };
     let body = serde_json::to_vec(&new_device).expect("a string serializes to JSON");
     let mut headers = vec![(header::CONTENT_TYPE, "application/json")];
-    headers.extend(existing_token.map(|token| (HeaderName::from_static(REPLACES_HEADER), token)));
+    if let Some(token) = existing_token {
+        headers.push((HeaderName::from_static(REPLACES_HEADER), token));
+    }
     connection.post("/api/devices", &headers, body)
 }
 

@@ -16,11 +16,11 @@ pub struct BandwidthMeter(pub Arc<Limiter>);
 
 impl RateLimiter for BandwidthMeter {
     fn stream(&self, flow: Flow) -> Box<dyn StreamLimiter> {
+        let Self(limiter) = self;
         let (file_limits, fetch_limits) = match flow {
-            Flow::Up | Flow::Down(None) => (self.0.root().clone(), self.0.root().clone()),
+            Flow::Up | Flow::Down(None) => (limiter.root().clone(), limiter.root().clone()),
             // All calls for a file share its limit, so that files share bandwidth evenly.
-            Flow::Down(Some(id)) => self
-                .0
+            Flow::Down(Some(id)) => limiter
                 .accounts()
                 .nested_limits(LimitTarget::File(id.0), LimitTarget::Fetch(id.0)),
         };

@@ -46,6 +46,8 @@ const MAX_CONNECTIONS: usize = 96;
 /// Number of consecutive ports to try, starting at the configured one. Each mounted project has its
 /// own process, and so needs its own port.
 const PORTS_TO_TRY: u16 = 64;
+/// The port number that lets the kernel choose a free port.
+const ANY_PORT: u16 = 0;
 /// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for receiving a request, which also limits how long a connection can be idle.
@@ -79,7 +81,10 @@ pub struct PeerServerDeps {
 }
 
 /// A listening socket for peers.
-pub struct PeerServer([JoinHandle<()>; 2]);
+pub struct PeerServer {
+    announcing: JoinHandle<()>,
+    accepting: JoinHandle<()>,
+}
 
 impl PeerServer {
     /// Listens on the first free port starting at `port`, or on any port if it is 0. The TLS
@@ -90,35 +95,41 @@ impl PeerServer {
         listener.set_nonblocking(true).map_err(io_error)?;
         let listener = TcpListener::from_std(listener).map_err(io_error)?;
         let port = listener.local_addr().map_err(io_error)?.port();
+
         let tls = Tls::load(self_signed::load_or_generate_for_peers(data)?)?;
         let fingerprint = tls.fingerprint().replace(FINGERPRINT_PREFIX, "");
         let name = listener_name(&hex::decode(&fingerprint).expect("a fingerprint is hexadecimal"));
+
         let deps = Arc::new(deps);
-        let announcing = tokio::spawn(deps.clone().announce(port, fingerprint));
-        Ok(Self([
-            announcing,
-            tokio::spawn(deps.accept(listener, tls, name)),
-        ]))
+        Ok(Self {
+            announcing: tokio::spawn(deps.clone().announce(port, fingerprint)),
+            accepting: tokio::spawn(deps.accept(listener, tls, name)),
+        })
     }
 
     /// Closes the socket and all connections.
     pub fn stop(&self) {
-        self.0.iter().for_each(JoinHandle::abort);
+        self.announcing.abort();
+        self.accepting.abort();
     }
 }
 
 /// Binds a dual-stack socket, falling back to IPv4. Prefers `previous_port`, the port that was used
 /// previously, because peers already know that port and need not ask the server for it.
 fn bind(first_port: u16, previous_port: u16) -> std::io::Result<std::net::TcpListener> {
-    let allowed = first_port..=if first_port == 0 {
-        0
+    let mut ports = Vec::new();
+    if first_port == ANY_PORT {
+        ports.extend([previous_port, ANY_PORT]);
     } else {
-        first_port.saturating_add(PORTS_TO_TRY - 1)
-    };
-    let previous_port =
-        (first_port == 0 || allowed.contains(&previous_port)).then_some(previous_port);
+        let allowed = first_port..=first_port.saturating_add(PORTS_TO_TRY - 1);
+        if allowed.contains(&previous_port) {
+            ports.push(previous_port);
+        }
+        ports.extend(allowed);
+    }
+
     let mut bound = Err(ErrorKind::AddrInUse.into());
-    for port in previous_port.into_iter().chain(allowed) {
+    for port in ports {
         bound = std::net::TcpListener::bind((Ipv6Addr::UNSPECIFIED, port));
         if bound
             .as_ref()
@@ -138,28 +149,27 @@ fn bind(first_port: u16, previous_port: u16) -> std::io::Result<std::net::TcpLis
 /// address as a last resort.
 async fn local_addresses(server: &str) -> Vec<IpAddr> {
     let uri = server.parse::<Uri>().unwrap_or_default();
-    let server_addresses = tokio::net::lookup_host((
-        uri.host().unwrap_or_default().trim_matches(['[', ']']),
-        DISCARD_PORT,
-    ));
-    let external = EXTERNAL_ADDRESSES.map(|address| SocketAddr::new(address, DISCARD_PORT));
-    let local = server_addresses
-        .await
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+    let mut destinations: Vec<SocketAddr> = Vec::new();
+    if let Ok(server_addresses) = tokio::net::lookup_host((host, DISCARD_PORT)).await {
+        destinations.extend(server_addresses);
+    }
+    destinations.extend(EXTERNAL_ADDRESSES.map(|ip| SocketAddr::new(ip, DISCARD_PORT)));
+
+    let mut candidates: Vec<IpAddr> = destinations
         .into_iter()
-        .flatten()
-        .chain(external)
-        .filter_map(source_address);
-    let mut local: Vec<IpAddr> = local
-        .filter(|local| is_local(*local) || local.is_ipv6())
+        .filter_map(source_address)
+        .filter(|ip| is_local(*ip) || ip.is_ipv6())
         .collect();
-    local.sort_by_key(IpAddr::is_loopback);
-    let Some(first) = local.first().copied() else {
-        return local;
+    candidates.sort_by_key(IpAddr::is_loopback);
+
+    let Some(best) = candidates.first().copied() else {
+        return Vec::new();
     };
-    let other = local
+    let other_family = candidates
         .into_iter()
-        .find(|local| local.is_ipv4() != first.is_ipv4() && !local.is_loopback());
-    [first].into_iter().chain(other).collect()
+        .find(|ip| ip.is_ipv4() != best.is_ipv4() && !ip.is_loopback());
+    [best].into_iter().chain(other_family).collect()
 }
 
 /// A connection that is closed when this value is dropped.
@@ -191,9 +201,10 @@ fn make_room(connections: &mut Vec<OpenConnection>) {
             if pool.len() < MAX_CONNECTIONS {
                 break;
             }
+            // `max_by_key` returns the last of equal items, so reversing selects the oldest.
             let busiest = pool.iter().rev().max_by_key(|(_, peer_ip)| {
                 pool.iter()
-                    .filter(|connection| connection.1 == *peer_ip)
+                    .filter(|(_, other_ip)| other_ip == peer_ip)
                     .count()
             });
             connections.remove(busiest.map_or(0, |(index, _)| *index));
@@ -350,7 +361,7 @@ impl Reply {
     async fn start(self, request: Request<Incoming>) -> StatusCode {
         let (head, body) = request.into_parts();
         match (head.method, head.uri.path().rsplit_once('/')) {
-            (Method::GET, Some(("/summary", salt))) => self.filter(salt).await,
+            (Method::GET, Some(("/summary", salt))) => self.send_bloom_filter(salt).await,
             (Method::POST, Some(("/chunks", file))) => {
                 let body = Limited::new(body, MAX_FETCH_CHUNKS * CHUNK_ID_BYTES).collect();
                 let Ok(Ok(body)) = tokio::time::timeout(REQUEST_TIMEOUT, body).await else {
@@ -387,7 +398,7 @@ impl Reply {
     /// Sends the Bloom filter of the served chunks. An encoded filter starts with its salt, so if
     /// it starts with the `salt` that the peer sent, the peer already has this filter and it is not
     /// sent again.
-    async fn filter(self, salt: &str) -> StatusCode {
+    async fn send_bloom_filter(self, salt: &str) -> StatusCode {
         let served = self.deps.served.clone();
         if served.is_refresh_due(REFRESH_AGE_FACTOR) {
             let served = served.clone();
@@ -430,19 +441,24 @@ impl Reply {
             tokio::task::spawn_blocking(move || served.slices(&SliceRequest::decode(&request)?));
         let Some((file, ids)) = found.await.ok()? else {
             return self
-                .send(length_prefixed(None).repeat(count + 1).into())
+                .send(FrameHeader::Absent.encode().repeat(count + 1).into())
                 .await;
         };
+
         let file = Arc::new(file);
-        let mut trailer = length_prefixed(None).repeat(count - ids.len());
-        trailer.extend(length_prefixed(Some(&file.final_frame())));
+        let mut trailer = FrameHeader::Absent.encode().repeat(count - ids.len());
+        trailer.extend(length_prefixed(&file.final_frame()));
         for id in ids {
             let served = self.deps.served.clone();
             let file = file.clone();
             let frame = tokio::task::spawn_blocking(move || {
                 let mut slice = Vec::new();
                 served.find(node, &id, &mut slice);
-                length_prefixed((!slice.is_empty()).then(|| file.encrypt(&slice)).as_deref())
+                if slice.is_empty() {
+                    FrameHeader::Absent.encode().to_vec()
+                } else {
+                    length_prefixed(&file.encrypt(&slice))
+                }
             });
             self.send(frame.await.ok()?.into()).await?;
         }
@@ -453,9 +469,10 @@ impl Reply {
     /// or lost access.
     async fn send(&self, mut bytes: Bytes) -> Option<()> {
         let mut meter = self.deps.limiter.stream(Flow::Up);
+        let is_urgent = false;
         while !bytes.is_empty() {
             let allowed =
-                std::future::poll_fn(|context| meter.poll_allowed(context, false, bytes.len()));
+                std::future::poll_fn(|context| meter.poll_allowed(context, is_urgent, bytes.len()));
             let allowed = tokio::select! {
                 allowed = allowed => allowed,
                 () = self.frames.closed() => return None,
@@ -463,6 +480,7 @@ impl Reply {
             let block = bytes.split_to(allowed.clamp(1, bytes.len()));
             meter.record_transferred(block.len());
             let permit = self.frames.reserve().await.ok()?;
+            // Check the token for every block, because the peer may lose access at any time.
             self.deps
                 .origin
                 .peers()
@@ -477,6 +495,7 @@ impl Reply {
 /// Reads a chunk into a frame. The chunk is compressed if it shrinks.
 fn frame(served: &ServedChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
     let _span = tracing::debug_span!("request", node = %file, chunk = %id).entered();
+    // If the chunk is found, it is appended to this header, which is then replaced.
     let mut frame = FrameHeader::Absent.encode().to_vec();
     served.find(file, id, &mut frame);
     if let Some((header, body)) = frame.split_first_chunk_mut()
@@ -494,10 +513,9 @@ fn frame(served: &ServedChunks, file: NodeId, id: &ChunkId) -> Vec<u8> {
     frame
 }
 
-/// Prefixes `body` with its length. `None` produces the marker for an absent chunk.
-fn length_prefixed(body: Option<&[u8]>) -> Vec<u8> {
-    let header = body.map_or(FrameHeader::Absent, |body| FrameHeader::Plain(body.len()));
-    [&header.encode(), body.unwrap_or_default()].concat()
+/// Prefixes `body` with its length.
+fn length_prefixed(body: &[u8]) -> Vec<u8> {
+    [&FrameHeader::Plain(body.len()).encode()[..], body].concat()
 }
 
 /// The body of a response.

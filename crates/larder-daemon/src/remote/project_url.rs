@@ -105,16 +105,16 @@ impl ProjectUrl {
         let folder = devices_folder(&self.server);
 
         // As on the server, a project that really has this name takes precedence.
-        let existing = data
+        let mirror_dir = data
             .clone()
             .or_else(|| Some(folder.as_ref()?.join(&self.project)));
-        let existing = existing.and_then(|data| Self::read(&data).ok().flatten());
-        if existing.is_some_and(|existing| existing.project == self.project)
+        let mirrored = mirror_dir.and_then(|dir| Self::read(&dir).ok().flatten());
+        let is_real_name = mirrored.is_some_and(|mirrored| mirrored.project == self.project)
             || server
                 .origin(&self.project, Arc::new(Unlimited))?
                 .project_id()
-                .is_ok()
-        {
+                .is_ok();
+        if is_real_name {
             return self.prepare(data);
         }
 
@@ -131,6 +131,7 @@ impl ProjectUrl {
             };
             let present_id = present.find_id(server)?;
             let id = format!("{}@{time}", present_id.as_deref().unwrap_or(HOME));
+            // Check that the server can show the project at that time.
             server.origin(&id, Arc::new(Unlimited))?.project()?;
             Ok(Some(id))
         })?;
@@ -267,14 +268,14 @@ impl ProjectUrl {
 /// Deletes the mirrors of the past in `folder` that no process has open, except for `keep`. They
 /// are read-only, so they contain nothing that the server has not sent.
 fn remove_unused_past_mirrors(folder: &Path, keep: &Path, now: Timestamp) {
-    let created_before =
-        Duration::from_secs(now.secs().unsigned_abs()).saturating_sub(MIN_UNUSED_AGE);
+    let since_epoch = Duration::from_secs(now.secs().unsigned_abs());
+    let cutoff = UNIX_EPOCH + since_epoch.saturating_sub(MIN_UNUSED_AGE);
     for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
         let data = entry.path();
         let is_past = matches!(ProjectUrl::read(&data), Ok(Some(url)) if url.is_past());
         let is_old = std::fs::metadata(data.join(ORIGIN_FILE))
             .and_then(|origin| origin.modified())
-            .is_ok_and(|created| created < UNIX_EPOCH + created_before);
+            .is_ok_and(|created| created < cutoff);
         if !is_past || !is_old || data == keep {
             continue;
         }
@@ -309,6 +310,7 @@ pub fn devices_folder(server: &str) -> Option<PathBuf> {
 /// project name otherwise.
 pub fn server_root_url(source: &Path) -> Option<String> {
     let url = parse_server_url(source.to_str()?).ok()?;
+    // The first two slashes are those of `://`.
     let has_path = url.matches('/').count() > 2;
     (!has_path || RegisteredServer::is_registered(&url)).then_some(url)
 }

@@ -36,12 +36,11 @@ struct SavedSession {
 fn method_and_body(call: &RestCall) -> (http::Method, Vec<u8>) {
     let method =
         http::Method::from_bytes(call.method.as_bytes()).expect("commands use valid HTTP methods");
-    (
-        method,
-        call.body
-            .as_ref()
-            .map_or_else(Vec::new, |body| body.to_string().into_bytes()),
-    )
+    let body = match &call.body {
+        Some(body) => body.to_string().into_bytes(),
+        None => Vec::new(),
+    };
+    (method, body)
 }
 
 impl RegisteredServer {
@@ -68,10 +67,15 @@ impl RegisteredServer {
     pub fn recent_session(&self) -> Option<Session> {
         let saved = self.saved_session()?;
         let is_recent = saved.user == self.user && Clock::system().now().secs() < saved.until_s;
-        let session = is_recent.then(|| saved.session())?;
-        self.call(&call("GET", "/api/me"), Some(&session))
-            .is_ok()
-            .then_some(session)
+        if !is_recent {
+            return None;
+        }
+
+        let session = saved.session();
+        let is_valid = self
+            .call(&bodyless_call("GET", "/api/me"), Some(&session))
+            .is_ok();
+        is_valid.then_some(session)
     }
 
     /// Starts a session for this device's user, and saves it for later commands.
@@ -120,8 +124,13 @@ impl RegisteredServer {
             return;
         };
         // If this fails, the session expires on its own.
-        let _ = self.call(&call("POST", "/api/auth/logout"), Some(&saved.session()));
-        let _ = self.session_path().map(std::fs::remove_file);
+        let _ = self.call(
+            &bodyless_call("POST", "/api/auth/logout"),
+            Some(&saved.session()),
+        );
+        if let Ok(path) = self.session_path() {
+            let _ = std::fs::remove_file(path);
+        }
     }
 
     fn saved_session(&self) -> Option<SavedSession> {
@@ -142,7 +151,7 @@ impl SavedSession {
     }
 }
 
-fn call(method: &str, path: &str) -> RestCall {
+fn bodyless_call(method: &str, path: &str) -> RestCall {
     RestCall {
         method: method.to_owned(),
         path: path.to_owned(),

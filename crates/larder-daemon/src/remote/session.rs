@@ -97,6 +97,7 @@ impl RemoteSession {
         let server = RegisteredServer::load(&project_url.server)?;
 
         let saved_limits = LimitTable::load(&*deps.catalog)?;
+        // The limiter reads per-file limits from the drive, which cannot be opened without it.
         let drive_cell: Arc<OnceLock<Weak<Drive>>> = Arc::default();
         let limiter_drive = drive_cell.clone();
         let limiter = Limiter::with_fetch_limits(saved_limits, move |file| {
@@ -249,7 +250,8 @@ impl RemoteSession {
 
     /// Returns the peers and where chunks came from, if peer-to-peer transfers are enabled.
     pub fn peers(&self) -> Option<PeersStatus> {
-        self.peers.get().map(|_| self.http.peers().status())
+        let is_enabled = self.peers.get().is_some();
+        is_enabled.then(|| self.http.peers().status())
     }
 
     /// Returns the state of the published folder, if there is one.

@@ -40,11 +40,14 @@ impl SharedSettings {
     /// Errors from `change`; `Corrupt` if the file cannot be parsed; I/O errors.
     pub fn update(folder: &Path, change: impl FnOnce(&mut Self) -> Result<()>) -> Result<Self> {
         // Without the lock, one of two concurrent commands could be lost.
-        let lock = File::open(folder).and_then(|lock| lock.lock().map(|()| lock));
-        let _lock = lock.map_err(|e| Error::io(folder.display().to_string(), e))?;
+        let io_error = |e| Error::io(folder.display().to_string(), e);
+        let locked_folder = File::open(folder).map_err(io_error)?;
+        locked_folder.lock().map_err(io_error)?;
+
         let mut settings = Self::load(folder)?;
         change(&mut settings)?;
-        settings.save(folder).map(|()| settings)
+        settings.save(folder)?;
+        Ok(settings)
     }
 
     /// Applies the arguments of `larder limit`.
@@ -112,7 +115,8 @@ impl SharedSettings {
             limits,
             network_mode: shared.network_mode,
         };
-        limiter.change(drive, update, Vec::new())?;
+        let audit_ops = Vec::new();
+        limiter.change(drive, update, audit_ops)?;
 
         for (scope, is_paused) in [
             (TransferScope::Down, shared.down_paused),
