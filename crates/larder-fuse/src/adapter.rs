@@ -6,7 +6,7 @@ use crate::content::{ReadRequest, WriteRequest};
 use crate::mount::kernel;
 use crate::names::{MknodArgs, new_mode};
 use crate::operation::Dispatcher;
-use crate::replies::{ReplyWith, bytes, reply_to_ioctl};
+use crate::replies::{ReplyWith, reply_to_ioctl, reply_to_xattr};
 use crate::requests::Op;
 use crate::view::View;
 use crate::xattrs::SetxattrArgs;
@@ -162,6 +162,7 @@ impl Filesystem for Adapter {
         let entry = self.0.name_args(req, ino, name).owned_by(Some(owner));
         let kind = MakeKind::Symlink(target.as_os_str().as_bytes().to_vec());
         let op = self.0.operation(Op::Symlink, ino, req);
+        // A symlink always has all permission bits, whatever the umask.
         let mode = new_mode(0o777, 0);
         self.0
             .reply(op, reply, move |view| view.make(&entry, kind, mode));
@@ -406,7 +407,7 @@ impl Filesystem for Adapter {
         let name = name.to_owned();
         let caller = self.0.caller(req);
         self.0.run(op, move |view, op| {
-            bytes(reply, size, op.run(|| view.xattr(&caller, ino.0, &name)))
+            reply_to_xattr(reply, size, op.run(|| view.xattr(&caller, ino.0, &name)))
         });
     }
 
@@ -414,7 +415,7 @@ impl Filesystem for Adapter {
         let op = self.0.operation(Op::Listxattr, ino, req);
         let is_root = self.0.actor(req).uid == 0;
         self.0.run(op, move |view, op| {
-            bytes(reply, size, op.run(|| view.xattrs(ino.0, is_root)))
+            reply_to_xattr(reply, size, op.run(|| view.xattrs(ino.0, is_root)))
         });
     }
 

@@ -71,10 +71,10 @@ impl View {
     /// and they are looked up in /proc. A user who cannot be identified gets no rights beyond the
     /// rights that the kernel has checked.
     pub(crate) fn actor(&self, req: &Request) -> Actor {
-        let ids = req
-            .uid()
-            .zip(req.gid())
-            .or_else(|| procfs::fs_ids(req.pid()));
+        let ids = match (req.uid(), req.gid()) {
+            (Some(uid), Some(gid)) => Some((uid, gid)),
+            _ => procfs::fs_ids(req.pid()),
+        };
         let (uid, gid) = ids.unwrap_or((NO_ID, NO_ID));
         Actor::for_mount(self.mount.number(), uid, gid)
     }
@@ -88,26 +88,26 @@ impl View {
     }
 
     /// Drops the state of an inode that the kernel has forgotten.
-    pub(crate) fn forget(&self, id: u64) {
-        self.unlinked_inodes.forget(id);
-        self.mount.inodes().forget(Inode(id));
+    pub(crate) fn forget(&self, ino: u64) {
+        self.unlinked_inodes.forget(ino);
+        self.mount.inodes().forget(Inode(ino));
     }
 
-    pub(crate) fn attributes(&self, id: u64) -> FuseResult<FileAttr> {
-        match self.mount.inode_node(Inode(id)) {
-            Ok(node) => Ok(self.attr_with_inode(&node, Inode(id))),
-            Err(error) => self.unlinked_inodes.stat(id).ok_or_else(|| error.into()),
+    pub(crate) fn attributes(&self, ino: u64) -> FuseResult<FileAttr> {
+        match self.mount.inode_node(Inode(ino)) {
+            Ok(node) => Ok(self.attr_with_inode(&node, Inode(ino))),
+            Err(error) => self.unlinked_inodes.stat(ino).ok_or_else(|| error.into()),
         }
     }
 
     pub(crate) fn set_attributes(
         &self,
         caller: &CallingProcess,
-        id: u64,
+        ino: u64,
         args: SetattrArgs,
         fh: Option<u64>,
     ) -> FuseResult<FileAttr> {
-        let inode = Inode(id);
+        let inode = Inode(ino);
         if let (Some(size), Some(fh)) = (args.size, fh)
             && self.is_replaced(inode)
         {
@@ -119,7 +119,7 @@ impl View {
         }
 
         let now = self.drive.clock().now();
-        let id = self.node_for_write(id)?;
+        let id = self.node_for_write(ino)?;
         let actor = &caller.actor;
         let mut attrs = Attrs {
             mode: args.mode.map(|mode| (mode & 0o7777) as u16),
@@ -153,13 +153,13 @@ impl View {
     }
 
     /// Removes set-id bits and capabilities before a write by a user who may not keep them.
-    pub(crate) fn clear_privileges(&self, caller: &CallingProcess, id: u64) -> FuseResult<()> {
-        if self.is_replaced(Inode(id)) {
+    pub(crate) fn clear_privileges(&self, caller: &CallingProcess, ino: u64) -> FuseResult<()> {
+        if self.is_replaced(Inode(ino)) {
             // Writes to replaced content are published as a separate file, which has no set-id bits
             // or capabilities.
             return Ok(());
         }
-        let node = self.mount.node(self.node_for_write(id)?)?;
+        let node = self.mount.node(self.node_for_write(ino)?)?;
         if let Some(mode) = privileges::mode_without_set_id(&node, || caller.is_in_group(node.gid))
         {
             let attrs = Attrs {

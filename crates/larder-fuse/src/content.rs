@@ -52,7 +52,11 @@ impl WriteRequest {
 
     /// Returns true if the write may have to wait for a server.
     pub(crate) fn may_wait(&self, mount: &Mount) -> bool {
-        let offset = (!self.appends()).then_some(self.at.offset);
+        let offset = if self.appends() {
+            None
+        } else {
+            Some(self.at.offset)
+        };
         self.is_synchronous() || mount.may_wait(self.at.handle, offset)
     }
 }
@@ -96,11 +100,11 @@ impl View {
     pub(crate) fn open(
         &self,
         caller: &CallingProcess,
-        id: u64,
+        ino: u64,
         raw_flags: i32,
     ) -> FuseResult<(Handle, FopenFlags)> {
-        let inode = Inode(id);
-        let node = self.node_id(id)?;
+        let inode = Inode(ino);
+        let node = self.node_id(ino)?;
         if self.running_executables.would_truncate(inode, raw_flags) {
             return Err(Errno::ETXTBSY.into());
         }
@@ -111,7 +115,7 @@ impl View {
         }
         // Do this before opening, so that a failure does not leave the file truncated.
         if flags.truncate && caller.actor.uid != 0 && self.may_have_privileges() {
-            self.clear_privileges(caller, id)?;
+            self.clear_privileges(caller, ino)?;
         }
 
         // The kernel retries a rejected open once, on the same thread.
@@ -192,23 +196,23 @@ impl View {
         Ok(self.mount.flush(Handle(handle))?)
     }
 
-    pub(crate) fn release(&self, id: u64, handle: u64) -> FuseResult<()> {
-        self.on_close(id, handle);
+    pub(crate) fn release(&self, ino: u64, handle: u64) -> FuseResult<()> {
+        self.on_close(ino, handle);
         Ok(self.mount.release(Handle(handle))?)
     }
 
     /// Closes a handle without waiting for a server. Returns `None` if only [`View::release`] can
     /// do it.
-    pub(crate) fn try_release_reader(&self, id: u64, handle: u64) -> Option<()> {
+    pub(crate) fn try_release_reader(&self, ino: u64, handle: u64) -> Option<()> {
         if !self.mount.try_close_reader(Handle(handle)) {
             return None;
         }
-        self.on_close(id, handle);
+        self.on_close(ino, handle);
         Some(())
     }
 
-    fn on_close(&self, id: u64, handle: u64) {
-        self.invalidator.on_close(Inode(id));
+    fn on_close(&self, ino: u64, handle: u64) {
+        self.invalidator.on_close(Inode(ino));
         self.running_executables.on_close(handle);
     }
 
@@ -216,8 +220,8 @@ impl View {
         Ok(self.mount.fsync(Handle(handle))?)
     }
 
-    pub(crate) fn fsync_folder(&self, id: u64) -> FuseResult<()> {
-        Ok(self.mount.fsync_folder(self.folder(id))?)
+    pub(crate) fn fsync_folder(&self, ino: u64) -> FuseResult<()> {
+        Ok(self.mount.fsync_folder(self.folder(ino))?)
     }
 
     pub(crate) fn allocate(&self, at: FileOffset, len: u64, mode: i32) -> FuseResult<()> {

@@ -189,9 +189,9 @@ pub fn remount(mountpoint: &std::path::Path, options: &FuseOptions) -> larder_co
 /// # Errors
 /// `Denied`; errors from umount(2).
 pub fn unmount(mountpoint: &std::path::Path) -> larder_core::Result<()> {
-    match attach::unmount(mountpoint, false) {
+    match attach::unmount(mountpoint) {
         Err(error) if error.kind() == larder_core::ErrorKind::Conflict => {
-            attach::unmount(mountpoint, true)?
+            attach::unmount_lazily(mountpoint)?
         }
         result => result?,
     }

@@ -24,16 +24,17 @@ const MAX_BATCH: usize = 8192;
 
 impl View {
     /// Opens a folder. Returns its handle, and the flags for the kernel's cache.
-    pub(crate) fn open_folder(&self, id: u64) -> (Handle, FopenFlags) {
-        self.invalidator.on_open(Inode(id));
-        let folder = self.folder(id);
-        let flags = kernel::folder_flags(self.invalidator.mark_listed(folder));
+    pub(crate) fn open_folder(&self, ino: u64) -> (Handle, FopenFlags) {
+        self.invalidator.on_open(Inode(ino));
+        let folder = self.folder(ino);
+        let is_listing_current = self.invalidator.mark_listed(folder);
+        let flags = kernel::folder_flags(is_listing_current);
         (Handle(self.folders.open(folder)), flags)
     }
 
-    pub(crate) fn close_folder(&self, id: u64, fh: u64) -> FuseResult<()> {
+    pub(crate) fn close_folder(&self, ino: u64, fh: u64) -> FuseResult<()> {
         self.folders.close(fh);
-        self.invalidator.on_close(Inode(id));
+        self.invalidator.on_close(Inode(ino));
         Ok(())
     }
 
@@ -54,9 +55,10 @@ impl View {
             return Ok(());
         }
 
-        let mut after = match cursor.find(after) {
+        let [_, dot_dot_cookie] = DOT_COOKIES;
+        let mut after_name = match cursor.find(after) {
             Some(name) => Some(name.clone()),
-            None if after <= DOT_COOKIES[1] => None,
+            None if after <= dot_dot_cookie => None,
             None => self.find_by_cookie(folder.id, after)?,
         };
 
@@ -64,7 +66,7 @@ impl View {
         let mut batch_size = (cursor.last_reply_len + BATCH_SLACK).clamp(INITIAL_BATCH, MAX_BATCH);
         let mut names = Vec::with_capacity(batch_size);
         'reply: loop {
-            let entries = self.entries(folder.id, after.as_ref(), batch_size)?;
+            let entries = self.entries(folder.id, after_name.as_ref(), batch_size)?;
             let is_last_batch = entries.len() < batch_size;
             for DirEntry { name, node } in entries {
                 let is_full = self.add_entry(sink, &name, &node);
@@ -77,7 +79,8 @@ impl View {
                 break;
             }
 
-            after = names.last().cloned();
+            after_name = names.last().cloned();
+            // If the first batch was sized after the previous reply, few more entries will fit.
             batch_size = if has_previous_reply {
                 INITIAL_BATCH
             } else {
@@ -89,6 +92,7 @@ impl View {
         Ok(())
     }
 
+    /// Adds an entry. Returns true if the reply is full and the entry was not added.
     fn add_entry(&self, sink: &mut dyn DirectoryReply, name: &Name, node: &Node) -> bool {
         let stat = self.attr(node);
         let os_name = OsStr::from_bytes(name.as_bytes());
@@ -113,8 +117,11 @@ impl View {
             Err(error) => return Err(error.into()),
         };
         let mut stat = self.attr(&folder_node);
-        if after == 0 && sink.add(dot_cookie, OsStr::new("."), FileType::Directory, &stat) {
-            return Ok(true);
+        if after < dot_cookie {
+            let is_full = sink.add(dot_cookie, OsStr::new("."), FileType::Directory, &stat);
+            if is_full {
+                return Ok(true);
+            }
         }
         stat.ino = fuser::INodeNo(self.mount.inodes().current(folder_node.parent).0);
         Ok(sink.add(dot_dot_cookie, OsStr::new(".."), FileType::Directory, &stat))

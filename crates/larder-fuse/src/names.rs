@@ -81,7 +81,8 @@ impl View {
         };
         match found {
             Ok(node) => Ok(self.attr(&node)),
-            Err(error) if error.kind() != ErrorKind::NotFound || is_dot(name) => Err(error.into()),
+            Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
+            Err(error) if is_dot(name) => Err(error.into()),
             Err(_) if self.is_outdated_folder(parent) => Err(fuser::Errno::ESTALE.into()),
             Err(_) => Ok(negative_entry()),
         }
@@ -147,15 +148,15 @@ impl View {
         self.make(args, kind, new_mode(mode, umask))
     }
 
-    pub(crate) fn read_link(&self, id: u64) -> FuseResult<Vec<u8>> {
-        match self.mount.node(self.node_id(id)?)?.content {
+    pub(crate) fn read_link(&self, ino: u64) -> FuseResult<Vec<u8>> {
+        match self.mount.node(self.node_id(ino)?)?.content {
             NodeContent::Target(target) => Ok(target),
             _ => Err(fuser::Errno::EINVAL.into()),
         }
     }
 
-    pub(crate) fn link(&self, args: &NameArgs, id: u64) -> FuseResult<FileAttr> {
-        let node = self.node_for_write(id)?;
+    pub(crate) fn link(&self, args: &NameArgs, ino: u64) -> FuseResult<FileAttr> {
+        let node = self.node_for_write(ino)?;
         let linked = self.mount.link(
             &args.actor,
             node,
@@ -184,7 +185,7 @@ impl View {
     pub(crate) fn rename(
         &self,
         args: &NameArgs,
-        to: u64,
+        new_parent: u64,
         new_name: &OsStr,
         flags: u32,
     ) -> FuseResult<()> {
@@ -199,22 +200,23 @@ impl View {
         };
 
         let from = (self.folder(args.ino), to_name(&args.name)?);
-        let to = (self.folder(to), to_name(new_name)?);
-        if matches!(flags, RenameFlags::Replace | RenameFlags::NoReplace)
+        let to = (self.folder(new_parent), to_name(new_name)?);
+        let is_plain_move = matches!(flags, RenameFlags::Replace | RenameFlags::NoReplace);
+        let is_move_to_trash = is_plain_move
             && should_delete(&self.drive, &args.actor, &from, &to, |folder| {
                 self.owners
                     .may_empty(args.actor.uid, folder.uid, folder.mode)
-            })
-        {
+            });
+        if is_move_to_trash {
             return self.trash(&args.actor, &from, to);
         }
 
+        let (parent, name) = to.clone();
         let replaced = if flags.replace() {
-            self.mount.lookup(to.0, &to.1).ok()
+            self.mount.lookup(parent, &name).ok()
         } else {
             None
         };
-        let (parent, name) = to.clone();
         self.mount.rename(&args.actor, from, to, flags)?;
         if let Some(node) = replaced {
             self.remember_unlinked(node);
@@ -224,7 +226,8 @@ impl View {
             .mount
             .lookup(parent, &name)
             .is_ok_and(|node| !node.is_folder());
-        if !is_file || flags == RenameFlags::Exchange {
+        let may_have_moved_folder = !is_file || flags == RenameFlags::Exchange;
+        if may_have_moved_folder {
             self.invalidator.on_folder_moved();
         }
         Ok(())

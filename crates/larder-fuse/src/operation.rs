@@ -30,7 +30,7 @@ pub(crate) struct Operation {
     op: Op,
     /// The inode of the file, or of the folder if the request is about a name in it.
     ino: u64,
-    /// The user who made the system call.
+    /// The user who made the system call; `u32::MAX` if the kernel omits the user.
     user: u32,
     /// The thread that made the system call; 0 if the kernel acts on its own.
     pid: u32,
@@ -99,7 +99,12 @@ impl Operation {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(error)) if error.is_fault() => {
                 counts.failed.fetch_add(1, Ordering::Relaxed);
-                if error.errno != Errno::ETIMEDOUT || self.requests.should_log_timeout(now) {
+                let should_log = if error.errno == Errno::ETIMEDOUT {
+                    self.requests.should_log_timeout(now)
+                } else {
+                    true
+                };
+                if should_log {
                     tracing::error!(op, ino, pid, %error, "mount request failed");
                 }
                 Err(error.errno)
@@ -370,11 +375,13 @@ impl Dispatcher {
         let Operation { ino, user, pid, .. } = *op;
         let view = Arc::downgrade(&self.view);
         move |result: Result<Vec<Bytes>, Errno>| {
-            if result.as_ref().is_err_and(|errno| *errno == Errno::EACCES)
+            let is_denied = result.as_ref().is_err_and(|errno| *errno == Errno::EACCES);
+            let is_denied_thumbnailer = is_denied
                 && user == rustix::process::geteuid().as_raw()
                 && PROCFS
                     .process(pid)
-                    .is_some_and(|process| process.is_thumbnailer())
+                    .is_some_and(|process| process.is_thumbnailer());
+            if is_denied_thumbnailer
                 && let Some(view) = view.upgrade()
                 && let Some(thumbnails) = view.thumbnails.clone()
                 && let Ok(file) = view.node_id(ino)

@@ -13,6 +13,10 @@ use larder_drive::{Actor, NewMode};
 const GROUP_READ: u16 = 0o040;
 /// The group write permission bit.
 const GROUP_WRITE: u16 = 0o020;
+/// The group search permission bit of a folder.
+const GROUP_SEARCH: u16 = 0o010;
+/// The owner's read, write and search permission bits.
+const OWNER_ALL: u16 = 0o700;
 
 /// The owners that a mount shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +56,9 @@ impl Owners {
     /// Returns true if `caller` may certainly remove all entries of a folder with this owner and
     /// mode. Rights from groups and ACLs do not count, because only the kernel evaluates them.
     pub(crate) fn may_empty(self, caller: u32, owner: u32, mode: u16) -> bool {
-        !self.are_checked() || caller == 0 || (caller == owner && mode & 0o700 == 0o700)
+        let is_root = caller == 0;
+        let is_owner_with_full_access = caller == owner && mode & OWNER_ALL == OWNER_ALL;
+        !self.are_checked() || is_root || is_owner_with_full_access
     }
 
     /// Returns the attributes of a stored node as the mount shows them.
@@ -61,7 +67,7 @@ impl Owners {
             Self::Shared { uid, gid } if (stat.uid, stat.gid) == (uid, gid) => {
                 // Writing in a folder also requires search permission.
                 let search_bit = if stat.kind == fuser::FileType::Directory {
-                    0o010
+                    GROUP_SEARCH
                 } else {
                     0
                 };

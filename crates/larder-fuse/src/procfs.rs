@@ -45,7 +45,8 @@ impl ProcessLookup for Procfs {
             return Some(found.process.clone());
         }
         drop(cached);
-        let program = process(thread)?;
+
+        let found = process(thread)?;
         let mut cached = self.cached.lock();
         if cached.len() >= MAX_CACHED_THREADS {
             cached.pop_front();
@@ -53,10 +54,10 @@ impl ProcessLookup for Procfs {
         cached.push_back(CachedThread {
             thread,
             name,
-            process: program.clone(),
+            process: found.clone(),
             cached_at: now,
         });
-        Some(program)
+        Some(found)
     }
 
     fn has_exited(&self, process: u32) -> bool {
@@ -115,7 +116,7 @@ pub(crate) fn fs_ids(tid: u32) -> Option<(u32, u32)> {
             .parse()
             .ok()
     };
-    id("Uid:").zip(id("Gid:"))
+    Some((id("Uid:")?, id("Gid:")?))
 }
 
 /// Returns true if the process was stopped by a signal. Being stopped by a debugger does not count.
@@ -146,9 +147,11 @@ fn field<'a>(status: &'a str, name: &str) -> Option<&'a str> {
 /// Returns true if the process has been killed, or has exited with all its threads. A killed
 /// process that is waiting on a mount lingers until its request gets a reply.
 fn is_dying(status: &str) -> bool {
+    // The masks of pending signals start with signal 1 at bit 0.
+    const SIGKILL_MASK: u64 = 1 << (libc::SIGKILL - 1);
     let is_killed = |name| {
         let signals = field(status, name).and_then(|signals| u64::from_str_radix(signals, 16).ok());
-        signals.is_some_and(|signals| signals >> (libc::SIGKILL - 1) & 1 == 1)
+        signals.is_some_and(|signals| signals & SIGKILL_MASK != 0)
     };
     let is_zombie = field(status, "State:").is_some_and(|state| state.starts_with('Z'));
     is_killed("SigPnd:")

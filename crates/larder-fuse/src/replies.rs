@@ -23,6 +23,8 @@ const GENERATION: Generation = Generation(0);
 const BLOCK_BYTES: u32 = 4096;
 /// The number of free inodes that statfs(2) reports. There is no limit.
 const FREE_FILES: u64 = 1 << 40;
+/// The maximum length of a name that statfs(2) reports, in bytes.
+const NAME_MAX: u32 = 255;
 
 /// `FS_IOC_GETFLAGS` and `FS_IOC_FSGETXATTR`, which lsattr uses to query flags such as "immutable".
 /// No file has any flags. See include/uapi/linux/fs.h.
@@ -80,13 +82,14 @@ replies! {
         let used = usage.used_bytes.div_ceil(BLOCK_BYTES.into());
         let free = usage.available_bytes / u64::from(BLOCK_BYTES);
         let files = usage.nodes + FREE_FILES;
-        reply.statfs(used + free, free, free, files, FREE_FILES, BLOCK_BYTES, 255, BLOCK_BYTES);
+        let total = used + free;
+        reply.statfs(total, free, free, files, FREE_FILES, BLOCK_BYTES, NAME_MAX, BLOCK_BYTES);
     };
 }
 
 /// Replies to a getxattr or listxattr request with a value of at most `size` bytes. A `size` of 0
 /// requests only the length. Source: getxattr(2).
-pub(crate) fn bytes(reply: ReplyXattr, size: u32, response: Result<Vec<u8>, Errno>) {
+pub(crate) fn reply_to_xattr(reply: ReplyXattr, size: u32, response: Result<Vec<u8>, Errno>) {
     match response {
         Ok(bytes) if size == 0 => reply.size(u32::try_from(bytes.len()).unwrap_or(u32::MAX)),
         Ok(bytes) if bytes.len() > size as usize => reply.error(Errno::ERANGE),

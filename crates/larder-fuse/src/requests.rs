@@ -81,7 +81,7 @@ impl Op {
 pub struct RequestMetrics {
     in_flight: AtomicU64,
     operations: [OperationCounts; NAMES.len()],
-    /// The second in which a timeout was last logged.
+    /// The second in which a timeout was last logged, or `u64::MAX` before the first timeout.
     last_timeout_log_s: AtomicU64,
 }
 
@@ -128,9 +128,9 @@ impl RequestMetrics {
     /// Returns true for the first timeout in each second. This rate limits logging, because a
     /// device that has lost its server can fail thousands of reads per second.
     pub(crate) fn should_log_timeout(&self, now: Duration) -> bool {
-        self.last_timeout_log_s
-            .swap(now.as_secs(), Ordering::Relaxed)
-            != now.as_secs()
+        let now_s = now.as_secs();
+        let previous_s = self.last_timeout_log_s.swap(now_s, Ordering::Relaxed);
+        previous_s != now_s
     }
 
     pub(crate) fn counts_for(&self, op: Op) -> &OperationCounts {

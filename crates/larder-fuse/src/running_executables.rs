@@ -31,12 +31,12 @@ impl RunningExecutables {
     /// Returns true if opening with `flags` would truncate a running executable. The kernel itself
     /// checks opens for writing.
     pub(crate) fn would_truncate(&self, inode: Inode, flags: i32) -> bool {
-        let truncates = flags & (libc::O_TRUNC | libc::O_ACCMODE) == libc::O_TRUNC;
-        truncates
-            && self
-                .0
-                .lock()
-                .values()
-                .any(|executable| *executable == inode)
+        let is_read_only = flags & libc::O_ACCMODE == libc::O_RDONLY;
+        let truncates = flags & libc::O_TRUNC != 0;
+        if !is_read_only || !truncates {
+            return false;
+        }
+        let running = self.0.lock();
+        running.values().any(|executable| *executable == inode)
     }
 }

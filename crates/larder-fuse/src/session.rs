@@ -72,6 +72,11 @@ impl ClosedFlag {
         self.changed.notify_all();
     }
 
+    fn is_set(&self) -> bool {
+        *self.closed.lock()
+    }
+
+    /// Waits until the flag is set. Returns false if `timeout` passes first.
     fn wait(&self, timeout: Option<Duration>) -> bool {
         let mut closed = self.closed.lock();
         match timeout {
@@ -99,7 +104,7 @@ pub fn spawn(drive: &Arc<Drive>, mountpoint: &Path, options: &FuseOptions) -> Re
     let view = View::new(drive.clone(), options);
     let served = serve(attached, None, view, mountpoint.clone(), options);
     if served.is_err() {
-        let _ = attach::unmount(&mountpoint, true);
+        let _ = attach::unmount_lazily(&mountpoint);
     }
     served
 }
@@ -362,11 +367,12 @@ impl FuseMount {
 
     fn shut_down(&mut self) -> Result<()> {
         let Some(subscription) = self.subscription.take() else {
+            // `unmount` has already shut down, and the mount is now being dropped.
             return Ok(());
         };
         drop(subscription);
         self.readers.shut_down();
-        if !self.closed.wait(Some(Duration::ZERO)) {
+        if !self.closed.is_set() {
             self.detach();
         }
         if let Some(supervisor) = &self.supervisor {
@@ -377,7 +383,7 @@ impl FuseMount {
             // The threads stay until the last process leaves the mount, or this process exits. It
             // cannot exit while a thread is notifying the kernel.
             self.view.invalidator.flush(ABORT_TIMEOUT);
-        } else if self.closed.wait(Some(Duration::ZERO)) || self.closed.wait(Some(ABORT_TIMEOUT)) {
+        } else if self.closed.wait(Some(ABORT_TIMEOUT)) {
             let pools = [&self.view.names_pool, &self.view.content_pool];
             let pooled = pools.into_iter().flat_map(|pool| pool.take_threads());
             for thread in self.threads.drain(..).chain(pooled) {
@@ -428,6 +434,7 @@ impl FuseMount {
         if let Some(abort_file) = abort_file {
             abort_file.abort();
         } else if !self.is_passed() {
+            // Nobody can abort the connection, so reject its further requests instead.
             self.view.is_disconnected.store(true, Ordering::SeqCst);
         }
     }

@@ -40,17 +40,17 @@ impl UnlinkedInodes {
     }
 
     /// Returns the attributes of a node without a name.
-    pub(crate) fn stat(&self, id: u64) -> Option<FileAttr> {
-        self.stats.lock().get(&id).copied()
+    pub(crate) fn stat(&self, ino: u64) -> Option<FileAttr> {
+        self.stats.lock().get(&ino).copied()
     }
 
     /// Removes a node whose inode the kernel has dropped.
-    pub(crate) fn forget(&self, id: u64) {
+    pub(crate) fn forget(&self, ino: u64) {
         if self.len.load(Ordering::Acquire) == 0 {
             return;
         }
         let mut stats = self.stats.lock();
-        stats.remove(&id);
+        stats.remove(&ino);
         self.len.store(stats.len(), Ordering::Release);
     }
 }

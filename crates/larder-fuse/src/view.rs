@@ -40,8 +40,8 @@ pub(crate) struct View {
     /// Threads whose last open was rejected because the content had been replaced.
     pub(crate) rejected_threads: Mutex<HashSet<u32>>,
     pub(crate) requests: Arc<RequestMetrics>,
-    /// True if requests fail as if the connection had been aborted, which this process was not
-    /// allowed to do.
+    /// True if this process had to abort the connection but lacked permission. Requests then fail
+    /// as if the connection had been aborted.
     pub(crate) is_disconnected: Arc<AtomicBool>,
     pub(crate) owners: Owners,
     /// See [`FuseOptions::allow_idmap`].
@@ -95,7 +95,8 @@ impl View {
 
     /// Returns the attributes of `node`, reported with the inode number `inode`.
     pub(crate) fn attr_with_inode(&self, node: &Node, inode: Inode) -> FileAttr {
-        if node.mode & 0o6000 != 0 && !self.may_have_privileges() {
+        let has_set_id_bits = node.mode & 0o6000 != 0;
+        if has_set_id_bits && !self.may_have_privileges() {
             self.has_privileges.store(true, Ordering::Relaxed);
         }
         self.owners.apply(FileAttr {

@@ -44,13 +44,11 @@ pub(crate) struct SetxattrArgs {
 fn check_supported(name: &OsStr, has_acls: bool) -> FuseResult<&[u8]> {
     let name = name.as_bytes();
     let is_acl = has_acls && [acl::ACCESS, acl::DEFAULT].contains(&name);
-    if is_acl
-        || NAMESPACES
-            .iter()
-            .any(|space| name.len() > space.len() && name.starts_with(space))
-    {
+    let is_in_namespace = |prefix: &[u8]| name.len() > prefix.len() && name.starts_with(prefix);
+    if is_acl || NAMESPACES.into_iter().any(is_in_namespace) {
         Ok(name)
     } else if NAMESPACES.contains(&name) {
+        // The name is only a prefix, such as `user.`.
         Err(Errno::EINVAL.into())
     } else {
         Err(Errno::EOPNOTSUPP.into())
@@ -70,20 +68,20 @@ impl View {
     pub(crate) fn xattr(
         &self,
         caller: &CallingProcess,
-        id: u64,
+        ino: u64,
         name: &OsStr,
     ) -> FuseResult<Vec<u8>> {
         if name == COMMAND_XATTR {
-            return self.run_command(caller, id);
+            return self.run_command(caller, ino);
         }
         let name = check_supported(name, self.owners.are_checked())?;
         if let Some(virtual_name) = name.strip_prefix(VIRTUAL_PREFIX) {
-            return self.virtual_xattr(Inode(id), virtual_name);
+            return self.virtual_xattr(Inode(ino), virtual_name);
         }
 
         let value = self
             .mount
-            .xattr(self.node_id(id)?, name)
+            .xattr(self.node_id(ino)?, name)
             .map_err(errno::from_xattr_error)?;
         if name != acl::ACCESS {
             return Ok(value);
@@ -92,13 +90,13 @@ impl View {
         // Apply the current mode to the stored ACL, because the kernel enforces the ACL that is
         // returned here.
         Ok(Acl::decode(&value)?
-            .with_mode(self.mount.inode_node(Inode(id))?.mode)
+            .with_mode(self.mount.inode_node(Inode(ino))?.mode)
             .encode())
     }
 
     /// Returns the names, each followed by a NUL, as in listxattr(2).
-    pub(crate) fn xattrs(&self, id: u64, is_root: bool) -> FuseResult<Vec<u8>> {
-        let names = self.mount.xattrs(self.node_id(id)?)?;
+    pub(crate) fn xattrs(&self, ino: u64, is_root: bool) -> FuseResult<Vec<u8>> {
+        let names = self.mount.xattrs(self.node_id(ino)?)?;
         let is_shown = |name: &[u8]| {
             check_supported(OsStr::from_bytes(name), self.owners.are_checked()).is_ok()
         };
@@ -115,7 +113,7 @@ impl View {
     pub(crate) fn set_xattr(
         &self,
         caller: &CallingProcess,
-        id: u64,
+        ino: u64,
         args: &SetxattrArgs,
     ) -> FuseResult<()> {
         let mode = match args.flags {
@@ -126,11 +124,11 @@ impl View {
         };
 
         if args.name == COMMAND_XATTR {
-            return self.store_command(caller, id, &args.value);
+            return self.store_command(caller, ino, &args.value);
         }
         let name = check_settable(&args.name, self.owners.are_checked())?;
         if name == acl::ACCESS {
-            return self.set_acl(caller, id, &args.value);
+            return self.set_acl(caller, ino, &args.value);
         }
 
         self.record_xattr(name);
@@ -140,7 +138,7 @@ impl View {
         };
         let result = self
             .mount
-            .set_xattr(&caller.actor, self.node_for_write(id)?, xattr);
+            .set_xattr(&caller.actor, self.node_for_write(ino)?, xattr);
         result.map_err(errno::from_xattr_error)
     }
 
@@ -224,26 +222,27 @@ impl View {
 
     fn has_permission(&self, caller: &CallingProcess, node: &Node, permission: u16) -> bool {
         let FileAttr { perm, uid, gid, .. } = self.owners.apply(to_file_attr(node));
+        let (owner_bits, group_bits, other_bits) = (perm >> 6, perm >> 3, perm);
         if uid == caller.actor.uid {
-            return (perm >> 6) & permission != 0;
+            return owner_bits & permission != 0;
         }
 
         let stored_acl = self.mount.xattr(node.id, acl::ACCESS);
         let has_no_acl = stored_acl.is_err_and(|error| error.kind() == ErrorKind::NotFound);
         let granted = if caller.is_in_group(gid) {
-            perm >> 3
+            group_bits
         } else {
-            perm
+            other_bits
         };
         has_no_acl && granted & permission != 0
     }
 
     /// Sets a file's ACL and the corresponding mode. The kernel has already checked that the caller
     /// is allowed to.
-    fn set_acl(&self, caller: &CallingProcess, id: u64, value: &[u8]) -> FuseResult<()> {
+    fn set_acl(&self, caller: &CallingProcess, ino: u64, value: &[u8]) -> FuseResult<()> {
         let acl = Acl::decode(value)?;
-        let node = self.mount.node(self.node_for_write(id)?)?;
-        let mut mode = node.mode & !PERMISSIONS | acl.permissions();
+        let node = self.mount.node(self.node_for_write(ino)?)?;
+        let mut mode = (node.mode & !PERMISSIONS) | acl.permissions();
         // Clear the set-gid bit as the kernel's `posix_acl_update_mode` does.
         if !caller.is_in_group(node.gid) {
             mode &= !SET_GID;
@@ -274,10 +273,10 @@ impl View {
         }
     }
 
-    pub(crate) fn remove_xattr(&self, actor: &Actor, id: u64, name: &OsStr) -> FuseResult<()> {
+    pub(crate) fn remove_xattr(&self, actor: &Actor, ino: u64, name: &OsStr) -> FuseResult<()> {
         let removed = self.mount.remove_xattr(
             actor,
-            self.node_for_write(id)?,
+            self.node_for_write(ino)?,
             check_settable(name, self.owners.are_checked())?,
         );
         removed.map_err(errno::from_xattr_error)
@@ -295,8 +294,14 @@ impl View {
         }
 
         let text = match (name, node.manifest_root()) {
-            (b"state", _) => self.drive.local_state(&node)?.0.label().to_owned(),
-            (b"percent", Some(_)) => self.drive.local_state(&node)?.1.to_string(),
+            (b"state", _) => {
+                let (state, _) = self.drive.local_state(&node)?;
+                state.label().to_owned()
+            }
+            (b"percent", Some(_)) => {
+                let (_, percent) = self.drive.local_state(&node)?;
+                percent.to_string()
+            }
             (b"why", _) => "stored in this drive".to_owned(),
             (b"hash", Some(root)) => root.etag(),
             (b"held_by", Some(_)) => {

@@ -102,13 +102,16 @@ impl Invalidator {
             }
         }
 
-        let is_own = event.frontend == Frontend::Mount && [0, self.mount].contains(&event.mount);
+        // An unnumbered mount reports 0, and counts as this mount.
+        let is_from_other_mount = event.mount != 0 && event.mount != self.mount;
+        let is_own = event.frontend == Frontend::Mount && !is_from_other_mount;
         if is_own || event.changes.is_empty() {
             drop(state);
             return self.record_own_commit(event.changes);
         }
 
         let changes = event.changes;
+        // Which nodes are shown below a folder may depend on its path.
         if changes.iter().any(|change| is_moved(change, changes)) {
             state.listed_folders.clear();
         }
@@ -176,7 +179,8 @@ impl Invalidator {
         if listed_folders.len() >= MAX_LISTED_FOLDERS {
             listed_folders.clear();
         }
-        !listed_folders.insert(folder)
+        let is_newly_listed = listed_folders.insert(folder);
+        !is_newly_listed
     }
 
     /// Records that a handle to `inode` was opened.
@@ -222,7 +226,10 @@ impl Invalidator {
             .wait_while_for(&mut state, is_behind, timeout)
             .timed_out();
         drop(state);
-        !timed_out && self.pages.flush(timeout)
+        if timed_out {
+            return false;
+        }
+        self.pages.flush(timeout)
     }
 
     /// Makes [`Invalidator::run`] and the thread that drops pages return.
@@ -255,21 +262,23 @@ impl Invalidator {
             };
             drop(state);
 
-            let mut is_full = false;
+            let mut is_page_queue_full = false;
             if invalidate_all {
                 invalidate_names(notifier, drive);
-                is_full = !self.invalidate_open(&open, notifier, drive);
+                let had_room = self.invalidate_open(&open, notifier, drive);
+                is_page_queue_full = !had_room;
             }
             let mut invalidated = HashSet::new();
             for stale in &batch {
-                if !self.notify(stale, notifier, drive, &mut invalidated) {
-                    is_full = true;
+                let had_room = self.notify(stale, notifier, drive, &mut invalidated);
+                if !had_room {
+                    is_page_queue_full = true;
                 }
             }
 
             state = self.state.lock();
             state.changes.mark_sent(&batch);
-            if is_full {
+            if is_page_queue_full {
                 state.changes.mark_all_stale();
             }
             state.commits_sent = commits_seen;
@@ -311,6 +320,7 @@ impl Invalidator {
         true
     }
 
+    /// Invalidates one node. Returns false if the page drop queue is full.
     fn notify_node(
         &self,
         id: NodeId,
@@ -324,7 +334,8 @@ impl Invalidator {
 
         let renumbered = notifier.inodes().take_renumbered();
         for node in renumbered.iter().filter_map(|id| (drive.find)(*id)) {
-            if !notifier.invalidate_renumbered(&node) {
+            let is_supported = notifier.invalidate_renumbered(&node);
+            if !is_supported {
                 invalidate_names(notifier, drive);
                 break;
             }
@@ -380,7 +391,7 @@ impl Invalidator {
     }
 }
 
-/// Invalidates all names.
+/// Invalidates all names. Dropping a name in the root also drops everything below it.
 fn invalidate_names(notifier: &KernelNotifier, drive: &DriveAccess<'_>) {
     for name in (drive.entries)(NodeId::ROOT) {
         notifier.invalidate_entry(NodeId::ROOT, name.as_bytes());

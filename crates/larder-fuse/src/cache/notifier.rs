@@ -14,6 +14,10 @@ use std::sync::Arc;
 const NO_NAME: &[u8] = b"/";
 /// An offset that invalidates attributes but no pages. Source: fuse_reverse_inval_inode.
 const ATTRIBUTES_ONLY: i64 = -1;
+/// The offset of the first page.
+const FROM_START: i64 = 0;
+/// A length that extends to the end of the file.
+const TO_END: i64 = 0;
 
 /// Sends notifications to the kernel for one mount.
 #[derive(Clone)]
@@ -102,11 +106,11 @@ impl KernelNotifier {
 
     /// Drops the attributes and pages of an inode. Blocks while a read holds one of the pages.
     pub(crate) fn invalidate_pages(&self, inode: Inode) {
-        self.inval(inode, 0);
+        self.inval(inode, FROM_START);
     }
 
     fn inval(&self, inode: Inode, offset: i64) {
-        if let Err(error) = self.notifier.inval_inode(INodeNo(inode.0), offset, 0) {
+        if let Err(error) = self.notifier.inval_inode(INodeNo(inode.0), offset, TO_END) {
             tracing::debug!(%error, ino = inode.0, "kernel rejected a notification");
         }
     }
@@ -122,7 +126,10 @@ impl KernelNotifier {
             self.invalidate_entry(node.parent, name.as_bytes());
         }
         let has_single_name = node.nlink <= 1 && node.name.is_some();
-        has_single_name || mountinfo::has_submounts(self.device) || self.next_epoch()
+        if has_single_name || mountinfo::has_submounts(self.device) {
+            return true;
+        }
+        self.next_epoch()
     }
 
     /// Makes the kernel look up every name again. Returns false before Linux 6.16.

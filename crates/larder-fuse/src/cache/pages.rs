@@ -38,7 +38,9 @@ struct PageQueue {
 pub(crate) struct PageDropQueue {
     state: Mutex<PageQueue>,
     changed: Condvar,
+    /// The number of pending reads, by inode number modulo [`COUNTERS`].
     reads: [AtomicU32; COUNTERS],
+    /// The length of `PageQueue::deferred`, which a finished read can check without the lock.
     deferred_count: AtomicUsize,
 }
 

@@ -54,7 +54,11 @@ impl StaleQueue {
                 (Some(entry), vec![*parent, *node])
             }
             CatalogChange::Unlinked { parent, name, node } => {
-                let removed = (!is_moved(change, commit_changes)).then_some(*node);
+                let removed = if is_moved(change, commit_changes) {
+                    None
+                } else {
+                    Some(*node)
+                };
                 let entry = Stale::Entry {
                     parent: *parent,
                     name: name.clone(),
@@ -67,6 +71,7 @@ impl StaleQueue {
         };
 
         if self.all_stale {
+            // The full invalidation covers everything except names deleted from the root.
             if let Some(entry) = entry
                 && entry.is_in_root()
                 && self.queue.len() < MAX_QUEUED

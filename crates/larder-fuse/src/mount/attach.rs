@@ -79,7 +79,7 @@ pub fn may_mount() -> bool {
         .find_map(|line| line.strip_prefix("CapEff:"))
         .map(str::trim);
     mask.and_then(|mask| u64::from_str_radix(mask, 16).ok())
-        .is_some_and(|mask| mask >> SYS_ADMIN_BIT & 1 == 1)
+        .is_some_and(|mask| mask & (1 << SYS_ADMIN_BIT) != 0)
 }
 
 /// Returns true if each thread can have its own descriptor for `connection`. This is not possible
@@ -104,6 +104,7 @@ pub(crate) fn mount_directly(point: &MountPoint, options: &FuseOptions) -> Resul
     let user = rustix::process::getuid().as_raw();
     let group = rustix::process::getgid().as_raw();
     let fd = device.as_raw_fd();
+    // The root mode is `S_IFDIR`, in octal.
     let mut data = format!("fd={fd},rootmode=40000,user_id={user},group_id={group}");
     if options.allow_other {
         data.push_str(",allow_other");
@@ -287,20 +288,23 @@ pub(crate) fn unmount_at(mountpoint: &Path, flags: UnmountFlags) -> rustix::io::
     }
 }
 
-/// Unmounts. If `lazily` is true, a busy mount is detached, and is released once no process uses it
-/// any more.
+/// Unmounts a mount that is not in use.
 ///
 /// # Errors
 /// `Conflict` if the mount is busy.
-pub(crate) fn unmount(mountpoint: &Path, lazily: bool) -> Result<()> {
-    let flags = if lazily {
-        UnmountFlags::DETACH
-    } else {
-        UnmountFlags::empty()
-    };
+pub(crate) fn unmount(mountpoint: &Path) -> Result<()> {
+    unmount_with_flags(mountpoint, UnmountFlags::empty())
+}
+
+/// Detaches a mount even if it is busy. The mount is released once no process uses it any more.
+pub(crate) fn unmount_lazily(mountpoint: &Path) -> Result<()> {
+    unmount_with_flags(mountpoint, UnmountFlags::DETACH)
+}
+
+fn unmount_with_flags(mountpoint: &Path, flags: UnmountFlags) -> Result<()> {
     match unmount_at(mountpoint, flags) {
         Ok(()) => Ok(()),
-        Err(Errno::PERM) => unmount_with_fusermount(mountpoint, lazily),
+        Err(Errno::PERM) => unmount_with_fusermount(mountpoint, flags),
         Err(Errno::BUSY) => Err(Error::conflict(format!(
             "{} is in use",
             mountpoint.display()
@@ -312,10 +316,10 @@ pub(crate) fn unmount(mountpoint: &Path, lazily: bool) -> Result<()> {
     }
 }
 
-fn unmount_with_fusermount(mountpoint: &Path, lazily: bool) -> Result<()> {
+fn unmount_with_fusermount(mountpoint: &Path, flags: UnmountFlags) -> Result<()> {
     let mut command = Command::new(FUSERMOUNT);
     command.arg("-u");
-    if lazily {
+    if flags.contains(UnmountFlags::DETACH) {
         command.arg("-z");
     }
     let output = command

@@ -39,13 +39,14 @@ pub fn bind_mount(first: &Path, dir: &Path, options: &FuseOptions) -> Result<()>
     rustix::mount::mount_bind(original.fd_path(), point.fd_path())
         .map_err(|errno| to_error(errno.into()))?;
 
+    // A bind mount starts with the flags of the original, so set its own flags separately.
     let options = FuseOptions {
         source: mount.source.display().to_string(),
         ..options.clone()
     };
     let remount_result = attach::remount(point.path(), &options);
     if remount_result.is_err() {
-        let _ = attach::unmount(point.path(), true);
+        let _ = attach::unmount_lazily(point.path());
     }
     remount_result
 }
@@ -57,9 +58,10 @@ fn has_flags(mount: &MountEntry, options: &FuseOptions) -> bool {
         ("nosuid", !options.suid),
         ("nodev", !options.dev),
     ];
+    let has_flag = |name: &str| mount.flags.iter().any(|flag| flag == name);
     wanted
-        .iter()
-        .all(|(name, wanted)| mount.flags.iter().any(|flag| flag == name) == *wanted)
+        .into_iter()
+        .all(|(name, is_wanted)| has_flag(name) == is_wanted)
 }
 
 /// Checks that this user can create a bind mount of `first` at `dir`, and that the options shared

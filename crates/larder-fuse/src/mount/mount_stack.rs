@@ -66,9 +66,9 @@ pub(crate) fn prepare(
     let state = probe(mountpoint)?;
     if options.replace_dead {
         let is_own = point.is_own_mount(&options.source);
-        if state != MountpointState::Dead
-            || !is_own.map_err(|e| Error::io("read /proc/self/mountinfo", e))?
-        {
+        let is_own_dead_mount = state == MountpointState::Dead
+            && is_own.map_err(|e| Error::io("read /proc/self/mountinfo", e))?;
+        if !is_own_dead_mount {
             let message = format!(
                 "{} has no dead mount of {}",
                 mountpoint.display(),
@@ -111,7 +111,7 @@ pub(crate) fn mount(point: &MountPoint, options: &FuseOptions) -> Result<Attache
 
     // fusermount3 accesses its mount point, so it cannot cover a dead mount. Until the new mount is
     // in place, applications may write to the underlying folder.
-    attach::unmount(mountpoint, true)?;
+    attach::unmount_lazily(mountpoint)?;
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let underlying = rustix::fs::open(mountpoint, flags, Mode::empty()).ok();
     let connection = attach::mount_with_fusermount(mountpoint, options)?;
@@ -265,7 +265,7 @@ pub(crate) fn remove_dead_mounts(mountpoint: &Path) {
         if !is_ours || !matches!(probe(mountpoint), Ok(MountpointState::Dead)) {
             return;
         }
-        if let Err(error) = attach::unmount(mountpoint, true) {
+        if let Err(error) = attach::unmount_lazily(mountpoint) {
             tracing::warn!(%error, "failed to remove a dead mount");
             return;
         }

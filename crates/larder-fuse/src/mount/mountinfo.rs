@@ -74,16 +74,18 @@ pub(crate) fn mount_points(device: DeviceNumber, source: &Path) -> std::io::Resu
     let is_own = |entry: &MountEntry| {
         entry.device == device && entry.fs_type == FS_TYPE && entry.source == source
     };
+
+    // The last entry for a path is the mount on top.
     let mut seen = HashSet::new();
-    let mut on_top: Vec<MountEntry> = entries()?;
-    on_top.reverse();
-    on_top
-        .retain(|entry| seen.insert(entry.mountpoint.clone()) && is_own(entry) && entry.is_fs_root);
-    Ok(on_top
-        .into_iter()
-        .rev()
-        .map(|entry| entry.mountpoint)
-        .collect())
+    let mut paths = Vec::new();
+    for entry in entries()?.into_iter().rev() {
+        let is_on_top = seen.insert(entry.mountpoint.clone());
+        if is_on_top && is_own(&entry) && entry.is_fs_root {
+            paths.push(entry.mountpoint);
+        }
+    }
+    paths.reverse();
+    Ok(paths)
 }
 
 /// Returns true if something is mounted inside the file system of `device`, or if the mount table
@@ -107,7 +109,8 @@ pub(crate) fn has_submounts(device: DeviceNumber) -> bool {
 fn parse(line: &[u8]) -> Option<MountEntry> {
     let mut fields = line.split(|b| *b == b' ');
     let id = std::str::from_utf8(fields.next()?).ok()?.parse().ok()?;
-    let (major, minor) = std::str::from_utf8(fields.nth(1)?).ok()?.split_once(':')?;
+    let _parent_id = fields.next()?;
+    let (major, minor) = std::str::from_utf8(fields.next()?).ok()?.split_once(':')?;
     let device = DeviceNumber {
         major: major.parse().ok()?,
         minor: minor.parse().ok()?,
@@ -169,8 +172,8 @@ pub(crate) fn is_locked(device: DeviceNumber, inode: u64) -> bool {
     std::fs::read_to_string("/proc/locks").is_ok_and(|table| has_lock(&table, device, inode))
 }
 
-/// Searches lines such as `1: FLOCK  ADVISORY  WRITE 708 00:2f:1234 0 EOF`. Waiting locks have `->` after the
-/// number. Source: proc_locks(5).
+/// Searches lines such as `1: FLOCK  ADVISORY  WRITE 708 00:2f:1234 0 EOF`. Waiting locks have `->`
+/// after the number. Source: proc_locks(5).
 fn has_lock(table: &str, device: DeviceNumber, inode: u64) -> bool {
     let DeviceNumber { major, minor } = device;
     let file_id = format!("{major:02x}:{minor:02x}:{inode}");

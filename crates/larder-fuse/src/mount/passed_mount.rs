@@ -77,7 +77,7 @@ impl PassedMount {
                 })
             });
         if started.is_err() {
-            let _ = attach::unmount(&mountpoint, true);
+            let _ = attach::unmount_lazily(&mountpoint);
         }
         let supervisor = started?;
 
@@ -119,7 +119,8 @@ impl PassedMount {
         // If the socket is full, the rest of the line follows without the descriptors.
         let mut rest = &line[sent..];
         while !rest.is_empty() {
-            rest = &rest[rustix::net::send(socket, rest, SendFlags::NOSIGNAL)?..];
+            let sent = rustix::net::send(socket, rest, SendFlags::NOSIGNAL)?;
+            rest = &rest[sent..];
         }
         Ok(())
     }

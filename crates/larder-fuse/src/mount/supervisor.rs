@@ -128,6 +128,7 @@ impl Supervisor {
     /// Stops the supervisor, which first aborts the connection if it is still open. Idempotent.
     pub(crate) fn shut_down(&self) {
         let _ = rustix::net::send(&self.socket, DONE, SendFlags::NOSIGNAL);
+        // With no events requested, the poll waits for the supervisor to close its end.
         let mut closed = [PollFd::new(&self.socket, PollFlags::empty())];
         let _ = retry_on_intr(|| poll(&mut closed, Some(&EXIT_TIMEOUT)));
         let _ = rustix::net::shutdown(&self.socket, Shutdown::Both);
@@ -160,8 +161,14 @@ pub fn supervise(jitter: fn() -> u32) -> Option<ExitCode> {
 
     // Use a different name from the server, so that killing the server by name does not hit both.
     let _ = rustix::thread::set_name(c"mount-superv");
-    let has_died = mount.watch(rustix::stdio::stdin(), rustix::stdio::stdout());
-    if !mount.remount_args.is_empty() {
+
+    // `Supervisor::start` passes these two descriptors as the standard streams.
+    let socket = rustix::stdio::stdin();
+    let abort_file = rustix::stdio::stdout();
+    let has_died = mount.watch(socket, abort_file);
+
+    let is_started_by_root = !mount.remount_args.is_empty();
+    if is_started_by_root {
         if has_died {
             mount.remount(jitter);
         }
@@ -184,7 +191,8 @@ impl SupervisedMount {
             // Check whether the server is dead before polling. If it exited cleanly, it has sent
             // its message by then, and the poll sees it.
             let is_dead = procfs::is_dead(self.server_pid);
-            if poll(&mut events, Some(&CHECK_INTERVAL)) == Ok(0) {
+            let timed_out = poll(&mut events, Some(&CHECK_INTERVAL)) == Ok(0);
+            if timed_out {
                 if is_dead {
                     // Without an abort file, only an unmount can close the connection.
                     if AbortFile::open(self.minor).is_none() {
@@ -198,6 +206,7 @@ impl SupervisedMount {
             match rustix::net::recv(socket, &mut message[..], rustix::net::RecvFlags::DONTWAIT) {
                 Ok((len, _)) if message[..len] == *DONE => break false,
                 Ok((len, _)) if message[..len] == *UNMOUNT => self.unmount(),
+                // Ignore unknown messages. A length of 0 means that the server's end is closed.
                 Ok((1.., _)) | Err(Errno::INTR | Errno::AGAIN) => {}
                 Ok(_) | Err(_) => break true,
             }
@@ -241,6 +250,7 @@ impl SupervisedMount {
                 return;
             }
             let pause = Timespec::try_from(retry.next_delay(jitter())).expect("the pause is short");
+            // Without descriptors, the poll only sleeps.
             let _ = poll(&mut [], Some(&pause));
         }
     }

@@ -60,9 +60,9 @@ impl Poller {
         };
         state.poll(&self.clock, || {
             let mut connection = [PollFd::new(&self.connection, PollFlags::IN)];
+            let zero_timeout = Timespec::default();
             // Errors are left for read(2) to report.
-            let is_ready =
-                rustix::event::poll(&mut connection, Some(&Timespec::default())) != Ok(0);
+            let is_ready = rustix::event::poll(&mut connection, Some(&zero_timeout)) != Ok(0);
             if !is_ready {
                 // The application may be waiting for this very core.
                 std::thread::yield_now();
