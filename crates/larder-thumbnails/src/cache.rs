@@ -73,16 +73,16 @@ impl ThumbnailCache {
         ));
         File::create(&temp_path)?.write_all(bytes)?;
         fs::rename(&temp_path, path)?;
+
         let mut total = self.bytes.lock();
-        let size = match *total {
+        let mut size = match *total {
             Some(size) => size + bytes.len() as u64,
             None => self.list_entries()?.iter().map(|entry| entry.bytes).sum(),
         };
-        *total = Some(if size > self.max_bytes {
-            self.evict_oldest()?
-        } else {
-            size
-        });
+        if size > self.max_bytes {
+            size = self.evict_oldest()?;
+        }
+        *total = Some(size);
         Ok(())
     }
 
@@ -132,7 +132,7 @@ impl ThumbnailCache {
     }
 
     /// Returns the path of a cached file. Files are spread over 256 subfolders to keep each folder
-    /// small.
+    /// small. A name starts with a hexadecimal digest, whose first two digits select the subfolder.
     fn path(&self, name: &str) -> PathBuf {
         self.folder.join(Path::new(&name[..2])).join(name)
     }

@@ -46,12 +46,16 @@ impl Cpus {
             self.changed.wait_for(&mut state, CANCEL_POLL_INTERVAL);
             stop::check()?;
         }
+
         state.queue.push_back(user.to_owned());
+        let may_start = |state: &State| state.free > 0 && state.queue[0] == user;
         let mut outcome = Ok(());
-        while outcome.is_ok() && (state.free == 0 || state.queue[0] != user) {
+        while outcome.is_ok() && !may_start(&state) {
             self.changed.wait_for(&mut state, CANCEL_POLL_INTERVAL);
             outcome = stop::check();
         }
+
+        // Leave the queue even if the request was canceled, so that the next user gets a turn.
         state.queue.retain(|queued| queued != user);
         self.changed.notify_all();
         outcome?;

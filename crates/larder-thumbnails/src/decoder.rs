@@ -24,15 +24,17 @@ pub fn decoder() -> Option<ExitCode> {
         drop(tool.exec());
         return Some(CANNOT_START.into());
     }
+
+    // Any other task is the size of the thumbnail, in pixels.
     let size = task
         .to_str()
         .and_then(|text| text.parse().ok())
         .and_then(ThumbnailSize::from_pixels);
+    let Some(size) = size else {
+        return Some(CANNOT_START.into());
+    };
     let option = arguments.next().unwrap_or_default();
-    Some(
-        size.and_then(|size| thumbnail_from_stdin(size, &option).ok())
-            .unwrap_or(CANNOT_START.into()),
-    )
+    Some(thumbnail_from_stdin(size, &option).unwrap_or(CANNOT_START.into()))
 }
 
 /// Returns `ExitCode::FAILURE` if the content cannot be decoded, and an error if the machine is at

@@ -133,8 +133,9 @@ fn collect_within(mut decoder: DecoderProcess, time_limit: Duration) -> Result<O
     }
     if !status.success() {
         tracing::debug!(%status, "no thumbnail for this content");
+        return Ok(None);
     }
-    Ok(Some(bytes).filter(|bytes| status.success() && !bytes.is_empty()))
+    Ok(if bytes.is_empty() { None } else { Some(bytes) })
 }
 
 /// Returns the output and exit status of a process, which is killed after `time_limit`. The timer

@@ -5,7 +5,7 @@ use image::codecs::jpeg::JpegEncoder;
 use image::metadata::Orientation;
 use image::{
     DynamicImage, GenericImageView, GrayAlphaImage, GrayImage, ImageDecoder, ImageEncoder,
-    ImageFormat, ImageReader, RgbImage, RgbaImage,
+    ImageFormat, ImageReader, RgbImage, Rgba, RgbaImage,
 };
 use jpeg_decoder::PixelFormat;
 use std::error::Error;
@@ -105,7 +105,9 @@ fn scale_and_encode(image: DecodedImage, size: ThumbnailSize) -> Result<Vec<u8>,
 
     let mut encoded = Vec::new();
     let has_transparency = thumbnail.color().has_alpha()
-        && thumbnail.pixels().any(|(_, _, color)| color.0[3] < u8::MAX);
+        && thumbnail
+            .pixels()
+            .any(|(_, _, Rgba([.., alpha]))| alpha < u8::MAX);
     if has_transparency {
         thumbnail
             .into_rgba8()
@@ -141,6 +143,7 @@ fn decode_jpeg(content: &[u8], size: ThumbnailSize) -> Result<DecodedImage, Box<
         PixelFormat::RGB24 => RgbImage::from_raw(width, height, bytes).map(DynamicImage::from),
         PixelFormat::L8 => GrayImage::from_raw(width, height, bytes).map(DynamicImage::from),
         PixelFormat::L16 => {
+            // Reduce each 16-bit sample to its high byte.
             let high = bytes
                 .chunks_exact(2)
                 .map(|pair| u16::from_ne_bytes([pair[0], pair[1]]) >> 8);
@@ -170,10 +173,8 @@ fn read_orientation(exif: Option<&[u8]>, xmp: Option<&[u8]>) -> Orientation {
     let from_xmp = || {
         let text = String::from_utf8_lossy(xmp?);
         // The value is either an attribute or the text of an element.
-        let value = text
-            .split_once("tiff:Orientation")?
-            .1
-            .trim_start_matches(['=', '"', '\'', '>']);
+        let (_, after_name) = text.split_once("tiff:Orientation")?;
+        let value = after_name.trim_start_matches(['=', '"', '\'', '>']);
         Orientation::from_exif(value.get(..1)?.parse().ok()?)
     };
     exif.and_then(Orientation::from_exif_chunk)
@@ -183,11 +184,13 @@ fn read_orientation(exif: Option<&[u8]>, xmp: Option<&[u8]>) -> Orientation {
 
 /// Converts CMYK pixels to RGB.
 fn cmyk_to_rgb(inks: &[u8]) -> Vec<u8> {
-    let color = |inks: &[u8]| {
-        let black = 255 - u16::from(inks[3]);
-        [0, 1, 2].map(|ink| ((255 - u16::from(inks[ink])) * black / 255) as u8)
+    // Each ink absorbs a share of its opposite color, and black absorbs a share of all three.
+    let light_left = |ink: u8| 255 - u16::from(ink);
+    let to_rgb = |&[cyan, magenta, yellow, black]: &[u8; 4]| {
+        [cyan, magenta, yellow].map(|ink| (light_left(ink) * light_left(black) / 255) as u8)
     };
-    inks.chunks_exact(4).flat_map(color).collect()
+    let (pixels, _) = inks.as_chunks::<4>();
+    pixels.iter().flat_map(to_rgb).collect()
 }
 
 fn decode_other(content: &[u8]) -> Result<DecodedImage, Box<dyn Error>> {
@@ -228,7 +231,8 @@ fn sample_png(content: &[u8], max_side: u32) -> Option<DynamicImage> {
     let step = full_width.max(full_height).div_ceil(max_side);
     let width = full_width.div_ceil(step);
     let height = full_height.div_ceil(step);
-    let channels = reader.output_color_type().0.samples();
+    let (color_type, _) = reader.output_color_type();
+    let channels = color_type.samples();
 
     let mut bytes = Vec::with_capacity((width * height) as usize * channels);
     for y in 0..full_height {
@@ -251,7 +255,6 @@ fn sample_png(content: &[u8], max_side: u32) -> Option<DynamicImage> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use image::Rgba;
 
     /// Returns an image whose left half is red and whose right half is blue.
     fn two_color_image(width: u32, height: u32, alpha: u8) -> RgbaImage {

@@ -136,6 +136,7 @@ const TOOL_RULES: &[Rule] = &[
         value: 0,
     },
     // The first Landlock ABI checks opening for writing, but lets O_RDONLY | O_TRUNC empty a file.
+    // So allow an open only if it does not truncate, or if it is write-only and therefore checked.
     Rule {
         call: libc::SYS_openat,
         argument: 2,
@@ -213,8 +214,8 @@ fn set_limits() -> io::Result<()> {
         let _ = become_nobody();
     }
 
-    // The parent enforces the wall clock limit. This must come after the change of user, which
-    // resets it.
+    // Die with the parent, because only the parent enforces the wall clock limit. This must come
+    // after the change of user, which clears the death signal.
     set_parent_process_death_signal(Some(Signal::KILL))?;
 
     limit(Resource::Data, MAX_MEMORY_BYTES, MAX_MEMORY_BYTES)?;

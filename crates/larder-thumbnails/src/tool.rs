@@ -137,7 +137,8 @@ impl ExternalTool {
         let is_avi = start.starts_with(b"RIFF") && brand == b"AVI ";
         let is_matroska_or_wmv = starts_with(&[b"\x1a\x45\xdf\xa3", b"\x30\x26\xb2\x75"]);
 
-        // Each packet of an MPEG transport stream starts with 0x47. Camcorders add a 4-byte prefix.
+        // Each 188-byte packet of an MPEG transport stream starts with 0x47. Camcorders add a
+        // 4-byte prefix to each packet.
         let has_packets_at =
             |offsets: [usize; 3]| offsets.iter().all(|at| start.get(*at) == Some(&0x47));
         let is_transport_stream = has_packets_at([0, 188, 376]) || has_packets_at([4, 196, 388]);
