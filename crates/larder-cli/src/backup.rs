@@ -86,7 +86,9 @@ impl BackupCommand {
             Self::Offload => BackupRequest::Offload,
             Self::Prune { force } => BackupRequest::Prune { force },
             Self::Reclaim { yes } => {
-                confirm_reclaim(yes)?;
+                if !yes {
+                    confirm_reclaim()?;
+                }
                 BackupRequest::Reclaim
             }
             Self::Stop {
@@ -147,13 +149,10 @@ impl BackupCommand {
     }
 }
 
-fn confirm_reclaim(is_confirmed: bool) -> Result<()> {
+fn confirm_reclaim() -> Result<()> {
     let consequence = "changes made on the other server would no longer be in the backup";
-    if is_confirmed
-        || prompt::confirm(&format!(
-            "Take the backup back? Afterward, {consequence}. [y/N] "
-        ))?
-    {
+    let question = format!("Take the backup back? Afterward, {consequence}. [y/N] ");
+    if prompt::confirm(&question)? {
         return Ok(());
     }
     Err(Error::invalid(consequence).with_hint("pass `--yes` to reclaim the backup"))
@@ -281,14 +280,14 @@ pub fn summary(backup: &BackupResponse) -> String {
 /// Summarizes the backup's size and cost in one line.
 pub fn size_and_cost(backup: &BackupResponse) -> String {
     let stored = size(backup.current_bytes + backup.kept_bytes);
-    match backup.storage_usd.zip(backup.requests_usd) {
-        Some((storage, requests)) => {
+    match (backup.storage_usd, backup.requests_usd) {
+        (Some(storage), Some(requests)) => {
             format!(
                 "{stored} in the bucket, about ${:.2} a month plus downloads",
                 storage + requests
             )
         }
-        None => format!("{stored} in {}", backup.url),
+        _ => format!("{stored} in {}", backup.url),
     }
 }
 
@@ -381,6 +380,7 @@ fn format_drill(response: DrillResponse) -> String {
     );
 
     let projects = count(response.projects, "project");
+    // The root folder of each project is not counted.
     let nodes = number(response.nodes.saturating_sub(response.projects));
     fields.add(
         "Counted",

@@ -155,11 +155,15 @@ impl CliContext {
         &self,
         path: Option<&Path>,
     ) -> Result<Vec<(StoreSettings, Vec<u8>)>> {
-        let current_dir = Path::new(".");
-        let folder = path.or(self.options.data.is_none().then_some(current_dir));
-        let mut drives = folder.map_or(Ok(Vec::new()), |folder| self.projects_in(folder))?;
+        if path.is_none() && self.options.data.is_some() {
+            return Ok(vec![self.resolve_on_device(path)?]);
+        }
+
+        let folder = path.unwrap_or(Path::new("."));
+        let mut drives = self.projects_in(folder)?;
         if drives.is_empty() {
-            if folder.is_none_or(|folder| path.is_some() || target::remote(folder).is_ok()) {
+            let is_single_drive = path.is_some() || target::remote(folder).is_ok();
+            if is_single_drive {
                 return Ok(vec![self.resolve_on_device(path)?]);
             }
             let mounted = target::mounted()?.into_iter();
@@ -219,14 +223,23 @@ impl CliContext {
     }
 
     /// Returns the data directories for a command without a path: `--data` if given, then the
-    /// default drive if it exists, then all remote mounts. `remote_only` skips the default drive.
+    /// default drive if it exists, then all remote mounts.
     ///
     /// # Errors
     /// `NotFound` if there are none; errors from reading the mount table.
-    pub fn sources(&self, remote_only: bool) -> Result<Vec<PathBuf>> {
+    pub fn sources(&self) -> Result<Vec<PathBuf>> {
         let default_data = self.store()?.data;
-        if self.options.data.is_some() || (is_set_up(&default_data) && !remote_only) {
+        if self.options.data.is_some() || is_set_up(&default_data) {
             return Ok(vec![default_data]);
+        }
+        self.remote_sources()
+    }
+
+    /// Like [`CliContext::sources`], but skips the default drive.
+    pub fn remote_sources(&self) -> Result<Vec<PathBuf>> {
+        let store = self.store()?;
+        if self.options.data.is_some() {
+            return Ok(vec![store.data]);
         }
         Ok(target::remotes()?
             .into_iter()
@@ -252,14 +265,15 @@ impl CliContext {
             [target::all_mounts()?, publication::running()].concat()
         };
         others.retain(|(data, _)| *data != local.data);
-        let others = others
-            .into_iter()
-            .map(|(data, _)| self.store_in(Some(data)));
-        has_local
-            .then_some(Ok(local))
-            .into_iter()
-            .chain(others)
-            .collect()
+
+        let mut drives = Vec::new();
+        if has_local {
+            drives.push(local);
+        }
+        for (data, _) in others {
+            drives.push(self.store_in(Some(data))?);
+        }
+        Ok(drives)
     }
 
     /// Sends `request` with [`progress::send_request`], and prints the response with

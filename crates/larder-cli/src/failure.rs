@@ -60,10 +60,10 @@ pub fn report(error: &Error, as_json: bool) -> ExitCode {
 
 fn text(error: &Error) -> String {
     let message = error.to_string();
-    let hint = error.hint().filter(|hint| !message.contains(hint));
-    let hint = hint.map_or_else(String::new, |hint| {
-        format!("hint: {}\n", escape::lines(hint))
-    });
+    let hint = match error.hint() {
+        Some(hint) if !message.contains(hint) => format!("hint: {}\n", escape::lines(hint)),
+        _ => String::new(),
+    };
     format!("larder: {}\n{hint}", escape::lines(&message))
 }
 

@@ -20,6 +20,7 @@ pub fn cancel_on_signal(cancel: Box<dyn Fn() + Send>) -> Result<Arc<AtomicBool>>
         while signals.wait(Duration::MAX) != WakeReason::Stop {}
         flag.store(true, Ordering::Relaxed);
         cancel();
+        // Wait for the grace period to end, or for a second stop signal.
         while signals.wait(GRACE_PERIOD) == WakeReason::Reload {}
         std::process::exit(exit_code(ErrorKind::Unavailable).into());
     };

@@ -199,13 +199,14 @@ fn run() -> ExitCode {
         Command::Admin(admin) if admin.ignores_config() => Ok(CliContext::default()),
         _ => check_service_options(&definition, &matches).and_then(|()| CliContext::load(common)),
     };
-    match context.and_then(|context| {
-        command
-            .run(&context)
-            .map_err(|error| context.explain(error))
-    }) {
+    let context = match context {
+        Ok(context) => context,
+        Err(error) => return failure::report(&error, as_json),
+    };
+
+    match command.run(&context) {
         Ok(code) => code,
-        Err(error) => failure::report(&error, as_json),
+        Err(error) => failure::report(&context.explain(error), as_json),
     }
 }
 
@@ -226,7 +227,9 @@ fn with_share_tip(mut error: clap::Error) -> clap::Error {
 
 /// Prints the help, the version or a usage error, and returns the exit code.
 fn report_parse_outcome(outcome: &clap::Error) -> ExitCode {
-    if outcome.use_stderr() && std::env::args_os().any(|argument| argument == "--json") {
+    let is_usage_error = outcome.use_stderr();
+    let as_json = std::env::args_os().any(|argument| argument == "--json");
+    if is_usage_error && as_json {
         let text = outcome.render().to_string();
         let message = match outcome.kind() {
             ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => "no command given",
@@ -239,7 +242,7 @@ fn report_parse_outcome(outcome: &clap::Error) -> ExitCode {
         };
         return failure::report(
             &Error::invalid(message).with_hint("see `--help` for usage"),
-            true,
+            as_json,
         );
     }
     // Fails only if the output is closed.

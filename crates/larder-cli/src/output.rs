@@ -20,10 +20,9 @@ pub fn print(text: &str) {
 /// Any write error other than a broken pipe.
 pub fn write(out: &mut impl Write, text: &str) -> Result<bool> {
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
+        Ok(()) => Ok(true),
         Err(e) if e.kind() == ErrorKind::BrokenPipe => Ok(false),
-        written => written
-            .map(|()| true)
-            .map_err(|e| Error::io("standard output", e)),
+        Err(e) => Err(Error::io("standard output", e)),
     }
 }
 

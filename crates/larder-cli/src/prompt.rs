@@ -22,8 +22,8 @@ const MAX_LINE_BYTES: usize = 4096;
 ///
 /// # Errors
 /// `Invalid` if standard input is empty, cannot be read or is not UTF-8.
-pub fn password(user: &str, from_stdin: bool) -> Result<String> {
-    if from_stdin || !std::io::stdin().is_terminal() {
+pub fn password(user: &str) -> Result<String> {
+    if !std::io::stdin().is_terminal() {
         return password_from_stdin();
     }
     prompt_password(&format!("Password for {}: ", escape::line(user)))
@@ -34,7 +34,7 @@ pub fn password(user: &str, from_stdin: bool) -> Result<String> {
 /// # Errors
 /// `Invalid` if standard input is empty, cannot be read or is not UTF-8.
 pub fn password_from_stdin() -> Result<String> {
-    let password = read_piped(1)?;
+    let password = read_piped_lines(1)?;
     // Reject an empty password here, because the server would count it as a failed login attempt.
     if password.is_empty() {
         return Err(Error::invalid("expected a password on standard input"));
@@ -50,14 +50,13 @@ pub fn password_from_stdin() -> Result<String> {
 /// the new password differ.
 pub fn password_change() -> Result<(String, String)> {
     if !std::io::stdin().is_terminal() {
-        let text = read_piped(2)?;
-        let lines = text
-            .split_once('\n')
-            .map(|(current, new)| (current.trim_end_matches('\r'), new));
-        let missing = || Error::invalid("expected the current and the new password on two lines");
-        return lines
-            .map(|(current, new)| (current.to_owned(), new.to_owned()))
-            .ok_or_else(missing);
+        let text = read_piped_lines(2)?;
+        let Some((current, new)) = text.split_once('\n') else {
+            return Err(Error::invalid(
+                "expected the current and the new password on two lines",
+            ));
+        };
+        return Ok((current.trim_end_matches('\r').to_owned(), new.to_owned()));
     }
     let current = prompt_password("Current password: ")?;
     let new = prompt_password("New password: ")?;
@@ -81,9 +80,9 @@ pub fn backup_key() -> Result<[u8; 32]> {
 }
 
 /// Reads standard input, which should hold `line_count` lines, and strips the trailing newline.
-fn read_piped(line_count: u64) -> Result<String> {
+fn read_piped_lines(line_count: u64) -> Result<String> {
     let mut text = String::new();
-    let max_bytes = line_count * (MAX_PASSWORD_BYTES as u64 + 2);
+    let max_bytes = line_count * (MAX_PASSWORD_BYTES + "\r\n".len()) as u64;
     std::io::stdin()
         .take(max_bytes)
         .read_to_string(&mut text)
@@ -127,7 +126,7 @@ pub fn confirm(question: &str) -> Result<bool> {
     Ok(matches!(answer(question)?.as_str(), "y" | "Y" | "yes"))
 }
 
-/// Asks a question on the terminal. Call it only if [`is_interactive`].
+/// Prints `question` and reads one line of standard input, even if that is not a terminal.
 ///
 /// # Errors
 /// `Invalid` if standard input cannot be read.

@@ -41,7 +41,8 @@ pub fn follow(
         } else {
             render(&response, None)?
         };
-        if !output::write(&mut out, &frame)? {
+        let is_output_open = output::write(&mut out, &frame)?;
+        if !is_output_open {
             return Ok(());
         }
         pause();
@@ -59,7 +60,8 @@ impl Screen {
     /// Returns the output that replaces the previous frame with the first `rows` lines of `text`.
     fn redraw(&mut self, text: &str, rows: usize) -> String {
         let lines: Vec<&str> = text.lines().take(rows).collect();
-        // CPL from ECMA-48. A count of zero would be treated as one.
+        // Move the cursor to the top of the previous frame. A count of zero would be treated as
+        // one. Source: ECMA-48, CPL.
         let move_up = if self.drawn_rows > 0 {
             format!("\x1b[{}F", self.drawn_rows)
         } else {
@@ -76,8 +78,11 @@ impl Screen {
 
 /// Returns the maximum height of a frame on `terminal`, leaving one row for the cursor.
 fn rows(terminal: impl AsFd) -> usize {
-    let rows = tcgetwinsize(terminal).map_or(0, |size| usize::from(size.ws_row));
-    if rows > 1 { rows - 1 } else { DEFAULT_ROWS - 1 }
+    let rows = match tcgetwinsize(terminal) {
+        Ok(size) if size.ws_row > 1 => usize::from(size.ws_row),
+        _ => DEFAULT_ROWS,
+    };
+    rows - 1
 }
 
 /// Waits until the next refresh.

@@ -7,8 +7,8 @@ use larder_sync::SharedIds;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
-/// The directory that holds the state of all pairs. This name is excluded from syncing, in case the
-/// directory is inside a synced folder.
+/// The directory that holds the state of all synced folders. This name is excluded from syncing, in
+/// case the directory is inside a synced folder.
 const STATE_DIR: &str = ".larder-sync";
 
 /// Returns the directory that holds the state of all synced folders. Root does not create it in
@@ -24,8 +24,8 @@ pub fn state_directory(context: &CliContext) -> Option<PathBuf> {
     Some(paths::user_data()?.join(STATE_DIR))
 }
 
-/// Returns the pool of IDs for new nodes that all of this user's synced folders and uploads share
-/// for `project` on `server`.
+/// Returns the pool of IDs for new nodes in `project` on `server`. All of this user's synced
+/// folders and uploads share the pool.
 pub fn shared_ids(context: &CliContext, server: &str, project: &str) -> Result<SharedIds> {
     let name = ChunkId::from_body(format!("{server}\0{project}").as_bytes()).prefix();
     let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;

@@ -56,7 +56,7 @@ impl Unit<'_> {
         let finished = Stop::new();
         let output = std::thread::scope(|scope| {
             if std::io::stderr().is_terminal() {
-                // Without this thread, only the status is missing.
+                // If the thread cannot be started, carry on without showing the status.
                 let _ =
                     std::thread::Builder::new().spawn_scoped(scope, || self.show_status(&finished));
             }
@@ -97,12 +97,13 @@ impl Unit<'_> {
         let has_failed = state
             .lines()
             .any(|state| matches!(state, "failed" | "auto-restart"));
-        has_failed.then(|| {
-            self.last_error()
-                .as_ref()
-                .map_or("its service has failed", Error::message)
-                .to_owned()
-        })
+        if !has_failed {
+            return None;
+        }
+        match self.last_error() {
+            Some(error) => Some(error.message().to_owned()),
+            None => Some("its service has failed".to_owned()),
+        }
     }
 
     /// Returns the last error that Larder wrote to the unit's journal, with its hint.

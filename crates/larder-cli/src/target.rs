@@ -147,6 +147,7 @@ fn has_project(mount: &MountEntry, name: &OsStr) -> bool {
             let parent = mount.dir.parent().and_then(ProjectsFolder::find);
             parent.is_some() && mount.dir.file_name() == Some(name)
         }
+        // A mount of a local drive shows the home project.
         Ok(None) => name == HOME,
         Err(_) => false,
     }
@@ -166,7 +167,10 @@ pub fn projects_in(folder: &Path) -> Result<Vec<MountEntry>> {
     {
         return Ok(Vec::new());
     }
-    ProjectsFolder::find(folder).map_or(Ok(Vec::new()), |folder| folder.mounts())
+    match ProjectsFolder::find(folder) {
+        Some(folder) => folder.mounts(),
+        None => Ok(Vec::new()),
+    }
 }
 
 /// Returns the data directory and mount point of each of this user's mounts among [`projects_in`].
@@ -296,18 +300,22 @@ pub fn all_mounts() -> Result<Vec<(PathBuf, PathBuf)>> {
         .map(|mount| (mount.source, mount.dir))
         .collect();
     mounts.sort_unstable();
-    mounts.dedup_by(|one, other| one.0 == other.0);
+    // A drive with several mount points is listed once.
+    mounts.dedup_by(|(data, _), (other_data, _)| data == other_data);
+    // Skip the data directories that this user cannot read.
     mounts.retain(|(data, _)| ProjectUrl::read(data).is_ok());
     Ok(mounts)
 }
 
 /// Calls `action` for each drive, continuing after failures, and combines the errors.
-pub fn for_each_drive<T>(drives: Vec<T>, action: impl FnMut(T) -> Result<()>) -> Result<()> {
-    let errors: Vec<Error> = drives
-        .into_iter()
-        .map(action)
-        .filter_map(Result::err)
-        .collect();
+pub fn for_each_drive<T>(drives: Vec<T>, mut action: impl FnMut(T) -> Result<()>) -> Result<()> {
+    let mut errors = Vec::new();
+    for drive in drives {
+        if let Err(error) = action(drive) {
+            errors.push(error);
+        }
+    }
+
     let Some(first) = errors.first() else {
         return Ok(());
     };
@@ -408,7 +416,9 @@ fn normalize(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for component in path.components() {
         match component {
-            Component::ParentDir => drop(out.pop()),
+            Component::ParentDir => {
+                out.pop();
+            }
             Component::CurDir => {}
             other => out.push(other),
         }

@@ -215,9 +215,10 @@ impl ServerOption {
 /// Tells the user which drive is being used when the choice is ambiguous: the local drive is not
 /// being served, and this machine is also logged in to a server.
 fn warn_if_ambiguous(context: &CliContext, store: &StoreSettings) {
-    let is_chosen = context.options.data.is_some() || context.options.json;
-    if !is_chosen
-        && let Some(last) = RegisteredServer::registered_urls().first()
+    if context.options.data.is_some() || context.options.json {
+        return;
+    }
+    if let Some(last) = RegisteredServer::registered_urls().first()
         && client::is_running(store).is_ok_and(|is_served| !is_served)
     {
         let data = store.data.display();
@@ -234,7 +235,11 @@ fn local_drive(context: &CliContext) -> Result<Option<StoreSettings>> {
     let is_local = context.options.data.is_some() || is_set_up(&store.data);
     // With neither a drive nor a login, pick the drive, because its error explains how to create
     // one.
-    Ok((is_local || RegisteredServer::registered_urls().is_empty()).then_some(store))
+    if is_local || RegisteredServer::registered_urls().is_empty() {
+        Ok(Some(store))
+    } else {
+        Ok(None)
+    }
 }
 
 impl ApiServer {
@@ -305,6 +310,7 @@ impl ApiServer {
             fingerprint,
             ..
         } = client::status(store).ok()??;
+        // The status reports the WebDAV URL of the home project.
         let url = url?.strip_suffix("/dav/home/")?.to_owned();
         let local_url = local_url.unwrap_or_else(|| url.clone());
         Some(RunningServer {
@@ -397,11 +403,13 @@ impl ApiServer {
             return server.call(&call, None);
         }
         let session = match self.session.get() {
-            Some(session) => session.clone(),
-            None => self.log_in(server)?,
+            Some(session) => session,
+            None => {
+                let session = self.log_in(server)?;
+                self.session.get_or_init(|| session)
+            }
         };
-        let _ = self.session.set(session.clone());
-        server.call(&call, Some(&session))
+        server.call(&call, Some(session))
     }
 
     /// Like [`ApiServer::request`], for a slow request that needs no password. Passes its phases to
@@ -436,6 +444,7 @@ impl ApiServer {
         };
         server.call_as_job(&call, &mut |progress| {
             report(progress);
+            // Returning `false` cancels the job.
             match &mut signals {
                 Some(signals) => signals.wait(JOB_POLL_INTERVAL) == WakeReason::Timeout,
                 None => Stop::new().pause(JOB_POLL_INTERVAL),
@@ -449,7 +458,7 @@ impl ApiServer {
             Some(password) => password.clone(),
             None => match server.recent_session() {
                 Some(session) => return Ok(session),
-                None => prompt::password(&server.user, false)?,
+                None => prompt::password(&server.user)?,
             },
         };
         server.start_session(&Login {

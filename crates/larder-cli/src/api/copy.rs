@@ -126,12 +126,12 @@ impl CopyArgs {
         let server = self.server.find_for(output.context, &to)?;
         let access = ProjectAccess::acquire(&server, project, Scopes::Write)?;
         let origin = &HttpOrigin::new(access.connection()?, project);
-        let id = if project == HOME {
+        let project_id = if project == HOME {
             HOME.to_owned()
         } else {
             origin.project_id()?
         };
-        let ids = &shared_ids(output.context, access.url(), &id)?;
+        let ids = &shared_ids(output.context, access.url(), &project_id)?;
 
         let on_event = &|event: UploadEvent<'_>| match event {
             UploadEvent::Uploaded {
@@ -233,11 +233,8 @@ impl CopyArgs {
 /// Determines whether the command uploads or downloads, based on which side is local. `exists`
 /// checks whether a local path exists.
 fn direction(from: &[String], to: &str, exists: &dyn Fn(&Path) -> bool) -> Direction {
-    if !is_local_path(to)
-        && from
-            .iter()
-            .all(|path| is_local_path(path) || exists(Path::new(path)))
-    {
+    let is_local_source = |path: &String| is_local_path(path) || exists(Path::new(path));
+    if !is_local_path(to) && from.iter().all(is_local_source) {
         Direction::Upload
     } else {
         Direction::Download
@@ -273,7 +270,9 @@ fn explain_bad_source(error: Error, file: &str, to: &str) -> Error {
 
 /// Returns the number of connections for a download with this priority, from one to four.
 fn connection_count(priority: u8) -> usize {
-    (usize::from(priority) * 4).div_ceil(10)
+    const MAX_CONNECTIONS: usize = 4;
+    const MAX_PRIORITY: usize = 10;
+    (usize::from(priority) * MAX_CONNECTIONS).div_ceil(MAX_PRIORITY)
 }
 
 /// Prints one line for each file, above the progress bar.
@@ -291,8 +290,10 @@ impl Output<'_> {
     fn skipped(&self, path: &str, error: &Error) {
         self.has_skipped.store(true, Ordering::Relaxed);
         // The message of an I/O error only repeats the path.
-        let reason =
-            std::error::Error::source(error).map_or_else(|| error.to_string(), ToString::to_string);
+        let reason = match std::error::Error::source(error) {
+            Some(cause) => cause.to_string(),
+            None => error.to_string(),
+        };
         self.bar.suspend(|| {
             eprintln!(
                 "larder: skipped {}: {}",

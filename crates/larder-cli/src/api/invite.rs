@@ -73,7 +73,10 @@ impl InviteArgs {
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let Self { server, command } = self;
         let server = match &command {
-            InviteCommand::Accept { link } => server.or(split_link(link).0),
+            InviteCommand::Accept { link } => {
+                let (url, _secret) = split_link(link);
+                server.or(url)
+            }
             _ => server,
         };
         let server = server.find(context)?;
@@ -112,7 +115,8 @@ impl InviteArgs {
                 context.print(&format!("Revoked {id}"), &json!({ "id": id }));
             }
             InviteCommand::Accept { link } => {
-                let path = format!("/api/invites/{}/accept", encoded(split_link(&link).1));
+                let (_url, secret) = split_link(&link);
+                let path = format!("/api/invites/{}/accept", encoded(secret));
                 let joined = server.request("POST", &path, None)?;
                 context.show_entry(&joined, |joined: Membership| {
                     let role = joined.role.name();
@@ -127,7 +131,8 @@ impl InviteArgs {
 /// Splits an invitation link into the server URL, if present, and the secret.
 fn split_link(link: &str) -> (Option<&str>, &str) {
     match link.trim().rsplit_once("/invite/") {
-        Some((url, secret)) => (Some(url).filter(|url| !url.is_empty()), secret),
+        Some(("", secret)) => (None, secret),
+        Some((url, secret)) => (Some(url), secret),
         None => (None, link.trim()),
     }
 }

@@ -60,10 +60,11 @@ impl MoveGuard {
     /// `Invalid`, with the reason.
     pub(super) fn check(&self, path: &Path) -> Result<()> {
         let known = self.0.iter().find(|(in_use, _)| in_use == path);
-        match known
-            .map(|(_, description)| description.as_str())
-            .or_else(|| recognize(path))
-        {
+        let description = match known {
+            Some((_, description)) => Some(description.as_str()),
+            None => recognize(path),
+        };
+        match description {
             Some(description) => Err(Error::invalid(format!(
                 "{} is {description}",
                 path.display()
@@ -105,6 +106,7 @@ fn configured_files(context: &CliContext) -> Vec<PathBuf> {
 
 /// Returns the target of `path`, and the components of `path` that are symlinks.
 fn target_and_links(path: &Path) -> Vec<PathBuf> {
+    // Resolves the directory of a symlink without following the symlink itself.
     let locate = |link: &Path| Some(link.parent()?.canonicalize().ok()?.join(link.file_name()?));
     let links = path
         .ancestors()
@@ -119,15 +121,15 @@ fn recognize_pem(line: &str) -> Option<&'static str> {
         .strip_prefix("-----BEGIN ")?
         .trim_end()
         .strip_suffix("-----")?;
-    (label.ends_with("PRIVATE KEY") || label == "CERTIFICATE")
-        .then_some("a private key or a certificate")
+    let is_for_tls = label.ends_with("PRIVATE KEY") || label == "CERTIFICATE";
+    is_for_tls.then_some("a private key or a certificate")
 }
 
 /// Recognizes a protected path by its content, which also works for the drives of other users.
 fn recognize(path: &Path) -> Option<&'static str> {
     let metadata = path.symlink_metadata().ok()?;
-    // Only the server knows where its key file is. A key inside the drive that it encrypts would be
-    // lost.
+    // Only the server knows where its key file is, so protect every file that looks like a key.
+    // Moving a key into the drive that it encrypts would make the drive unreadable.
     if metadata.is_file() && metadata.len() <= MAX_KEY_FILE_BYTES {
         let text = fs::read_to_string(path).ok()?;
         let is_key = text.trim().len() == KEY_DIGITS

@@ -199,31 +199,24 @@ fn parse_retention(text: &str) -> Result<Option<u32>> {
 }
 
 fn format_changed(project: Project) -> String {
-    let until = project.history_purged_at.as_deref().map(to_local);
-    let note = until.map(|until| {
-        format!("Older history is kept until {until}, in case you want to undo this\n")
-    });
-    let peers = if project.member_peers {
-        MEMBER_PEERS_NOTE
-    } else {
-        ""
-    };
-    format!(
-        "{}{}{peers}",
-        format_projects(&[project]),
-        note.unwrap_or_default()
-    )
+    let mut text = format_projects(std::slice::from_ref(&project));
+    if let Some(purged_at) = &project.history_purged_at {
+        let until = to_local(purged_at);
+        text += &format!("Older history is kept until {until}, in case you want to undo this\n");
+    }
+    if project.member_peers {
+        text += MEMBER_PEERS_NOTE;
+    }
+    text
 }
 
 fn format_transferred(project: Project, user: &str) -> String {
-    let is_offered = project.payer.as_deref() != Some(user);
-    let note =
-        is_offered.then(|| format!("{user} can accept the transfer by running the same command\n"));
-    format!(
-        "{}{}",
-        format_projects(&[project]),
-        note.unwrap_or_default()
-    )
+    let awaits_acceptance = project.payer.as_deref() != Some(user);
+    let mut text = format_projects(&[project]);
+    if awaits_acceptance {
+        text += &format!("{user} can accept the transfer by running the same command\n");
+    }
+    text
 }
 
 fn format_projects(projects: &[Project]) -> String {

@@ -51,6 +51,7 @@ impl SearchArgs {
             server.project_api_path(&project_path.project)?,
             encoded(&text)
         );
+        // Request one extra result to find out whether there are more.
         let mut files: Vec<ApiObject<FileEntry>> =
             server.list_up_to(&path, limit.saturating_add(1))?;
         let has_more = files.len() > limit;

@@ -128,7 +128,7 @@ impl CreateArgs {
             upload,
             both,
             expires,
-            password,
+            password: wants_generated_password,
             password_stdin,
             downloads,
             files,
@@ -143,7 +143,8 @@ impl CreateArgs {
             parse_expiry(Some(&expires))?
         };
 
-        let generated = password.then(|| generate_password(larder_daemon::random::fill));
+        let generated =
+            wants_generated_password.then(|| generate_password(larder_daemon::random::fill));
         let password = if password_stdin {
             Some(server.new_password()?)
         } else {
@@ -203,7 +204,7 @@ fn format_created(share: &Share, generated: Option<&str>, note: Option<&str>) ->
     if let Some(password) = generated {
         fields.add("Password", format!("{password} (shown only once)"));
     }
-    fields.add("Opens", path(share));
+    fields.add("Opens", format_path(share));
     fields.add("Allows", format_permissions(share));
     fields.add("Expires", format_expiry(share.expires.as_deref()));
     fields.add("ID", &share.id);
@@ -222,9 +223,11 @@ fn format_shares(shares: &[Share], projects: &[Project]) -> String {
         let password = if share.password { "yes" } else { "no" };
         let Share { id, by, .. } = share;
         let opens = match projects.iter().find(|project| project.id == share.project) {
-            Some(project) if share.path.is_some() => format!("{}{}", project.name, path(share)),
-            Some(project) => format!("{} {}", project.name, path(share)),
-            None => path(share),
+            Some(project) if share.path.is_some() => {
+                format!("{}{}", project.name, format_path(share))
+            }
+            Some(project) => format!("{} {}", project.name, format_path(share)),
+            None => format_path(share),
         };
         table.add([
             id.clone(),
@@ -238,7 +241,7 @@ fn format_shares(shares: &[Share], projects: &[Project]) -> String {
     table.to_string()
 }
 
-fn path(share: &Share) -> String {
+fn format_path(share: &Share) -> String {
     share
         .path
         .as_ref()
@@ -246,21 +249,22 @@ fn path(share: &Share) -> String {
 }
 
 fn format_permissions(share: &Share) -> String {
-    let downloads = share.downloads.map_or_else(
-        || "downloads".to_owned(),
-        |remaining| count(remaining, "more download"),
-    );
-    let total = share
-        .upload_bytes
-        .map(|bytes| format!(" ({})", size(bytes)))
-        .unwrap_or_default();
-    match share
-        .files
-        .map(|files| format!("up to {}{total}", count(files, "upload")))
-    {
-        Some(uploads) if share.kind == ShareKind::Both => format!("{downloads}, {uploads}"),
-        Some(uploads) => uploads,
-        None => downloads,
+    let downloads = match share.downloads {
+        Some(remaining) => count(remaining, "more download"),
+        None => "downloads".to_owned(),
+    };
+    let Some(max_uploads) = share.files else {
+        return downloads;
+    };
+
+    let mut uploads = format!("up to {}", count(max_uploads, "upload"));
+    if let Some(bytes) = share.upload_bytes {
+        uploads += &format!(" ({})", size(bytes));
+    }
+    if share.kind == ShareKind::Both {
+        format!("{downloads}, {uploads}")
+    } else {
+        uploads
     }
 }
 

@@ -201,15 +201,11 @@ fn format_tokens(tokens: &[TokenEntry]) -> String {
 }
 
 fn format_last_use(last_use: &TokenUse) -> String {
-    let address = last_use
-        .address
-        .as_ref()
-        .map(|address| format!(" from {address}"));
-    format!(
-        "{}{}",
-        to_local(&last_use.time),
-        address.unwrap_or_default()
-    )
+    let time = to_local(&last_use.time);
+    match &last_use.address {
+        Some(address) => format!("{time} from {address}"),
+        None => time,
+    }
 }
 
 #[cfg(test)]

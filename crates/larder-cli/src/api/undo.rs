@@ -65,6 +65,7 @@ impl UndoArgs {
         let server = self.server.find_for(context, &project_path)?;
         let api_path = format!("{}/undo", server.project_api_path(&project_path.project)?);
         let Some(since) = &self.since else {
+            // Only `--back` can be used without `--since`.
             let response = request(&server, &api_path, None)?;
             return finish(context, &response, "");
         };
@@ -87,7 +88,7 @@ impl UndoArgs {
             } else {
                 MAX_PREVIEWED
             };
-            let preview = format_preview(&decode(&response)?, limit);
+            let preview = format_preview(&require_changes(&response)?, limit);
             if self.dry_run {
                 context.print(preview.trim_end(), &response);
                 return Ok(ExitCode::SUCCESS);
@@ -106,7 +107,7 @@ impl UndoArgs {
 
         selection.preview = false;
         let response = request(&server, &api_path, Some(&selection))?;
-        decode(&response)?;
+        require_changes(&response)?;
 
         let project = if self.path == "home" {
             String::new()
@@ -121,8 +122,8 @@ impl UndoArgs {
     }
 }
 
-/// Undoes or previews `selection`, or takes back the last undo if there is none. Shows the progress
-/// meanwhile.
+/// Undoes or previews `selection`, while showing the progress. Without a selection, takes back the
+/// last undo.
 fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) -> Result<Value> {
     let method = if selection.is_some() {
         "POST"
@@ -137,7 +138,8 @@ fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) ->
     };
 
     // A preview needs no cancellation, and Ctrl-C must still work at the prompt that follows it.
-    let is_cancelable = selection.is_none_or(|selection| !selection.preview);
+    let is_preview = selection.is_some_and(|selection| selection.preview);
+    let is_cancelable = !is_preview;
     progress::show_during(|report| {
         let show = |progress: TaskProgress| {
             let step = match progress.step.as_str() {
@@ -157,7 +159,7 @@ fn request(server: &ApiServer, path: &str, selection: Option<&ChangesToUndo>) ->
 
 /// Decodes the response, and fails if no change matches. A mistyped name should not look like a
 /// success.
-fn decode(response: &Value) -> Result<UndoResult> {
+fn require_changes(response: &Value) -> Result<UndoResult> {
     let result: UndoResult = client::decode(response)?;
     if change_count(&result) == 0 && result.problem_count == 0 {
         let message = format!(
@@ -299,7 +301,7 @@ mod tests {
               /b: it has been changed again since
         "#]]
         .assert_eq(&format_preview(
-            &decode(&preview).expect("the preview is valid"),
+            &require_changes(&preview).expect("the preview is valid"),
             2,
         ));
     }

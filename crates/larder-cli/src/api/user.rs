@@ -174,7 +174,7 @@ impl UserArgs {
                     server_role: admin.map(server_role),
                     disabled,
                     quota: quota.as_deref().map(parse_quota).transpose()?,
-                    email: email.map(|email| (email != "off").then_some(email)),
+                    email: email.map(|email| if email == "off" { None } else { Some(email) }),
                     remove_totp: no_totp,
                     remove_passkeys: no_passkeys,
                     ..UserChange::default()
@@ -191,8 +191,11 @@ impl UserArgs {
                 if !revoke_devices && !is_quiet {
                     revoke_devices = confirm_revoke_tokens(&server, &name)?;
                 }
-                let generated =
-                    (!password_stdin).then(|| generate_password(larder_daemon::random::fill));
+                let generated = if password_stdin {
+                    None
+                } else {
+                    Some(generate_password(larder_daemon::random::fill))
+                };
                 let password = match &generated {
                     Some(password) => password.clone(),
                     None => server.new_password()?,
@@ -300,6 +303,7 @@ fn format_users(users: &[User]) -> String {
         ..
     } in users
     {
+        // For a disabled account, the "Server" column shows the state instead of the role.
         let server = if *state == AccountState::Disabled {
             json_name(state)
         } else {

@@ -102,14 +102,15 @@ impl ConflictsArgs {
     fn list(&self, context: &CliContext, pairs: &[SyncPair]) -> Result<Value> {
         let folders = context.resolve_all_on_device(self.path.as_deref());
         let has_mount = match folders.as_deref() {
+            // A single drive may be the local drive, which has no project URL.
             Ok([(store, _)]) => ProjectUrl::read(&store.data)?.is_some(),
             Ok(_) => true,
             Err(error) => error.kind() != ErrorKind::NotFound,
         };
         let mut conflicts: Vec<Value> = Vec::new();
-        // Without a mount, skip this step only if there are synced folders to list instead.
-        // Otherwise run it, so that it reports that nothing is mounted.
-        if has_mount || self.path.is_some() || pairs.is_empty() {
+        // With neither a mount nor a synced folder, this step reports that nothing is mounted.
+        let lists_synced_folders = self.path.is_none() && !pairs.is_empty();
+        if has_mount || !lists_synced_folders {
             conflicts = conflicts_in_mounts(
                 folders?,
                 &target::mounted().unwrap_or_default(),

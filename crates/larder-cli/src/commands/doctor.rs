@@ -82,7 +82,7 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     let mut findings = vec![
         check_data_directory(data, !servers.is_empty()),
         check_free_space(data),
-        server(data),
+        check_local_server(data),
         check_fuse(),
         check_open_file_limit(),
     ];
@@ -103,13 +103,15 @@ fn check(context: &CliContext) -> Result<Vec<Finding>> {
     if let Some(status) = status {
         findings.extend(check_unstored_files(status.not_stored));
         findings.extend(check_missing_segments(status.missing_segments));
-        findings.extend(status.backup.as_ref().map(backup));
+        findings.extend(status.backup.as_ref().map(check_backup));
         findings.extend(status.notify.map(check_notifications));
     }
     findings.extend(suggest_backup(data));
 
     let mut mounts = mount_table::topmost()?;
-    mounts.retain(|mount| !is_single_drive || (mount.is_trusted() && mount.source == *data));
+    if is_single_drive {
+        mounts.retain(|mount| mount.is_trusted() && mount.source == *data);
+    }
     let is_root = rustix::process::geteuid().is_root();
     mounts.retain(|mount| should_check(mount, is_root));
     findings.extend(mounts.iter().map(|mount| check_mount(settings, mount)));
@@ -231,7 +233,7 @@ fn check_free_space(data: &Path) -> Finding {
     }
 }
 
-fn server(data: &Path) -> Finding {
+fn check_local_server(data: &Path) -> Finding {
     let check = "server";
     if let Err(error) = check_service_disk(data) {
         return Finding::problem(check, error.to_string());
@@ -271,19 +273,18 @@ fn check_drive(settings: &StoreSettings) -> Option<Finding> {
     let error = match OpenDrive::open_existing(settings) {
         Ok(opened) => {
             let incomplete = check_missing_segments(opened.store.missing_segments());
-            return incomplete.or_else(|| BackupResponse::read(&opened).as_ref().map(backup));
+            return incomplete.or_else(|| BackupResponse::read(&opened).as_ref().map(check_backup));
         }
         Err(error) => error,
     };
-    let advice = error
-        .hint()
-        .map(|hint| format!(": {hint}"))
-        .unwrap_or_default();
-    matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported)
-        .then(|| Finding::problem("drive", format!("{error}{advice}")))
+    if !matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::Unsupported) {
+        return None;
+    }
+    let advice = output::prefixed(": ", error.hint());
+    Some(Finding::problem("drive", format!("{error}{advice}")))
 }
 
-fn backup(backup: &BackupResponse) -> Finding {
+fn check_backup(backup: &BackupResponse) -> Finding {
     Finding {
         check: "backup",
         ok: backup.is_healthy(),
@@ -309,16 +310,20 @@ fn check_notifications(status: NotifyStatus) -> Finding {
 /// itself, because systemd or a container may restrict it more than this command.
 fn check_thumbnails(settings: &StoreSettings, is_served: bool) -> Option<Finding> {
     let result = if is_served {
-        client::send_to_running(settings, &ControlRequest::TestThumbnails)
-            .transpose()?
-            .map(drop)
-    } else if contains_drive(&settings.data) && !settings.data.join(ORIGIN_FILE).exists() {
+        match client::send_to_running(settings, &ControlRequest::TestThumbnails) {
+            Ok(Some(_)) => Ok(()),
+            // The server has stopped in the meantime.
+            Ok(None) => return None,
+            Err(error) => Err(error),
+        }
+    } else if contains_drive(&settings.data) && !is_mirror(&settings.data) {
         larder_thumbnails::self_test()
     } else {
         return None;
     };
     let message = match &result {
         Ok(()) => describe_decoders(&larder_thumbnails::missing_decoders()),
+        // The running server is too old to have this test.
         Err(error) if error.code() == ErrorCode::UnknownCommand => return None,
         Err(error) => {
             format!("{error}: allow the server to use seccomp, as the packaged systemd unit does")
@@ -329,6 +334,11 @@ fn check_thumbnails(settings: &StoreSettings, is_served: bool) -> Option<Finding
         ok: result.is_ok(),
         message,
     })
+}
+
+/// Returns true if the drive in `data` only mirrors a project on a server.
+fn is_mirror(data: &Path) -> bool {
+    data.join(ORIGIN_FILE).exists()
 }
 
 /// Names the missing decoders. They are optional, so the check does not fail without them.
@@ -350,8 +360,7 @@ fn describe_decoders(missing: &[&str]) -> String {
 /// Mentions that a drive has no backup, unless it only mirrors a server. This is not a failure,
 /// because the operator may protect the drive in another way, such as snapshots.
 fn suggest_backup(data: &Path) -> Option<Finding> {
-    let is_unprotected =
-        contains_drive(data) && !has_backup(data) && !data.join(ORIGIN_FILE).exists();
+    let is_unprotected = contains_drive(data) && !has_backup(data) && !is_mirror(data);
     let message = "none; to survive a disk failure, start one with `larder up --backup DIRECTORY`";
     is_unprotected.then(|| Finding::fine("backup", message.into()))
 }
@@ -423,15 +432,11 @@ fn reported_hidden_entries(
     mount: &mount_table::MountEntry,
 ) -> Option<usize> {
     let status = mount_status(settings, mount)?;
-    status.mounts.contains(&mount.dir).then_some(())?;
-    Some(
-        status
-            .hidden
-            .unwrap_or_default()
-            .get(mount.dir.to_str()?)
-            .copied()
-            .unwrap_or(0),
-    )
+    if !status.mounts.contains(&mount.dir) {
+        return None;
+    }
+    let hidden_by_dir = status.hidden.unwrap_or_default();
+    Some(hidden_by_dir.get(mount.dir.to_str()?).copied().unwrap_or(0))
 }
 
 /// Reports a remote mount that cannot reach its server.
@@ -449,7 +454,9 @@ fn mount_status(
     settings: &StoreSettings,
     mount: &mount_table::MountEntry,
 ) -> Option<StatusResponse> {
-    mount.is_trusted().then_some(())?;
+    if !mount.is_trusted() {
+        return None;
+    }
     client::status(&StoreSettings {
         data: mount.source.clone(),
         ..settings.clone()

@@ -35,6 +35,7 @@ impl EventsArgs {
         };
         let mut out = std::io::stdout().lock();
         let mut outcome = Ok(());
+        // Returns whether to keep listening.
         let mut print = |event: &Value| {
             let text = match client::decode(event) {
                 Ok(event) if !context.options.json => {
@@ -42,13 +43,19 @@ impl EventsArgs {
                 }
                 _ => event.to_string(),
             };
-            let written = output::write(&mut out, &format!("{text}\n"));
-            let keep_going = matches!(written, Ok(true));
-            outcome = written.map(drop);
-            keep_going
+            match output::write(&mut out, &format!("{text}\n")) {
+                Ok(is_output_open) => is_output_open,
+                Err(error) => {
+                    outcome = Err(error);
+                    false
+                }
+            }
         };
+
         let subscribed = client::subscribe(&store, &ControlRequest::Events { path }, &mut print)?;
-        subscribed.ok_or_else(|| not_running_error(&store))?;
+        if subscribed.is_none() {
+            return Err(not_running_error(&store));
+        }
         outcome.map(|()| ExitCode::SUCCESS)
     }
 }

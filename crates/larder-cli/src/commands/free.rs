@@ -24,14 +24,14 @@ impl FreeArgs {
         context.request_and_show(
             &store,
             ControlRequest::Free { path },
-            |response: FreeResponse| freed(&response.freed),
+            |response: FreeResponse| format_freed(&response.freed),
         )
     }
 }
 
 /// Describes how much was freed, and why the rest was kept.
-fn freed(response: &FreeReport) -> String {
-    let files = [
+fn format_freed(response: &FreeReport) -> String {
+    let kept = [
         (response.pinned_files, "pinned (see `larder rules`)"),
         (response.unsent_files, "not sent to the server yet"),
         (response.open_files, "open for writing"),
@@ -40,14 +40,16 @@ fn freed(response: &FreeReport) -> String {
             "being fetched (cancel with `larder admin cancel`)",
         ),
     ];
-    let kept = files.into_iter().filter(|(files, _)| *files > 0);
-    let kept = kept.map(|(files, reason)| format!("Kept {}: {reason}\n", count(files, "file")));
-    let shared = (response.kept_bytes > 0).then(|| {
-        format!(
-            "Kept {} in use by other files or applications\n",
-            size(response.kept_bytes)
-        )
-    });
-    let freed = format!("Freed {}\n", size(response.freed_bytes));
-    [freed].into_iter().chain(kept).chain(shared).collect()
+
+    let mut text = format!("Freed {}\n", size(response.freed_bytes));
+    for (files, reason) in kept {
+        if files > 0 {
+            text += &format!("Kept {}: {reason}\n", count(files, "file"));
+        }
+    }
+    if response.kept_bytes > 0 {
+        let shared = size(response.kept_bytes);
+        text += &format!("Kept {shared} in use by other files or applications\n");
+    }
+    text
 }

@@ -46,6 +46,7 @@ struct LocalOption {
 }
 
 impl LocalOption {
+    /// Returns the device's history if `--local` was given, and otherwise `source`.
     fn or(self, source: Source) -> Source {
         if self.local { Source::Device } else { source }
     }
@@ -56,14 +57,15 @@ impl LocalOption {
 enum Source {
     /// The device's own history.
     Device,
-    /// The server's history, because version numbers and cursors differ between the two.
+    /// The server's history, for a request with a version number or a cursor. These differ between
+    /// the server and the device.
     Server,
     /// Like `Server`, for a request that `--local` cannot replace.
     ServerOnly,
     /// The server's history if possible, and otherwise the device's.
     Any,
-    /// Like `Any`, but a reachable server must have all changes, so that both agree on the previous
-    /// version.
+    /// Like `Any`, but fails if the server is reachable and still lacks some of the device's
+    /// changes, because the two would then disagree about which version is the previous one.
     InSync,
 }
 
@@ -218,7 +220,9 @@ impl DeletedArgs {
             "deleted": page.items,
             "next": page.next_cursor,
         });
-        context.show(&response, |page| format!("{title}{}", deleted(&page)))
+        context.show(&response, |page| {
+            format!("{title}{}", format_deleted(&page))
+        })
     }
 }
 
@@ -279,10 +283,8 @@ impl PathHistory {
     }
 
     fn in_drive(store: StoreSettings, path: Vec<u8>) -> Result<Self> {
-        if ProjectUrl::read(&store.data)
-            .ok()
-            .flatten()
-            .is_some_and(|url| url.is_past())
+        if let Ok(Some(url)) = ProjectUrl::read(&store.data)
+            && url.is_past()
         {
             let error = Error::invalid("a mount of the past has no history of its own");
             return Err(
@@ -350,7 +352,8 @@ impl PathHistory {
             return own_history();
         };
 
-        // Read first, so that a restore never runs in both places because its response was lost.
+        // Test the connection with a read-only request. Falling back after a restore whose
+        // response was lost would run the restore on both the server and the device.
         let connected = ServerOption::default()
             .or(Some(&url.server))
             .find(context)
@@ -422,7 +425,8 @@ impl PathHistory {
 /// Permanently removes deleted files and frees their space. Asks for confirmation on a terminal if
 /// this affects all projects.
 fn purge(context: &CliContext, path: Option<PathBuf>) -> Result<ExitCode> {
-    // Without `--purge`, such a path starts with a project. It must not name something else here.
+    // A listing reads a relative path outside a mount as PROJECT/PATH. Reject such a path, because
+    // it would resolve to different files here.
     if let Some(path) = &path
         && !is_local_path(&path.to_string_lossy())
         && context.target(path)?.source.is_none()
@@ -545,7 +549,7 @@ fn format_versions(versions: &[FileVersion]) -> String {
     table.to_string()
 }
 
-fn deleted(page: &DeletedPage) -> String {
+fn format_deleted(page: &DeletedPage) -> String {
     if page.deleted.is_empty() && page.next.is_none() {
         return format!("No deleted files in {}\n", escape::line(&page.path));
     }

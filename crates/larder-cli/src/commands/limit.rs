@@ -64,14 +64,7 @@ impl LimitArgs {
     /// # Errors
     /// `Invalid` if the path is not in a remote mount; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let modes = [
-            (self.offline, NetworkMode::Offline),
-            (self.metered, NetworkMode::Metered),
-            (self.online, NetworkMode::Online),
-        ];
-        let network_mode = modes
-            .into_iter()
-            .find_map(|(is_given, mode)| is_given.then_some(mode));
+        let network_mode = self.network_mode();
 
         let projects = match &self.mount {
             Some(mount) => target::remotes_in(mount)?,
@@ -80,12 +73,16 @@ impl LimitArgs {
         let covers_all_projects =
             !projects.is_empty() || (self.mount.is_none() && context.options.data.is_none());
         let mut sources = match &self.mount {
-            Some(mount) if projects.is_empty() => vec![target::remote(mount)?.0],
+            Some(mount) if projects.is_empty() => {
+                let (data, _) = target::remote(mount)?;
+                vec![data]
+            }
             Some(_) => projects.into_iter().map(|(data, _)| data).collect(),
-            None => context.sources(network_mode.is_some())?,
+            None if network_mode.is_some() => context.remote_sources()?,
+            None => context.sources()?,
         };
 
-        let is_plain = self.has_no_arguments();
+        let has_no_arguments = self.has_no_arguments();
         let account = self
             .user
             .map(LimitTarget::User)
@@ -115,7 +112,7 @@ impl LimitArgs {
         let mounts = existing(target::remotes())?.unwrap_or_default();
         // Without arguments, also show the limits of all mounted projects. Skip this with `--json`,
         // because scripts expect the limits of a single drive.
-        if is_plain && context.options.data.is_none() && !context.options.json {
+        if has_no_arguments && context.options.data.is_none() && !context.options.json {
             let others = mounts
                 .iter()
                 .map(|(data, _)| data)
@@ -150,6 +147,18 @@ impl LimitArgs {
             context.show(&response, |limits: LimitsResponse| format_limits(&limits))
         })?;
         Ok(ExitCode::SUCCESS)
+    }
+
+    fn network_mode(&self) -> Option<NetworkMode> {
+        if self.offline {
+            Some(NetworkMode::Offline)
+        } else if self.metered {
+            Some(NetworkMode::Metered)
+        } else if self.online {
+            Some(NetworkMode::Online)
+        } else {
+            None
+        }
     }
 
     /// Returns true if the command has no arguments, and so shows all limits.
@@ -190,6 +199,7 @@ fn format_limits(limits: &LimitsResponse) -> String {
     fields.to_string()
 }
 
+/// Returns the label, the configured limit and the current rate for each direction.
 fn directions(limits: &LimitsResponse) -> [(&'static str, &str, &str); 3] {
     [
         ("Down", &limits.down, &limits.down_now),
@@ -200,8 +210,11 @@ fn directions(limits: &LimitsResponse) -> [(&'static str, &str, &str); 3] {
 
 /// Formats a limit as configured, adding the current rate if the limit has a schedule.
 fn with_rate(limit: &str, current: &str) -> String {
+    let has_schedule = limit.contains([' ', ',']);
+    if !has_schedule {
+        return limit.to_owned();
+    }
     match current {
-        _ if !limit.contains([' ', ',']) => limit.to_owned(),
         // Avoid "currently off", which would suggest that transfers are stopped.
         "off" => format!("{limit} (currently unlimited)"),
         "0" => format!("{limit} (currently paused)"),
@@ -211,13 +224,21 @@ fn with_rate(limit: &str, current: &str) -> String {
 
 /// Summarizes the configured limits in one line, or returns `None` if there are none.
 pub fn summary(limits: &LimitsResponse) -> Option<String> {
-    let configured = directions(limits)
-        .into_iter()
-        .filter(|(_, limit, _)| !matches!(*limit, "" | "off"));
-    let configured = configured
-        .map(|(label, limit, now)| format!("{} {}", label.to_lowercase(), with_rate(limit, now)));
-    let configured: Vec<String> = configured.collect();
-    (!configured.is_empty()).then(|| configured.join(", "))
+    let mut configured = Vec::new();
+    for (label, limit, now) in directions(limits) {
+        if !matches!(limit, "" | "off") {
+            configured.push(format!(
+                "{} {}",
+                label.to_lowercase(),
+                with_rate(limit, now)
+            ));
+        }
+    }
+    if configured.is_empty() {
+        None
+    } else {
+        Some(configured.join(", "))
+    }
 }
 
 /// Describes a network mode.

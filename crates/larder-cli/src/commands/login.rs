@@ -124,7 +124,11 @@ impl LoginPrompts for TerminalPrompts {
 
     fn password(&self, user: &str) -> Result<String> {
         let has_password_source = self.password_stdin || std::io::stdin().is_terminal();
-        let password = prompt::password(user, self.password_stdin);
+        let password = if self.password_stdin {
+            prompt::password_from_stdin()
+        } else {
+            prompt::password(user)
+        };
         password.map_err(|error| {
             if has_password_source {
                 error

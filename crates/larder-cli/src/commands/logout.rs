@@ -67,8 +67,10 @@ impl LogoutArgs {
 /// `url`.
 fn folders_in_use(context: &CliContext, url: &str) -> Result<Vec<PathBuf>> {
     let mut remotes = existing(target::remotes())?.unwrap_or_default();
-    if let Some(data) = &context.options.data {
-        remotes.extend(publication::published_folder(data).map(|dir| (data.clone(), dir)));
+    if let Some(data) = &context.options.data
+        && let Some(dir) = publication::published_folder(data)
+    {
+        remotes.push((data.clone(), dir));
     }
     let remotes = remotes
         .into_iter()

@@ -46,7 +46,8 @@ impl ManifestArgs {
             } else {
                 files.iter().map(format_file).collect()
             };
-            if !output::write(&mut out, &text)? || next.is_none() {
+            let is_output_open = output::write(&mut out, &text)?;
+            if !is_output_open || next.is_none() {
                 return Ok(ExitCode::SUCCESS);
             }
             is_first = false;

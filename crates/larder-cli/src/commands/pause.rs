@@ -46,6 +46,7 @@ impl TransferSelection {
             Some(path) => remotes_in(path)?,
             None => Vec::new(),
         };
+        // A path with no project mounts inside it names a file or folder in a single project.
         if let Some(path) = &self.path
             && projects.is_empty()
         {
@@ -77,10 +78,14 @@ impl TransferSelection {
             _ => TransferScope::All,
         };
 
-        let (mounts, covers_all_projects) = match &context.options.data {
-            _ if !projects.is_empty() => (projects, true),
-            Some(data) => (vec![(data.clone(), data.clone())], false),
-            None => (remotes()?, true),
+        let covers_all_projects = !projects.is_empty() || context.options.data.is_none();
+        let mounts = if !projects.is_empty() {
+            projects
+        } else if let Some(data) = &context.options.data {
+            // Messages show the data directory in place of a mount point.
+            vec![(data.clone(), data.clone())]
+        } else {
+            remotes()?
         };
         let shared = if covers_all_projects && command != FetchCommand::Cancel {
             let sources: Vec<PathBuf> = mounts.iter().map(|(data, _)| data.clone()).collect();

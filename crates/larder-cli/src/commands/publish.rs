@@ -1,7 +1,7 @@
 //! `larder publish`: makes a local folder visible in a project, and uploads content only when
 //! someone reads it.
 
-use super::serve::plan;
+use super::serve::base_plan;
 use crate::context::CliContext;
 use crate::target;
 use clap::{Args, ValueEnum};
@@ -122,7 +122,7 @@ impl PublishArgs {
         };
         let plan = DaemonPlan {
             publish: Some(settings),
-            ..plan(context, store, None, None)
+            ..base_plan(context, store)
         };
         larder_daemon::start(plan, self.daemon)
     }

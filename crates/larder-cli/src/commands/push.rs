@@ -86,12 +86,8 @@ impl PushArgs {
 fn merge(first: PushResponse, second: PushResponse) -> PushResponse {
     let a = first.unsent;
     let b = second.unsent;
-    let not_stored: Vec<String> = first
-        .not_stored
-        .into_iter()
-        .chain(second.not_stored)
-        .flatten()
-        .collect();
+    let mut not_stored = first.not_stored.unwrap_or_default();
+    not_stored.extend(second.not_stored.unwrap_or_default());
     PushResponse {
         unsent: UnsentChanges {
             changes: a.changes + b.changes,
@@ -113,7 +109,7 @@ fn announce_wait(store: &StoreSettings) -> Result<()> {
     };
     let UnsentChanges { changes, error, .. } = client::decode::<PushResponse>(&response)?.unsent;
     if changes > 0 {
-        let reason = error.map_or_else(String::new, |reason| format!(": {reason}"));
+        let reason = prefixed(": ", error);
         eprintln!(
             "larder: waiting for {}{}",
             count(changes, "change"),

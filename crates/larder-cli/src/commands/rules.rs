@@ -83,17 +83,19 @@ impl RulesArgs {
     /// `Invalid` if the path is not in a remote mount or a rule is malformed; errors from applying
     /// the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
-        let change = self
-            .command
-            .map(RulesCommand::change)
-            .transpose()?
-            .flatten();
+        let change = match self.command {
+            Some(command) => command.change()?,
+            None => None,
+        };
         let data = match (&self.place, &context.options.data) {
-            (Some(path), _) => Some(remote(path)?.0),
+            (Some(path), _) => {
+                let (data, _) = remote(path)?;
+                Some(data)
+            }
             (None, Some(data)) => Some(data.clone()),
             (None, None) => default_mount_data()?,
         };
-        response(
+        send_and_print(
             context,
             data,
             ControlRequest::Rules {
@@ -111,7 +113,7 @@ impl PinArgs {
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (data, target) = remote(&self.path)?;
-        response(
+        send_and_print(
             context,
             Some(data),
             ControlRequest::Pin {
@@ -128,7 +130,7 @@ impl UnpinArgs {
     /// `Invalid` if the path is not in a remote mount; errors from applying the change.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let (data, target) = remote(&self.path)?;
-        response(
+        send_and_print(
             context,
             Some(data),
             ControlRequest::Unpin {
@@ -157,7 +159,7 @@ impl RulesCommand {
 }
 
 /// Sends `request` to the drive in `data`, or to the default one, and prints the rules.
-fn response(
+fn send_and_print(
     context: &CliContext,
     data: Option<PathBuf>,
     request: ControlRequest,
@@ -193,17 +195,16 @@ fn join_rule(words: &[String], no_subfolders: bool) -> String {
             word.clone()
         }
     };
-    let flag = no_subfolders.then(|| "--no-subfolders".to_owned());
-    words
-        .iter()
-        .map(quoted)
-        .chain(flag)
-        .collect::<Vec<_>>()
-        .join(" ")
+    let mut parts: Vec<String> = words.iter().map(quoted).collect();
+    if no_subfolders {
+        parts.push("--no-subfolders".to_owned());
+    }
+    parts.join(" ")
 }
 
 fn read_rules_file(file: &Path) -> Result<String> {
     let mut text = Vec::new();
+    // Read one byte past the limit to detect a file that is too large.
     let read = if file == Path::new("-") {
         std::io::stdin()
             .take(MAX_RULES_BYTES + 1)

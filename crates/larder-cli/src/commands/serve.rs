@@ -1,5 +1,5 @@
 //! Builds the plan for `larder up`, which `larder-daemon` then runs. `larder mount` and
-//! `larder publish` also use `plan`.
+//! `larder publish` also use `base_plan`.
 
 use crate::context::CliContext;
 use crate::{escape, prompt};
@@ -7,7 +7,6 @@ use larder_core::{Error, Result};
 use larder_daemon::backup::start;
 use larder_daemon::config::options::{GlobalOptions, ServerOptions};
 use larder_daemon::config::paths::{self, SERVICE_DATA};
-use larder_daemon::config::server::ServerSettings;
 use larder_daemon::config::{Config, StoreSettings};
 use larder_daemon::control::client;
 use larder_daemon::control::status::StatusResponse;
@@ -46,13 +45,15 @@ pub fn serve(
     }
 
     if let Some(database) = context.config.database(options, &backup)? {
+        // A cluster cannot mount its drive. Skip the default mount, and reject any other.
         let default_mount_point = paths::home().map(|home| home.join("Larder"));
         if mount.is_some_and(|mount| Some(mount.dir) != default_mount_point) {
             return Err(instance_lock::mounts_unsupported_error());
         }
         let plan = DaemonPlan {
             admin_password: admin_password(),
-            ..plan(context, store, Some(http), None)
+            http: Some(http),
+            ..base_plan(context, store)
         };
         larder_daemon::cluster::run(plan, backup, database)?;
         return Ok(ExitCode::SUCCESS);
@@ -92,7 +93,9 @@ pub fn serve(
         };
         run(DaemonPlan {
             admin_password: admin_password(),
-            ..plan(context, store, Some(http), mount)
+            http: Some(http),
+            mount,
+            ..base_plan(context, store)
         })
     })
 }
@@ -109,18 +112,13 @@ fn already_running_error(status: &StatusResponse, command: &str) -> Error {
     Error::conflict(message).with_hint(format!("stop it with `{command} stop`"))
 }
 
-/// Builds the plan for a long-running process.
-pub fn plan(
-    context: &CliContext,
-    store: StoreSettings,
-    http: Option<ServerSettings>,
-    mount: Option<MountPlan>,
-) -> DaemonPlan {
+/// Builds the plan for a long-running process. The caller adds what to serve, mount or publish.
+pub fn base_plan(context: &CliContext, store: StoreSettings) -> DaemonPlan {
     let command_prefix = command_prefix(&store);
     DaemonPlan {
         store,
-        http,
-        mount,
+        http: None,
+        mount: None,
         publish: None,
         admin_password: None,
         command_prefix,
@@ -135,11 +133,14 @@ fn command_prefix(store: &StoreSettings) -> String {
     let default_store = Config::load(&GlobalOptions::default())
         .and_then(|config| config.store(&GlobalOptions::default()));
     let is_default = default_store.is_ok_and(|default_store| default_store.data == store.data);
-    match store.data.display() {
+    if store.data == Path::new(SERVICE_DATA) {
         // The system service is managed as root.
-        _ if store.data == Path::new(SERVICE_DATA) => "sudo larder".into(),
-        _ if is_default => "larder".into(),
-        data => format!("larder --data {}", shell_quote(&data.to_string())),
+        "sudo larder".into()
+    } else if is_default {
+        "larder".into()
+    } else {
+        let data = store.data.display().to_string();
+        format!("larder --data {}", shell_quote(&data))
     }
 }
 

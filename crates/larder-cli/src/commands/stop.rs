@@ -101,6 +101,7 @@ pub(super) fn terminate(store: &StoreSettings, server_pid: Option<u32>) -> Resul
             return Err(Error::denied(message));
         }
 
+        // Open the pidfd first, because the process ID may be reused once the server exits.
         let pidfd = pidfd_open(pid, PidfdFlags::empty());
         kill_process(pid, Signal::TERM).map_err(|e| Error::io("stop the server", e.into()))?;
         // Kernels before 5.3 have no pidfd. On those, only wait for the data directory's lock.

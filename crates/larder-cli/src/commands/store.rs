@@ -77,9 +77,10 @@ impl ScrubArgs {
         context.show(&response, |response: ScrubResponse| {
             format_scrub(&response, context.options.verbose)
         })?;
-        decode::<ScrubResponse>(&response)?
-            .problem()
-            .map_or(Ok(ExitCode::SUCCESS), Err)
+        match decode::<ScrubResponse>(&response)?.problem() {
+            Some(error) => Err(error),
+            None => Ok(ExitCode::SUCCESS),
+        }
     }
 }
 
@@ -104,7 +105,10 @@ impl StatsArgs {
     /// `Unavailable` with `--metrics` if no process has the drive open; errors from the request.
     pub fn run(self, context: &CliContext) -> Result<ExitCode> {
         let store = match &self.path {
-            Some(path) => context.resolve(path)?.0,
+            Some(path) => {
+                let (store, _) = context.resolve(path)?;
+                store
+            }
             None => context.store_or_mount()?,
         };
         if !self.metrics {

@@ -87,11 +87,13 @@ impl RoomServer {
         let url = server
             .url_for_others()
             .unwrap_or_else(|| direct_url.clone());
-        let fingerprint =
+        let mut fingerprint =
             trusted.and_then(|text| Some(text.strip_prefix(FINGERPRINT_PREFIX)?.replace(':', "")));
         // A proxy may present a different certificate at the public URL.
-        let fingerprint = fingerprint
-            .filter(|own| url == direct_url || untrusted_fingerprint(&url).as_ref() == Some(own));
+        if fingerprint.is_some() && url != direct_url && untrusted_fingerprint(&url) != fingerprint
+        {
+            fingerprint = None;
+        }
         Ok(Self {
             url,
             fingerprint,

@@ -85,18 +85,17 @@ impl RoomSession<'_> {
             interruption::cancel_on_signal(Box::new(move || to_cancel.shut_down()))?;
 
         let bar = Bar::default();
-        // If no name is given, the server shows the account name.
-        let guest_name = self
-            .server
-            .is_guest
-            .then(|| actor::user_name(actor::ids().0));
+        let name = match &self.options.name {
+            Some(name) => name.clone(),
+            None if self.server.is_guest => {
+                let (uid, _gid) = actor::ids();
+                actor::user_name(uid)
+            }
+            // The server shows the account name instead.
+            None => String::new(),
+        };
         let settings = RoomSettings {
-            name: self
-                .options
-                .name
-                .as_deref()
-                .or(guest_name.as_deref())
-                .unwrap_or_default(),
+            name: &name,
             secret: secret(),
             is_plain: self.options.plain,
             wait_forever: self.options.wait,
@@ -156,7 +155,8 @@ impl RoomSession<'_> {
                 });
                 self.context.print(&text, &value);
                 if !self.context.options.json && std::io::stdout().is_terminal() {
-                    output::print(&qr::render(&code.link(&self.server.url, "")));
+                    let link_without_fingerprint = code.link(&self.server.url, "");
+                    output::print(&qr::render(&link_without_fingerprint));
                 }
             }
             RoomEvent::Proposed { other, user, offer } => {
@@ -269,6 +269,7 @@ fn secret() -> [u8; 32] {
     let path = folder.join(SECRET_FILE);
     let mut options = std::fs::File::options();
     options.write(true).create_new(true).mode(0o600);
+    // If a secret is already saved, this fails, and the saved secret is read below.
     let _ =
         std::fs::create_dir_all(folder).and_then(|()| options.open(&path)?.write_all(&generated));
     std::fs::read(path)

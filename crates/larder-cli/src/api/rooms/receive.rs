@@ -102,13 +102,11 @@ fn parse_room_and_folder(words: &[String]) -> Result<(RoomAddress, &Path)> {
     let (last, leading) = words
         .split_last()
         .ok_or_else(|| Error::invalid("the code is missing"))?;
+    let looks_like_code_or_link = matches!(leading, [only] if only.contains(['-', '/']));
     match RoomAddress::parse(&leading.join(" ")) {
         Ok(address) => Ok((address, Path::new(last))),
-        Err(error)
-            if leading.len() == 1 && (leading[0].contains('-') || leading[0].contains('/')) =>
-        {
-            Err(error)
-        }
+        Err(error) if looks_like_code_or_link => Err(error),
+        // No folder was given, so the last argument is part of the code.
         Err(_) => Ok((RoomAddress::parse(&words.join(" "))?, Path::new("."))),
     }
 }

@@ -52,6 +52,7 @@ impl SendArgs {
         let files = self.list_files()?;
         let is_complete = files.skipped.is_empty();
 
+        // Declared here because `access` borrows it.
         let api;
         let (server, access) = match server_from_link {
             Some(server) => (server, None),

@@ -1,6 +1,6 @@
 //! `larder admin schedule create`: schedules a folder sync on this device, or a server task.
 
-use super::{ApiServer, SCHEDULES_PATH, format_next_run, format_timing, login};
+use super::{ApiServer, LAST_DAY_OF_MONTH, SCHEDULES_PATH, format_next_run, format_timing, login};
 use crate::context::CliContext;
 use crate::target::{absolute, check_outside_mounts};
 use clap::{Args, ValueEnum};
@@ -159,8 +159,9 @@ impl CreateArgs {
                     ..NewSchedule::default()
                 });
             }
-            ("last", _) => (ScheduleType::Monthly, Some(-1)),
+            ("last", _) => (ScheduleType::Monthly, Some(LAST_DAY_OF_MONTH)),
             (_, Ok(day)) => (ScheduleType::Monthly, Some(day)),
+            // Anything else is taken as the name of a weekday.
             (_, Err(_)) => (ScheduleType::Weekly, None),
         };
 

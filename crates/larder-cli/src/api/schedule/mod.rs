@@ -24,6 +24,8 @@ use std::process::ExitCode;
 const SCHEDULES_PATH: &str = "/api/schedules";
 /// Maximum number of counters shown in the summary of a run.
 const MAX_SUMMARY_COUNTERS: usize = 3;
+/// The `day_of_month` that stands for the last day of each month.
+const LAST_DAY_OF_MONTH: i8 = -1;
 
 /// Manage scheduled folder syncs and server maintenance
 #[derive(Args, Debug)]
@@ -122,6 +124,7 @@ impl ScheduleArgs {
         };
 
         let is_task = matches!(&command, ManageCommand::Create(create) if create.is_task());
+        // Without a login, server tasks are the only schedules that can be managed.
         let of_server = of_server
             || is_task
             || (url.is_none() && RegisteredServer::registered_urls().is_empty());
@@ -148,10 +151,11 @@ impl ScheduleArgs {
                 }
                 context.show(&json!(schedules), |_: Value| format_schedules(&schedules))?;
             }
-            ManageCommand::Run { id } => apply_action(context, &server, &id, "run")?,
-            ManageCommand::Disable { id } => apply_action(context, &server, &id, "disable")?,
-            ManageCommand::Enable { id } => apply_action(context, &server, &id, "enable")?,
+            ManageCommand::Run { id } => run_now(context, &server, &id)?,
+            ManageCommand::Disable { id } => set_enabled(context, &server, &id, false)?,
+            ManageCommand::Enable { id } => set_enabled(context, &server, &id, true)?,
             ManageCommand::Remove { id } => {
+                // Look up a folder sync while it still exists, to disallow it on this device below.
                 let removed = if of_server {
                     None
                 } else {
@@ -198,25 +202,25 @@ fn add_device_names(server: &ApiServer, schedules: &mut [ApiObject<ScheduleEntry
     Ok(())
 }
 
-/// Enables, disables or starts a schedule, and prints what happens next.
-fn apply_action(context: &CliContext, server: &ApiServer, id: &str, action: &str) -> Result<()> {
-    let path = format!("{SCHEDULES_PATH}/{}", encoded(id));
-    let changed = if action == "run" {
-        server.request("POST", &format!("{path}/runs"), None)?
-    } else {
-        server.request(
-            "PATCH",
-            &path,
-            Some(json!({ "enabled": action == "enable" })),
-        )?
-    };
-    context.show_entry(&changed, |schedule: ScheduleEntry| match action {
-        "run" if schedule.task.is_some() => format!("{id} will run shortly\n"),
-        "run" => format!(
+/// Requests an immediate run of a schedule.
+fn run_now(context: &CliContext, server: &ApiServer, id: &str) -> Result<()> {
+    let path = format!("{SCHEDULES_PATH}/{}/runs", encoded(id));
+    let changed = server.request("POST", &path, None)?;
+    context.show_entry(&changed, |schedule: ScheduleEntry| match schedule.task {
+        Some(_) => format!("{id} will run shortly\n"),
+        None => format!(
             "{id} will run shortly, provided that its device is running \
              `larder admin schedule serve`\n"
         ),
-        _ => format!("Next run of {id}: {}\n", format_next_run(&schedule)),
+    })
+}
+
+/// Enables or disables a schedule, and prints its next run.
+fn set_enabled(context: &CliContext, server: &ApiServer, id: &str, enabled: bool) -> Result<()> {
+    let path = format!("{SCHEDULES_PATH}/{}", encoded(id));
+    let changed = server.request("PATCH", &path, Some(json!({ "enabled": enabled })))?;
+    context.show_entry(&changed, |schedule: ScheduleEntry| {
+        format!("Next run of {id}: {}\n", format_next_run(&schedule))
     })
 }
 
@@ -231,7 +235,7 @@ fn login(server: &ApiServer) -> Result<&RegisteredServer> {
 
 /// Looks up a folder schedule by ID.
 fn find_schedule(server: &ApiServer, id: &str) -> Result<ScheduleEntry> {
-    let schedules: Vec<ScheduleEntry> = server.list(&list_path(false))?;
+    let schedules: Vec<ScheduleEntry> = server.list(SCHEDULES_PATH)?;
     let found = schedules
         .into_iter()
         .find(|schedule| schedule.schedule_id == id);
@@ -293,7 +297,7 @@ fn format_timing(schedule: &ScheduleEntry) -> String {
     } = schedule;
     let days = match (day_of_week, day_of_month) {
         (Some(day), _) => day.clone(),
-        (None, Some(-1)) => "last day of the month".to_owned(),
+        (None, Some(LAST_DAY_OF_MONTH)) => "last day of the month".to_owned(),
         (None, Some(day)) => format!("day {day} of the month"),
         (None, None) => json_name(schedule_type).replace('_', " "),
     };

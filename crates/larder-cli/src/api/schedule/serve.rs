@@ -65,6 +65,7 @@ pub fn run(context: &CliContext, server: Option<&str>, once: bool) -> Result<Exi
     }
 
     sd_notify::notify("STOPPING=1");
+    // Stop the schedules of every server, and keep the first error.
     let mut outcome = Ok(());
     for schedules in per_server {
         let result = schedules.stop();

@@ -71,6 +71,7 @@ pub fn run(context: &CliContext, plan: &MountAllPlan) -> Result<()> {
 
     let saved_projects = KnownProjects::load(&plan.data)
         .filter(|saved_projects| saved_projects.server == plan.server);
+    // If the server is unreachable, mount the projects that it listed last time.
     let projects = match (follower.fetch_projects(), &saved_projects) {
         (Err(error), Some(saved_projects)) if error.kind() == ErrorKind::Unavailable => {
             saved_projects.projects.clone()
@@ -127,11 +128,10 @@ pub fn mounted_folder(data: &Path) -> Option<PathBuf> {
 /// Returns the folder that holds the data directories of all projects, if `mount` is one of those
 /// projects.
 pub fn data_folder(mount: &MountEntry) -> Option<&Path> {
-    let data = mount
-        .source
-        .parent()
-        .filter(|data| data.join(LOCK_FILE).exists())?;
-    ProjectsFolder::find(mount.dir.parent()?).map(|_| data)
+    let data = mount.source.parent()?;
+    let is_one_of_all_projects =
+        data.join(LOCK_FILE).exists() && ProjectsFolder::find(mount.dir.parent()?).is_some();
+    is_one_of_all_projects.then_some(data)
 }
 
 /// Locks the folder that holds the data directories.
@@ -193,7 +193,8 @@ struct AllProjects<'a> {
 impl AllProjects<'_> {
     /// Mounts the listed projects and announces readiness.
     fn start(&mut self, projects: Vec<OwnProject>) -> Result<()> {
-        for batch in projects[..projects.len().min(self.max_mounts)].chunks(MAX_CONCURRENT_STARTS) {
+        let to_mount = &projects[..projects.len().min(self.max_mounts)];
+        for batch in to_mount.chunks(MAX_CONCURRENT_STARTS) {
             let mut started: Vec<ProjectMount> =
                 batch.iter().map(|project| self.mount(project)).collect();
             started.iter_mut().for_each(ProjectMount::wait_until_ready);
@@ -301,10 +302,11 @@ impl AllProjects<'_> {
         }
     }
 
-    /// Saves the list if it has changed.
+    /// Saves the project list if it has changed, and warns about projects beyond `max_mounts`.
     fn save(&mut self, projects: Vec<OwnProject>) {
         let skipped = projects.len().saturating_sub(self.max_mounts);
-        if std::mem::replace(&mut self.skipped, skipped) != skipped {
+        if skipped != self.skipped {
+            self.skipped = skipped;
             tracing::warn!(
                 projects = skipped,
                 max = self.max_mounts,

@@ -107,10 +107,9 @@ pub fn all() -> Vec<AutostartMount> {
     let Some(home) = paths::home() else {
         return Vec::new();
     };
-    let files = std::fs::read_dir(home.join(SETTINGS_DIR))
-        .into_iter()
-        .flatten()
-        .flatten();
+    let Ok(files) = std::fs::read_dir(home.join(SETTINGS_DIR)) else {
+        return Vec::new();
+    };
     let read = |file: PathBuf| {
         let name = file.file_stem()?.to_str()?.to_owned();
         let text = std::fs::read_to_string(&file).ok()?;
@@ -126,7 +125,10 @@ pub fn all() -> Vec<AutostartMount> {
             failure,
         })
     };
-    files.filter_map(|entry| read(entry.path())).collect()
+    files
+        .flatten()
+        .filter_map(|entry| read(entry.path()))
+        .collect()
 }
 
 /// Decodes a path from a unit name.

@@ -27,9 +27,16 @@ pub fn address(source: &Path, is_only_argument: bool) -> Option<String> {
         return Some(text.to_owned());
     }
     let host = text.split('/').next().unwrap_or_default();
+    if host.is_empty() {
+        return None;
+    }
     // Matches drive.lan or server:4918. A new data directory is unlikely to have such a name.
     let is_host = is_only_argument || host.contains(':') || host.trim_matches('.').contains('.');
-    (is_host && !host.is_empty() && !source.exists()).then(|| text.to_owned())
+    if is_host && !source.exists() {
+        Some(text.to_owned())
+    } else {
+        None
+    }
 }
 
 impl FirstLogin {

@@ -14,7 +14,7 @@ mod remount;
 pub mod shared_change;
 pub mod umount;
 
-use super::serve::plan;
+use super::serve::base_plan;
 use crate::context::CliContext;
 use crate::target::{self, absolute, is_mount_of};
 use clap::Args;
@@ -28,7 +28,7 @@ use larder_daemon::control::protocol::ControlRequest;
 use larder_daemon::drive::mount_table;
 use larder_daemon::drive::mounts::{REMOUNT_OPTION, REPLACE_DEAD_OPTION, create_mount_point};
 use larder_daemon::remote::project_url::{ProjectUrl, devices_folder, server_root_url};
-use larder_daemon::run::MountPlan;
+use larder_daemon::run::{DaemonPlan, MountPlan};
 use larder_daemon::{background, sd_notify};
 use larder_drive::Clock;
 use larder_policy::point_in_time::split_project;
@@ -111,15 +111,18 @@ impl MountArgs {
             create_mount_point(&dir)?;
         }
 
-        if is_persistent && !background::is_child() && assigned_project().is_none() {
-            if autostart::enable(context, &self.source.display().to_string(), &dir)? {
+        if is_persistent && !is_child_process() {
+            let url = self.source.display().to_string();
+            let is_mounted_by_systemd = autostart::enable(context, &url, &dir)?;
+            if is_mounted_by_systemd {
                 return Ok(ExitCode::SUCCESS);
             }
             self.daemon = true;
         }
-        if is_past && address.is_some() && self.daemon && !background::is_child() {
-            // Only the background process resolves the time, because `2h` would differ between the
-            // two.
+        let moves_to_background = self.daemon && !background::is_child();
+        if is_past && address.is_some() && moves_to_background {
+            // Leave resolving the time to the background process, because a relative time such as
+            // `2h` would resolve differently in each process.
             return background::start();
         }
 
@@ -132,6 +135,7 @@ impl MountArgs {
             .clone()
             .or_else(|| devices_folder(&server));
         let data = absolute(&data.ok_or_else(paths::no_home_error)?)?;
+        // `all::run` runs this same command once per project, each time in a child process.
         if let Some(project) = assigned_project() {
             self.source = ProjectUrl::prepare_in(&data, &server, &project.id)?;
             return self.mount_one(context, &dir.join(project.name));
@@ -172,7 +176,7 @@ impl MountArgs {
         let is_remote =
             server_root_url(&self.source).is_some() || ProjectUrl::parse(&self.source)?.is_some();
         // The parent has already printed the warning, so child processes stay quiet.
-        let is_parent = assigned_project().is_none() && !background::is_child();
+        let is_parent = !is_child_process();
         if is_remote && !is_shared && is_parent && rustix::process::geteuid().is_root() {
             let dir = dir.display();
             eprintln!(
@@ -235,7 +239,8 @@ impl MountArgs {
         };
         let mut attempts_left = MAX_MOUNT_ATTEMPTS;
         loop {
-            if client::request_with_retry(&store, &request)?.is_some() {
+            let is_mounted_by_server = client::request_with_retry(&store, &request)?.is_some();
+            if is_mounted_by_server {
                 let source = mount.source.display();
                 let dir = mount.dir.display().to_string();
                 let line = format!("Mounted  {dir} (by the server that has {source} open)");
@@ -261,7 +266,10 @@ impl MountArgs {
             }
 
             attempts_left -= 1;
-            let plan = plan(context, store.clone(), None, Some(mount.clone()));
+            let plan = DaemonPlan {
+                mount: Some(mount.clone()),
+                ..base_plan(context, store.clone())
+            };
             match larder_daemon::start(plan, in_background) {
                 // Another process opened the drive in the meantime, so ask that process to mount
                 // it.
@@ -270,6 +278,12 @@ impl MountArgs {
             }
         }
     }
+}
+
+/// Returns true if another `larder mount` started this process, either to run in the background or
+/// to mount one of a server's projects.
+fn is_child_process() -> bool {
+    background::is_child() || assigned_project().is_some()
 }
 
 /// Returns `source` if it is `PROJECT@TIME` without a server, and not the name of a data directory.
@@ -301,7 +315,11 @@ fn existing_project_mount(source: &Path, dir: &Path) -> Result<Option<PathBuf>> 
     let has_mounts = mount_table::all()?
         .iter()
         .any(|mount| mount.dir.parent() == Some(dir));
-    if !has_mounts || server_root_url(source).is_some() || assigned_project().is_some() {
+    if !has_mounts {
+        return Ok(None);
+    }
+    let mounts_all_projects = server_root_url(source).is_some() || assigned_project().is_some();
+    if mounts_all_projects {
         return Ok(None);
     }
 

@@ -135,10 +135,12 @@ impl ProjectMount {
             .as_mut()
             .and_then(|process| process.stdout.take())
         {
-            let mut lines = BufReader::new(output)
-                .lines()
-                .map_while(std::io::Result::ok);
-            let _ = lines.any(|line| is_ready_line(&line));
+            let lines = BufReader::new(output).lines();
+            for line in lines.map_while(std::io::Result::ok) {
+                if is_ready_line(&line) {
+                    break;
+                }
+            }
         }
     }
 
@@ -155,7 +157,8 @@ impl ProjectMount {
                 // Another process serves the mount, or the project was unmounted.
                 let is_served =
                     mount_table::find_at(&self.mount_point).is_ok_and(|entry| entry.is_some());
-                self.adopted_checked_at = is_served.then(tick);
+                self.adopted_checked_at = if is_served { Some(tick()) } else { None };
+                // This has no effect while something is mounted there.
                 remove_mount_point(&self.mount_point);
             }
             Ok(Some(status)) => {
@@ -217,19 +220,18 @@ impl ProjectMount {
     /// # Errors
     /// `Unavailable` if the child did not exit cleanly; errors from [`unmount`].
     pub fn shut_down(mut self, context: &CliContext, data: &Path) -> Result<()> {
-        let child = if self.request_stop(data) {
-            self.process.as_mut()
-        } else {
-            None
+        let is_stopping = self.request_stop(data);
+        let exit_code = match &mut self.process {
+            Some(child) if is_stopping => child.wait().ok().and_then(|status| status.code()),
+            _ => None,
         };
-        let code = child.and_then(|process| process.wait().ok()?.code());
         // The mount remains if the child was killed or keeps running, or if another process serves
         // it.
         if mount_table::find_at(&self.mount_point)?.is_some() {
             unmount(context, &self.mount_point)?;
         }
         remove_mount_point(&self.mount_point);
-        match code {
+        match exit_code {
             None | Some(0) => Ok(()),
             Some(_) => {
                 let message = format!("{} was not unmounted cleanly", self.mount_point.display());

@@ -47,8 +47,9 @@ impl SharedChange {
     /// Records that the project in `data` has received the change, so that it does not inherit it
     /// again.
     pub fn record_delivery(&self, data: &Path) -> Result<()> {
-        self.0
-            .get(data)
-            .map_or(Ok(()), |settings| settings.save(data))
+        match self.0.get(data) {
+            Some(settings) => settings.save(data),
+            None => Ok(()),
+        }
     }
 }

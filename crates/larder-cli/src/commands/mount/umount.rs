@@ -63,7 +63,8 @@ impl UmountArgs {
                 wait_for_push(context, dir)?;
             }
         }
-        let again = remount_command(&dir)?;
+        // Look this up now, while the mount is still in the mount table.
+        let mount_again = remount_command(&dir)?;
         let unsent = match folder {
             Some(folder) => unmount_all(context, &folder, &dirs)?,
             None => unmount(context, &dir)?,
@@ -76,7 +77,7 @@ impl UmountArgs {
             ));
         } else if unsent.changes > 0 {
             output::print(&format_unsent(&unsent));
-        } else if let Some(command) = again {
+        } else if let Some(command) = mount_again {
             output::print(&format!(
                 "Unmounted. To mount it again, run `{}`\n",
                 escape::line(&command)
@@ -135,8 +136,8 @@ fn only_mount() -> Result<PathBuf> {
     let mounts = mount_table::topmost()?
         .into_iter()
         .filter(MountEntry::is_own);
-    let top_level_dir = |dir: PathBuf| match dir.parent().map(ProjectsFolder::find) {
-        Some(Some(_)) => dir.parent().map(Path::to_path_buf).unwrap_or_default(),
+    let top_level_dir = |dir: PathBuf| match dir.parent() {
+        Some(parent) if ProjectsFolder::find(parent).is_some() => parent.to_path_buf(),
         _ => dir,
     };
     let mount_points: BTreeSet<PathBuf> = mounts.map(|mount| top_level_dir(mount.dir)).collect();
@@ -262,8 +263,10 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
             let is_dead = larder_fuse::is_abandoned(&mount.dir).unwrap_or(false);
             let result = larder_fuse::unmount(&mount.dir);
             // The process may have been shutting down and removed the mount first.
-            if result.is_err() && mount_table::find_at(&mount.dir)?.as_ref() == Some(&mount) {
-                return result.map(|()| None);
+            if let Err(error) = result
+                && is_still_mounted(&mount)?
+            {
+                return Err(error);
             }
             if is_dead {
                 return Ok(None);
@@ -280,10 +283,14 @@ fn request_unmount(context: &CliContext, dir: &Path) -> Result<Option<MountProce
             larder_fuse::unmount(&mount.dir).map(|()| None)
         }
         Err(error) => {
-            if mount_table::find_at(&mount.dir)?.as_ref() == Some(&mount) {
+            if is_still_mounted(&mount)? {
                 larder_fuse::unmount(&mount.dir)?;
             }
             Err(error)
         }
     }
+}
+
+fn is_still_mounted(mount: &MountEntry) -> Result<bool> {
+    Ok(mount_table::find_at(&mount.dir)?.as_ref() == Some(mount))
 }

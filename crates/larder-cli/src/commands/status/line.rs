@@ -49,7 +49,9 @@ pub fn summarize(statuses: &[StatusResponse], dead_mounts: usize) -> String {
         let sum = |amount: fn(&TransferResponse) -> u64| {
             unfinished.iter().map(|file| amount(file)).sum::<u64>()
         };
-        let percent = sum(|file| file.done_bytes) * 100 / sum(|file| file.total_bytes).max(1);
+        let done_bytes = sum(|file| file.done_bytes);
+        let total_bytes = sum(|file| file.total_bytes);
+        let percent = done_bytes * 100 / total_bytes.max(1);
         let is_paused = unfinished
             .iter()
             .all(|file| file.state == TransferState::Paused);

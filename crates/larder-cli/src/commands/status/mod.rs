@@ -164,9 +164,9 @@ impl FormattedStatus {
             } else {
                 MAX_LISTED_FETCHES
             };
-            let state = formatter(context, request, &response)?(max_fetches);
+            let format_status = formatter(context, request, &response)?;
             [
-                state,
+                format_status(max_fetches),
                 format_dead_mounts(&dead),
                 format_unwritable_mounts(&store.data)?,
                 other_drives_hint(store, &response),
@@ -186,9 +186,8 @@ impl FormattedStatus {
 /// directories.
 fn other_drives_hint(store: &StoreSettings, response: &Value) -> String {
     // The root folder counts as one node.
-    if store.data != Path::new(SERVICE_DATA)
-        || response["nodes"].as_u64().is_none_or(|nodes| nodes > 1)
-    {
+    let is_empty = response["nodes"].as_u64().is_some_and(|nodes| nodes <= 1);
+    if store.data != Path::new(SERVICE_DATA) || !is_empty {
         return String::new();
     }
     let line = |data: PathBuf| {
@@ -260,12 +259,8 @@ fn format_unwritable_mounts(data: &Path) -> Result<String> {
         .into_iter()
         .filter(|mount| mount.source == data);
     Ok(mounts
-        .filter_map(|mount| {
-            Some(format!(
-                "{}\n",
-                escape::line(&mount.write_permission_hint()?)
-            ))
-        })
+        .filter_map(|mount| mount.write_permission_hint())
+        .map(|hint| format!("{}\n", escape::line(&hint)))
         .collect())
 }
 
@@ -309,19 +304,25 @@ fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlReques
             Value::Array(several) => several.as_slice(),
             only => std::slice::from_ref(only),
         };
-        let texts: Vec<_> = responses
+        let formatters: Vec<_> = responses
             .iter()
             .map(|response| formatter(context, request, response))
             .collect::<Result<_>>()?;
         let text = |max_fetches| {
-            let drives: Vec<String> = texts.iter().map(|text| text(max_fetches)).collect();
+            let drives: Vec<String> = formatters
+                .iter()
+                .map(|format| format(max_fetches))
+                .collect();
             drives.join("\n")
         };
 
         // Divide the rows that remain after everything else evenly among the drives' lists of
         // fetches.
         let max_fetches = match rows {
-            Some(rows) => rows.saturating_sub(text(0).lines().count()) / texts.len().max(1),
+            Some(rows) => {
+                let rows_without_fetches = text(0).lines().count();
+                rows.saturating_sub(rows_without_fetches) / formatters.len().max(1)
+            }
             None => MAX_LISTED_FETCHES,
         };
         Ok(text(max_fetches))
@@ -332,9 +333,12 @@ fn watch(context: &CliContext, stores: &[StoreSettings], request: &ControlReques
 /// mounts.
 fn print_line(context: &CliContext, path: Option<&Path>) -> Result<ExitCode> {
     let stores = match path {
-        Some(path) => vec![context.resolve(path)?.0],
+        Some(path) => {
+            let (store, _) = context.resolve(path)?;
+            vec![store]
+        }
         None => {
-            let sources = context.sources(true)?.into_iter();
+            let sources = context.remote_sources()?.into_iter();
             sources
                 .map(|data| context.store_in(Some(data)))
                 .collect::<Result<_>>()?

@@ -55,16 +55,20 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
             }
         }
 
-        let folders = devices_folder(&url).and_then(|folder| std::fs::read_dir(folder).ok());
-        let folders = folders
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path());
-        let unmounted = folders.filter(|data| {
-            target::mirrors(data, &url) && mounted.iter().all(|(other, _)| other != data)
-        });
-        let unsent = unmounted.filter_map(|data| unsent(context, data)).collect();
+        let mut unsent = Vec::new();
+        if let Some(folder) = devices_folder(&url)
+            && let Ok(entries) = std::fs::read_dir(folder)
+        {
+            for data in entries.flatten().map(|entry| entry.path()) {
+                let is_mounted = mounted.iter().any(|(other, _)| *other == data);
+                if target::mirrors(&data, &url)
+                    && !is_mounted
+                    && let Some(changes) = unsent_changes(context, data)
+                {
+                    unsent.push(changes);
+                }
+            }
+        }
 
         let user = server.ok().map(|server| server.user);
         states.push(ServerState {
@@ -82,14 +86,14 @@ pub fn all(context: &CliContext) -> Vec<ServerState> {
 /// Formats an error together with its hint.
 fn format_with_hint(error: &Error) -> String {
     let message = error.to_string();
-    error
-        .hint()
-        .filter(|hint| !message.contains(hint))
-        .map_or(message.clone(), |hint| format!("{message}: {hint}"))
+    match error.hint() {
+        Some(hint) if !message.contains(hint) => format!("{message}: {hint}"),
+        _ => message,
+    }
 }
 
 /// Returns the name of an unmounted project and its number of unsent changes, if it has any.
-fn unsent(context: &CliContext, data: PathBuf) -> Option<(String, u64)> {
+fn unsent_changes(context: &CliContext, data: PathBuf) -> Option<(String, u64)> {
     let project = ProjectUrl::read(&data).ok()??.project;
     let store = context.store_in(Some(data)).ok()?;
     let response = client::execute(

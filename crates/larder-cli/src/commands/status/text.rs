@@ -62,11 +62,10 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     };
     fields.add("Size", format!("{}{deleted}", size(status.used_bytes)));
     fields.add("Free", size(status.available_bytes));
+    let is_device = status.server.is_some();
     match &status.space {
         Some(space) => add_space(&mut fields, space),
-        None if status.running && status.server.is_none() => {
-            fields.add("Stored", "not measured yet")
-        }
+        None if status.running && !is_device => fields.add("Stored", "not measured yet"),
         None => {}
     }
     fields.add_each("Backup", status.backup.as_ref().map(backup::summary));
@@ -104,7 +103,9 @@ pub fn drive(status: &StatusResponse, detail: Detail) -> String {
     }
     for (dir, shown) in &status.shown {
         let prefix = format!("{}: ", dir.display());
-        let state = format_publication(shown, true);
+        // These folders are on the server itself, so no changes wait to be sent.
+        let is_sent = true;
+        let state = format_publication(shown, is_sent);
         // An I/O error already starts with the path.
         let state = state.trim_start_matches(&prefix);
         fields.add("Folder", format!("{prefix}{state}"));
@@ -368,17 +369,18 @@ fn with_transfers(mut fields: Fields, transfers: Option<&Transfers>, detail: Det
 
     // The response lists only some of the fetches. `fetches_more` counts all omitted ones,
     // including finished fetches, so it is only used if finished fetches are shown too.
-    let listed = transfers
+    let unfinished_in_response = transfers
         .fetches
         .iter()
         .filter(|file| !file.state.is_finished())
         .count() as u64;
-    let others = if detail.verbose {
+    let omitted_from_response = if detail.verbose {
         transfers.fetches_more.unwrap_or(0) as u64
     } else {
-        remaining.files.saturating_sub(listed)
+        remaining.files.saturating_sub(unfinished_in_response)
     };
-    let unlisted = shown.len().saturating_sub(detail.max_fetches) as u64 + others;
+    let omitted_from_table = shown.len().saturating_sub(detail.max_fetches) as u64;
+    let unlisted = omitted_from_table + omitted_from_response;
     let more = if unlisted > 0 {
         format!("and {} more\n", number(unlisted))
     } else {

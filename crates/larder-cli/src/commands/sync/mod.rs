@@ -266,7 +266,7 @@ impl SyncArgs {
 
 /// Returns exclude patterns for `folders`, which are relative to the synced folder.
 fn exclude_patterns(folders: &[PathBuf]) -> String {
-    // Other bytes may be special in patterns, so replace each with the wildcard `?`.
+    // Replace every byte that might be special in a pattern with the wildcard `?`.
     let mask_special = |byte: &u8| {
         if byte.is_ascii_alphanumeric() || b"/.-_".contains(byte) {
             *byte
@@ -304,14 +304,14 @@ fn format_summary(summary: &SyncSummary) -> String {
     } = summary;
 
     let mut lines = Vec::new();
-    if summary.is_empty() && waiting.is_empty() && summary.warnings.is_empty() {
-        lines.push("Nothing to do".to_owned());
-    } else if !summary.is_empty() {
+    if !summary.is_empty() {
         let up = size(summary.sent_bytes);
         let down = size(summary.received_bytes);
         lines.push(format!(
             "Sent {sent} ({up}), received {received} ({down}), renamed {renamed}, deleted {deleted}"
         ));
+    } else if waiting.is_empty() && summary.warnings.is_empty() {
+        lines.push("Nothing to do".to_owned());
     }
 
     for path in &summary.conflicts {

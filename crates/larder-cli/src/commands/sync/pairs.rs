@@ -55,7 +55,8 @@ impl SyncPair {
     /// `Invalid` if this user has no home directory and `--data` is not given.
     pub fn new(context: &CliContext, server: &str, path: &str, local: &Path) -> Result<Self> {
         let remote = format!("{server}/{path}");
-        let key = [remote.as_bytes(), local.as_os_str().as_bytes()].join(&0);
+        // The state directory is named after a hash of both folders.
+        let key = [remote.as_bytes(), local.as_os_str().as_bytes()].join(&b'\0');
         let state_root = state_directory(context).ok_or_else(paths::no_home_error)?;
         let data = state_root.join(format!("{:016x}", ChunkId::from_body(&key).prefix()));
         Ok(Self {
@@ -80,7 +81,9 @@ impl SyncPair {
 
     /// Returns all pairs of this user.
     pub fn all(context: &CliContext) -> Vec<Self> {
-        let entries = state_directory(context).and_then(|folder| std::fs::read_dir(folder).ok());
+        let Some(Ok(entries)) = state_directory(context).map(std::fs::read_dir) else {
+            return Vec::new();
+        };
         let read = |data: PathBuf| {
             let record = PairRecord::read(&data)?;
             let local = PathBuf::from(OsStr::from_bytes(&unescape_bytes(&record.local).ok()?));
@@ -91,8 +94,6 @@ impl SyncPair {
             })
         };
         entries
-            .into_iter()
-            .flatten()
             .flatten()
             .filter_map(|entry| read(entry.path()))
             .collect()
@@ -106,10 +107,10 @@ impl SyncPair {
 
     /// Returns the conflicts at and below `path`.
     pub fn conflicts(&self, path: &Path) -> Vec<ConflictResponse> {
-        let matching = self
-            .list()
-            .into_iter()
-            .filter(|conflict| conflict.local_paths(&self.local)[0].starts_with(path));
+        let matching = self.list().into_iter().filter(|conflict| {
+            let [file, _copy] = conflict.local_paths(&self.local);
+            file.starts_with(path)
+        });
         matching
             .map(|conflict| self.response(&conflict, None))
             .collect()

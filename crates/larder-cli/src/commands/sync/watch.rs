@@ -79,6 +79,7 @@ pub fn run(
         } else {
             FULL_SCAN_INTERVAL
         };
+        // The delay before the next run if no changes arrive.
         let mut pause = period.saturating_sub(tick().since(last_full_scan));
         // The minimum delay before the next run, even if changes arrive.
         let min_delay = match outcome {
@@ -179,7 +180,8 @@ fn delay_after_run(
     has_reported_changes: bool,
 ) -> Duration {
     let completed = summary.sent + summary.received + summary.renamed + summary.deleted;
-    if summary.waiting.is_empty() || completed > 0 || !has_reported_changes {
+    let is_stalled = has_reported_changes && completed == 0 && !summary.waiting.is_empty();
+    if !is_stalled {
         busy_backoff.succeeded();
         return Duration::ZERO;
     }

@@ -86,10 +86,12 @@ pub fn hand_over(context: &CliContext, options: &ServerOptions) -> Result<()> {
             .with_hint("install the package, or copy the unit as described in the guide"));
     }
 
-    let placement = match &context.options.data {
-        Some(data) => Placement::plan(&absolute(data)?, false)?,
-        None => Placement::plan(&default_drive()?, true)?,
+    let is_default = context.options.data.is_none();
+    let drive = match &context.options.data {
+        Some(data) => absolute(data)?,
+        None => default_drive()?,
     };
+    let placement = Placement::plan(&drive, is_default)?;
     let is_new =
         !contains_drive(&placement.from) && !context.config.should_restore(&options.backup);
 

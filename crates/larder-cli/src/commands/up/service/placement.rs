@@ -9,8 +9,8 @@
 //! drives of all other users.
 
 use super::system::{
-    SERVICE_USER, check_reachable, create_on_other_disk, is_on_other_disk, mount_point, run,
-    run_as_service,
+    SERVICE_USER, check_reachable, create_empty_file, create_on_other_disk, is_on_other_disk,
+    mount_point, run, run_as_service,
 };
 use larder_core::{Error, Result};
 use larder_daemon::actor::user_name;
@@ -32,8 +32,8 @@ const SUPERBLOCK_MAGIC: [u8; 8] = *b"LRDSUPER";
 
 /// Where a drive is, and where it will be.
 pub struct Placement {
-    /// The drive's directory, without symlinks. It is empty if the service is to create or restore
-    /// the drive.
+    /// The drive's directory, without symlinks. The directory is empty if the service is to create
+    /// or restore the drive.
     pub from: PathBuf,
     /// The directory in which the service will keep the drive.
     pub to: PathBuf,
@@ -80,7 +80,8 @@ impl Placement {
         let to = if is_current {
             from.clone()
         } else if is_disk_at_service_data() {
-            if !service_data.join(COPY_NAME).exists() {
+            let has_interrupted_copy = service_data.join(COPY_NAME).exists();
+            if !has_interrupted_copy {
                 check_drive_or_empty(service_data, service_data)?;
             }
             service_data.to_owned()
@@ -94,7 +95,8 @@ impl Placement {
         };
 
         let mut drop_in = None;
-        if to != service_data || is_disk_at_service_data() {
+        let needs_other_disk = to != service_data || is_disk_at_service_data();
+        if needs_other_disk {
             check_reachable(&to)?;
             drop_in = Some(disk_drop_in(mount_point(&to))?);
         }
@@ -135,16 +137,15 @@ impl Placement {
 
         let drop_in = Path::new(SERVICE_DISK_DROP_IN);
         if let Some(text) = &self.drop_in {
-            run(
-                "install",
-                &["-D", "-m", "644", "/dev/null", SERVICE_DISK_DROP_IN],
-            )?;
+            create_empty_file(SERVICE_DISK_DROP_IN, "644")?;
             fs::write(drop_in, text).map_err(io_error(drop_in))?;
         } else if drop_in.exists() {
             fs::remove_file(drop_in).map_err(io_error(drop_in))?;
         }
 
-        if self.to != service_data && service_data.canonicalize().ok().as_ref() != Some(&self.to) {
+        let needs_link =
+            self.to != service_data && service_data.canonicalize().ok().as_ref() != Some(&self.to);
+        if needs_link {
             rename_unused()?;
             std::os::unix::fs::symlink(&self.to, service_data).map_err(io_error(service_data))?;
         }
@@ -349,8 +350,10 @@ fn unused_name(path: &Path) -> PathBuf {
 /// Moves a drive. Across file systems, the original is only removed once the copy is complete and
 /// durable. Errors refer to `from` as `shown`.
 fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
+    // The destination only exists at this point if a disk is mounted there.
     let is_mount_point = to.exists();
     match fs::rename(from, to) {
+        // Copy the drive instead.
         Err(e) if is_mount_point || e.kind() == io::ErrorKind::CrossesDevices => {}
         moved => return moved.map_err(|e| Error::io(format!("move {}", shown.display()), e)),
     }
@@ -383,6 +386,7 @@ fn move_drive(from: &Path, shown: &Path, to: &Path) -> Result<()> {
     run("sync", &["-f", &temp_name])?;
 
     if is_mount_point {
+        // A mount point cannot be renamed, so replace its entries one by one.
         let unused = unused_name(&to.join("unused"));
         move_entries(to, &unused)?;
         if unused.exists() {

@@ -1,7 +1,9 @@
 //! Saves options in the service's configuration, after checking that the service's user can use
 //! them.
 
-use super::system::{SERVICE_USER, check_reachable, create_on_other_disk, run, run_as_service};
+use super::system::{
+    SERVICE_USER, check_reachable, create_empty_file, create_on_other_disk, run_as_service,
+};
 use crate::context::CliContext;
 use larder_core::{Error, Result};
 use larder_daemon::config::SYSTEM_CONFIG_FILE;
@@ -39,9 +41,8 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
     }
 
     let backup = context.config.backup(&options.backup)?.url;
-    if let Some(url) = &backup
-        && options.backup.backup.is_some()
-    {
+    let has_backup_option = options.backup.backup.is_some();
+    if has_backup_option && let Some(url) = &backup {
         if as_directory(url).is_none() {
             let hint = format!(
                 "set `backup` in {SYSTEM_CONFIG_FILE}, and credentials in {ENVIRONMENT_FILE}"
@@ -51,7 +52,7 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
             );
         }
 
-        // The service would fail at every start, because a drive has only one backup.
+        // A drive has only one backup, so a second one would make the service fail at every start.
         let has_objects = std::fs::read_dir(url).is_ok_and(|mut entries| entries.next().is_some());
         if let Some(current) = BackupRecord::read(data)?
             && current.url != *url
@@ -74,6 +75,7 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
     }
 
     if options.show.is_some() {
+        // Keep the folders that the configuration file already lists.
         let mut dirs = context.config.show(&ServerOptions::default())?;
         for dir in context.config.show(options)? {
             check_readable(&dir)?;
@@ -93,10 +95,7 @@ pub fn save(context: &CliContext, options: &ServerOptions, data: &Path) -> Resul
     }
     if old_text.is_empty() {
         // The service's user must be able to read the file, regardless of the umask.
-        run(
-            "install",
-            &["-D", "-m", "644", "/dev/null", SYSTEM_CONFIG_FILE],
-        )?;
+        create_empty_file(SYSTEM_CONFIG_FILE, "644")?;
     }
     std::fs::write(SYSTEM_CONFIG_FILE, text).map_err(|e| Error::io(SYSTEM_CONFIG_FILE, e))
 }
@@ -131,10 +130,7 @@ fn with_setting(text: &str, key: &str, value: &Value) -> String {
 fn save_notify(notify: &str) -> Result<()> {
     NotifyTarget::parse(notify).map_err(|error| Error::invalid(format!("--notify: {error}")))?;
     if !Path::new(ENVIRONMENT_FILE).exists() {
-        run(
-            "install",
-            &["-D", "-m", "600", "/dev/null", ENVIRONMENT_FILE],
-        )?;
+        create_empty_file(ENVIRONMENT_FILE, "600")?;
     }
 
     let io_error = |e| Error::io(ENVIRONMENT_FILE, e);
@@ -169,6 +165,7 @@ fn check_backup_access(url: &str) -> Result<()> {
         );
     }
     check_reachable(Path::new(url))?;
+    // Look for an entry that the service cannot read, or a directory that it cannot write to.
     let mut find = vec!["find", "-H", url];
     find.extend("( ! -readable -o -type d ! -writable ) -print -quit".split(' '));
     if run_as_service(&find).is_ok_and(|inaccessible| inaccessible.is_empty()) {

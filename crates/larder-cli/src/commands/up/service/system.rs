@@ -30,6 +30,12 @@ pub fn run_as_service(command: &[&str]) -> Result<Vec<u8>> {
     run("runuser", &[&prefix[..], command].concat())
 }
 
+/// Creates an empty file with the octal `mode`, and any missing folders, regardless of the umask.
+pub fn create_empty_file(path: &str, mode: &str) -> Result<()> {
+    run("install", &["-D", "-m", mode, "/dev/null", path])?;
+    Ok(())
+}
+
 /// Checks that the service's user may enter all the folders above `path`.
 ///
 /// # Errors
