@@ -81,9 +81,9 @@ impl CountedOrigin {
     fn record(&self, call: Call, start: Instant, failed: bool) {
         let counts = &self.calls[call as usize];
         counts.durations.record(start.elapsed());
-        counts
-            .failed
-            .fetch_add(u64::from(failed), Ordering::Relaxed);
+        if failed {
+            counts.failed.fetch_add(1, Ordering::Relaxed);
+        }
     }
 
     fn count<T>(&self, call: Call, work: impl FnOnce(&dyn Origin) -> Result<T>) -> Result<T> {
@@ -120,11 +120,8 @@ impl Origin for CountedOrigin {
     ) -> Result<()> {
         let start = Instant::now();
         let result = self.origin.chunks(file, ids, cancel, on_chunk);
-        self.record(
-            Call::Chunks,
-            start,
-            result.is_err() && !cancel.is_cancelled(),
-        );
+        let failed = result.is_err() && !cancel.is_cancelled();
+        self.record(Call::Chunks, start, failed);
         result
     }
 
@@ -136,11 +133,8 @@ impl Origin for CountedOrigin {
     ) -> Result<()> {
         let start = Instant::now();
         let result = self.origin.file_chunks(wanted, cancel, on_chunk);
-        self.record(
-            Call::Chunks,
-            start,
-            result.is_err() && !cancel.is_cancelled(),
-        );
+        let failed = result.is_err() && !cancel.is_cancelled();
+        self.record(Call::Chunks, start, failed);
         result
     }
 

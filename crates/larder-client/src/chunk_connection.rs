@@ -50,14 +50,21 @@ pub(crate) struct ChunkFetch<'a> {
     pub(crate) ids: &'a [ChunkId],
     /// Cancels the call, and indicates whether an application is waiting for it.
     pub(crate) cancel: &'a Cancel,
-    /// In a request for several files, the chunks that are requested instead of `ids`.
-    pub(crate) file_chunks: Option<&'a [FileChunk]>,
-    /// In a focused sync, the body that is sent instead of `ids`, and the number of frames in the
-    /// response.
-    pub(crate) slices: Option<(&'a [u8], usize)>,
+    pub(crate) kind: FetchKind<'a>,
     /// For a request to a peer, the timeout and the signal that fires when the peer's access is
     /// revoked. `None` for a request to the server.
     pub(crate) peer_timeout: Option<(Duration, &'a Cancel)>,
+}
+
+/// What a [`ChunkFetch`] requests.
+#[derive(Clone, Copy)]
+pub(crate) enum FetchKind<'a> {
+    /// The chunks `ids` of `file`.
+    OneFile,
+    /// These chunks, each of which names its own file.
+    SeveralFiles(&'a [FileChunk]),
+    /// A round of a focused sync, with the request body and the number of frames in the response.
+    Slices { body: &'a [u8], frames: usize },
 }
 
 impl<'a> ChunkFetch<'a> {
@@ -67,26 +74,23 @@ impl<'a> ChunkFetch<'a> {
             file,
             ids,
             cancel,
-            file_chunks: None,
-            slices: None,
+            kind: FetchKind::OneFile,
             peer_timeout: None,
         }
     }
 
     /// Returns the request body, and the number of frames in the response.
     fn encode(&self) -> (Vec<u8>, usize) {
-        if let Some((body, frames)) = self.slices {
-            (body.to_vec(), frames)
-        } else if let Some(chunks) = self.file_chunks {
-            (
-                chunks.iter().flat_map(FileChunk::encode).collect(),
-                chunks.len(),
-            )
-        } else {
-            (
-                self.ids.iter().flat_map(|id| id.0).collect(),
-                self.ids.len(),
-            )
+        match self.kind {
+            FetchKind::OneFile => {
+                let body = self.ids.iter().flat_map(|id| id.0).collect();
+                (body, self.ids.len())
+            }
+            FetchKind::SeveralFiles(chunks) => {
+                let body = chunks.iter().flat_map(FileChunk::encode).collect();
+                (body, chunks.len())
+            }
+            FetchKind::Slices { body, frames } => (body.to_vec(), frames),
         }
     }
 
@@ -205,6 +209,7 @@ impl ChunkConnections {
 
     /// Closes all idle connections.
     pub(crate) fn drop_idle(&self) {
+        // The binding makes the connections close only after the lock is released.
         let _closed = std::mem::take(&mut *self.0.lock());
     }
 
@@ -258,12 +263,13 @@ impl ApiClient {
         }
         self.record_received();
 
-        let max_length = match wanted.slices {
-            Some(_) => MAX_CHUNK_BYTES + DeterministicCipher::OVERHEAD_BYTES,
-            None => MAX_CHUNK_BYTES,
+        let max_length = match wanted.kind {
+            // Slices arrive encrypted.
+            FetchKind::Slices { .. } => MAX_CHUNK_BYTES + DeterministicCipher::OVERHEAD_BYTES,
+            FetchKind::OneFile | FetchKind::SeveralFiles(_) => MAX_CHUNK_BYTES,
         };
         for at in 0..frames {
-            if let Some(chunks) = wanted.file_chunks {
+            if let FetchKind::SeveralFiles(chunks) = wanted.kind {
                 // Each chunk counts against the limits of its own file.
                 response.pacer = self.pacer(Flow::Down(Some(chunks[at].node)), wanted);
             }
@@ -327,8 +333,8 @@ impl ApiClient {
                 // The server has closed this connection.
                 Ok(_) => {}
                 // The network has dropped this connection, and probably all the other idle ones, so
-                // close them too. During an outage, a read waits no longer than this timeout, so it
-                // would otherwise fail once for each stale connection even if the server is back.
+                // close them too. Otherwise each stale connection would fail one more read even
+                // after the server is back, because reads give up within this timeout in an outage.
                 Err(_) => {
                     reusable.idle.drop_idle();
                     self.drop_idle();
@@ -405,7 +411,11 @@ impl OpenResponse<'_> {
     /// Reads the body of a short text response.
     async fn text(&mut self) -> Result<Vec<u8>> {
         let mut bytes = Vec::with_capacity(MAX_TEXT_BYTES);
-        while bytes.len() < MAX_TEXT_BYTES && self.read(&mut bytes, MAX_TEXT_BYTES).await? > 0 {}
+        while bytes.len() < MAX_TEXT_BYTES {
+            if self.read(&mut bytes, MAX_TEXT_BYTES).await? == 0 {
+                break;
+            }
+        }
         Ok(bytes)
     }
 

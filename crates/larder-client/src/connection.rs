@@ -366,11 +366,9 @@ impl ApiClient {
             return Err(rejection);
         }
 
-        let (body, upload_progress) = PacedBody::new(
-            body,
-            !options.is_background,
-            self.rate_limiter.stream(Flow::Up),
-        );
+        let is_urgent = !options.is_background;
+        let (body, upload_progress) =
+            PacedBody::new(body, is_urgent, self.rate_limiter.stream(Flow::Up));
         let authorization = self.server.authorization();
         let request = Request::builder().method(method).uri(self.server.url(path));
         let mut request = self.server.add_credentials(request, &authorization);
@@ -383,13 +381,15 @@ impl ApiClient {
 
         let mut response = self.http.send(request);
         let mut last_progress = 0;
-        let timeout = options
-            .deadline
-            .unwrap_or(Duration::MAX)
-            .min(CONNECT_TIMEOUT + RESPONSE_TIMEOUT);
+        let max_timeout = CONNECT_TIMEOUT + RESPONSE_TIMEOUT;
+        let timeout = match options.deadline {
+            Some(deadline) => deadline.min(max_timeout),
+            None => max_timeout,
+        };
         let response = loop {
             match tokio::time::timeout(timeout, &mut response).await {
                 Ok(response) => break response.map_err(|e| self.server.unreachable(e))?,
+                // Keep waiting for as long as the request body is still being sent.
                 Err(_) if upload_progress.is_progressing(&mut last_progress) => {}
                 Err(_) => {
                     self.drop_idle();
@@ -513,8 +513,9 @@ fn decompress(compressed: &[u8]) -> std::io::Result<Vec<u8>> {
 }
 
 fn offline_error() -> Error {
+    let is_background = false;
     NetworkMode::Offline
-        .rejection(false)
+        .rejection(is_background)
         .expect("offline mode rejects every request")
 }
 

@@ -32,8 +32,14 @@ const MAX_QUEUED_CALLS: usize = 64;
 type ReadChunk<'a> = &'a mut dyn FnMut(NodeId, &ChunkId, &mut Vec<u8>);
 /// Returns the current sending pause, if any.
 type CurrentPause<'a> = &'a dyn Fn() -> Option<SendingPause>;
-/// The unfinished calls, each with the number of chunks sent so far.
-type Calls = Mutex<VecDeque<(ChunkCall, usize)>>;
+/// The unfinished calls, oldest first.
+type Calls = Mutex<VecDeque<QueuedCall>>;
+
+struct QueuedCall {
+    call: ChunkCall,
+    /// The number of chunks sent so far.
+    sent: usize,
+}
 
 /// A connection over which this device serves chunks.
 pub(crate) struct HostSession<'a> {
@@ -116,7 +122,8 @@ impl HostSession<'_> {
 
             let mut state = WireHostState::new(pause);
             (self.add_updates)(&mut state);
-            if reported_pause != pause || state.neighborhood.is_some() || state.summary.is_some() {
+            let has_updates = state.neighborhood.is_some() || state.summary.is_some();
+            if reported_pause != pause || has_updates {
                 reported_pause = pause;
                 let text = serde_json::to_string(&state).expect("plain values serialize to JSON");
                 socket.send(connection, text).await?;
@@ -140,7 +147,7 @@ impl HostSession<'_> {
     /// Returns the next chunk of the oldest call, if there is one.
     fn next_reply(&mut self, calls: &Calls) -> Option<Vec<u8>> {
         let mut calls = calls.lock();
-        let (call, sent) = calls.front_mut()?;
+        let QueuedCall { call, sent } = calls.front_mut()?;
         let reply = ChunkReply {
             number: call.number,
             index: *sent as u32,
@@ -193,12 +200,13 @@ impl CallReader<'_> {
 
     fn enqueue(&self, call: ChunkCall) -> Result<()> {
         let mut calls = self.calls.lock();
-        if call.ids.is_empty() {
-            calls.retain(|(other, _)| other.number != call.number);
+        let is_cancellation = call.ids.is_empty();
+        if is_cancellation {
+            calls.retain(|queued| queued.call.number != call.number);
         } else if calls.len() == MAX_QUEUED_CALLS {
             return Err(self.origin.invalid_response("too many requests for chunks"));
         } else {
-            calls.push_back((call, 0));
+            calls.push_back(QueuedCall { call, sent: 0 });
             self.wake.notify_one();
         }
         Ok(())

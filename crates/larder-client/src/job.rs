@@ -15,6 +15,7 @@ struct JobState {
     phase: Option<String>,
     done: u64,
     total: Option<u64>,
+    /// The HTTP status of the response, once the job has finished.
     status: Option<u16>,
     response: Option<Value>,
 }
@@ -25,8 +26,8 @@ impl ApiClient {
     /// job.
     ///
     /// Calls `wait` before each poll, with the job's phase as the step. `wait` should pause
-    /// briefly, and cancels the job by returning false. The result is then still the job's, because
-    /// it may have been about to finish.
+    /// briefly, and cancels the job by returning false. A canceled job's own result is still
+    /// returned, because the job may have finished before it noticed the cancellation.
     ///
     /// # Errors
     /// Same as [`ApiClient::json`].
@@ -78,6 +79,7 @@ impl ApiClient {
             return Ok(response);
         }
 
+        // Report the same error as if the server had responded directly.
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = status;
         Err(self.server.rejection(

@@ -15,6 +15,8 @@ use tokio::sync::watch;
 const EVENT_STREAM: &str = "text/event-stream";
 /// The maximum length of a message or event line.
 const MAX_MESSAGE_BYTES: usize = 8 << 10;
+/// The maximum number of events that have been parsed but not consumed.
+const MAX_QUEUED_EVENTS: usize = 8192;
 /// The statuses returned by proxies that do not support WebSockets, and that reject the request
 /// instead of ignoring the upgrade.
 const NO_WEBSOCKET_STATUSES: [StatusCode; 3] = [
@@ -63,7 +65,8 @@ impl NotificationStream {
                     });
                 }
                 Err(rejection) if NO_WEBSOCKET_STATUSES.contains(&rejection.response.status()) => {}
-                Err(rejection) => head = Some(rejection),
+                // If a proxy has ignored the upgrade, this response is already the event stream.
+                Err(response) => head = Some(response),
             }
         }
 
@@ -117,13 +120,20 @@ impl NotificationStream {
             if report.is_some() {
                 report_requests.send_replace(report);
             }
-            if report.is_none() || notifications.is_some() || rules.is_some() {
-                self.rules_version = rules.unwrap_or(self.rules_version);
-                return Ok(WaitOutcome {
-                    has_changes: rules.is_none() || notifications.is_some(),
-                    rules_changed: rules.is_some(),
-                });
+            let rules_changed = rules.is_some();
+            let is_only_report = report.is_some() && notifications.is_none() && !rules_changed;
+            if is_only_report {
+                continue;
             }
+
+            if let Some(version) = rules {
+                self.rules_version = version;
+            }
+            return Ok(WaitOutcome {
+                // A message with no known field also counts as a change.
+                has_changes: notifications.is_some() || !rules_changed,
+                rules_changed,
+            });
         }
     }
 
@@ -150,7 +160,8 @@ impl NotificationStream {
                     break None;
                 };
                 self.has_received = true;
-                if !events.feed(&data) {
+                let is_within_limits = events.feed(&data);
+                if !is_within_limits {
                     return Err(connection
                         .server
                         .invalid_response("an event that is too long"));
@@ -175,13 +186,13 @@ impl EventParser {
     /// Parses received bytes. Returns false if a line is too long or too many events are waiting.
     fn feed(&mut self, bytes: &[u8]) -> bool {
         for byte in bytes {
-            if *byte != b'\n' {
+            if *byte == b'\n' {
+                self.end_line();
+            } else {
                 self.line.push(*byte);
-                continue;
             }
-            self.end_line();
         }
-        self.line.len() <= MAX_MESSAGE_BYTES && self.parsed.len() <= MAX_MESSAGE_BYTES
+        self.line.len() <= MAX_MESSAGE_BYTES && self.parsed.len() <= MAX_QUEUED_EVENTS
     }
 
     fn end_line(&mut self) {
@@ -210,7 +221,8 @@ impl EventParser {
 /// Checks that the result does not depend on packet boundaries.
 #[cfg(any(test, fuzzing))]
 pub(crate) fn fuzz_check(stream: &[u8]) {
-    let [mut whole, mut bytewise] = [(); 2].map(|()| EventParser::default());
+    let mut whole = EventParser::default();
+    let mut bytewise = EventParser::default();
     whole.feed(stream);
     for byte in stream {
         bytewise.feed(&[*byte]);

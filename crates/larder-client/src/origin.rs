@@ -254,9 +254,12 @@ impl HttpOrigin {
 
         let is_sorted = entries.is_sorted_by(|(a, _), (b, _)| a < b);
 
-        let starts_after_cursor =
-            after.is_none_or(|after| entries.first().is_none_or(|(first, _)| first > after));
-        if !is_sorted || !starts_after_cursor || (page.more && entries.is_empty()) {
+        let starts_after_cursor = match (entries.first(), after) {
+            (Some((first, _)), Some(after)) => first > after,
+            _ => true,
+        };
+        let would_never_end = page.more && entries.is_empty();
+        if !is_sorted || !starts_after_cursor || would_never_end {
             return Err(self
                 .connection
                 .server
@@ -295,9 +298,10 @@ impl Origin for HttpOrigin {
     }
 
     fn entries(&self, folder: NodeId, after: Option<&Name>, limit: usize) -> Result<FolderPage> {
-        let after_param = after.map_or_else(String::new, |name| {
-            format!("&after={}", encode_path(&[name]))
-        });
+        let after_param = match after {
+            Some(name) => format!("&after={}", encode_path(&[name])),
+            None => String::new(),
+        };
         let page: WirePage = self.get_with_deadline(&format!(
             "/nodes/{folder}/entries?limit={limit}{after_param}"
         ))?;
@@ -375,6 +379,7 @@ impl Origin for HttpOrigin {
             peers: &self.peers,
             server: &self.connection,
             connections: &self.chunk_connections,
+            // A focused sync sends no request to the server.
             path: "",
             wanted: ChunkFetch::new(slices.node, slices.missing, slices.cancel),
         };
@@ -389,6 +394,7 @@ impl Origin for HttpOrigin {
     ) -> Result<()> {
         let path = self.path("/chunks/read");
         let ids: Vec<ChunkId> = chunks.iter().map(|chunk| chunk.id).collect();
+        // The chunks belong to several files, so the root serves as a placeholder.
         let wanted = ChunkFetch::new(NodeId::ROOT, &ids, cancel);
         let Self {
             peers,

@@ -87,6 +87,7 @@ impl SocketTask {
         loop {
             let start = Instant::now();
             let result = connection.unless_shut_down(self.serve()).await;
+            // A connection that has lasted for a while resets the backoff.
             if start.elapsed() > MAX_RECONNECT_DELAY {
                 retry.succeeded();
             }
@@ -103,7 +104,8 @@ impl SocketTask {
                     // This device has lost access, the server does not support peers, or a proxy
                     // does not support WebSockets.
                     peers.update(connection, WirePeers::default());
-                    if retry.failures() > 1 {
+                    let is_repeated_failure = retry.failures() > 1;
+                    if is_repeated_failure {
                         reconnect_delay = REJECTED_DELAY;
                     }
                 }
@@ -135,7 +137,7 @@ impl SocketTask {
             // Any other text is a heartbeat or comes from a newer release.
             on_message: &|text| match serde_json::from_str::<WirePeers>(text) {
                 Ok(list) => peers.update(self.origin.connection(), list),
-                Err(_) => peers.confirm(false),
+                Err(_) => peers.confirm_unchanged(),
             },
             wake: &peers.wake,
         };
@@ -160,12 +162,16 @@ impl SocketTask {
         else {
             return;
         };
+        if state.paused {
+            return;
+        }
+
         let now = Instant::now();
-        if !state.paused
-            && last_sent_filter
-                .as_ref()
-                .is_none_or(|(last, next)| now >= *next && *last != filter)
-        {
+        let is_due = match last_sent_filter.as_ref() {
+            Some((last_filter, next_send_at)) => now >= *next_send_at && *last_filter != filter,
+            None => true,
+        };
+        if is_due {
             state.set_bloom_filter(&filter);
             let delay = Duration::from_secs(filter.len() as u64 / FILTER_BYTES_PER_S);
             *last_sent_filter = Some((filter, now + delay));

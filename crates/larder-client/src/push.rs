@@ -8,9 +8,10 @@ use bytes::Bytes;
 use http::Method;
 use larder_core::{ChunkId, Error, ErrorKind, KeepHosted, NodeId, OutboxEntry, RANGE_BITS, Result};
 use larder_device_proto::{
-    CHUNK_ID_BYTES, HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES,
-    MAX_PUSH_ENTRIES, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, PushOutcome, PushRejection,
-    WireHostedFiles, WireIdRange, WireOutboxEntry, WirePushResponse, WireRejection, parse_cursor,
+    CHUNK_ID_BYTES, FrameHeader, HostedFile, MAX_HOSTED_FILES, MAX_MISSING_QUERY_IDS,
+    MAX_PUSH_BYTES, MAX_PUSH_ENTRIES, MAX_UPLOAD_BYTES, MAX_UPLOAD_CHUNKS, PushOutcome,
+    PushRejection, WireHostedFiles, WireIdRange, WireOutboxEntry, WirePushResponse, WireRejection,
+    parse_cursor,
 };
 
 /// Media type of IDs and chunks.
@@ -26,6 +27,8 @@ impl HttpOrigin {
         let missing = self.post("/chunks/missing", body, ids.len() * CHUNK_ID_BYTES)?;
         let missing: Vec<ChunkId> =
             parse_ids(&missing).ok_or_else(|| self.invalid_response("an incomplete chunk id"))?;
+        // The response must be a subsequence of the request, so each search continues where the
+        // previous one stopped.
         let mut requested = ids.iter();
         if missing
             .iter()
@@ -38,18 +41,22 @@ impl HttpOrigin {
     }
 
     pub(crate) fn check_server_space(&self, growth_bytes: u64) -> Result<()> {
-        self.post(&format!("/chunks?growth={growth_bytes}"), Vec::new(), 0)
-            .map(drop)
+        // An upload without chunks only checks the space, and has an empty response.
+        let path = format!("/chunks?growth={growth_bytes}");
+        self.post(&path, Vec::new(), 0).map(drop)
     }
 
     pub(crate) fn upload_chunks(&self, bodies: &[Bytes]) -> Result<()> {
-        let bytes = bodies.iter().map(|body| 4 + body.len()).sum();
+        let bytes = bodies
+            .iter()
+            .map(|body| FrameHeader::BYTES + body.len())
+            .sum();
         let mut frames = Vec::with_capacity(bytes);
         for body in bodies {
             push_frame(&mut frames, body);
         }
         debug_assert!(
-            bytes <= MAX_UPLOAD_BYTES + 4 * bodies.len(),
+            bytes <= MAX_UPLOAD_BYTES + FrameHeader::BYTES * bodies.len(),
             "the request exceeds the protocol limit"
         );
         debug_assert!(
@@ -104,7 +111,7 @@ impl HttpOrigin {
             return Err(self.invalid_response("a wrong number of entries"));
         }
 
-        let rejected = pushed.rejected.map(rejected).transpose()?;
+        let rejected = pushed.rejected.map(decode_rejection).transpose()?;
         let changes = pushed
             .changes
             .iter()
@@ -121,7 +128,9 @@ impl HttpOrigin {
 
     pub(crate) fn request_id_range(&self) -> Result<u32> {
         let WireIdRange { range } = self.json(Method::POST, "/ranges", b"{}".to_vec())?;
-        if range == 0 || range >> (u64::BITS - RANGE_BITS) != 0 {
+        // Range 0 is the server's own. A range number forms the high bits of a node ID.
+        let fits_in_node_id = range >> (u64::BITS - RANGE_BITS) == 0;
+        if range == 0 || !fits_in_node_id {
             return Err(self.invalid_response("an invalid id range"));
         }
         Ok(range)
@@ -192,7 +201,7 @@ fn parse_ids(bytes: &[u8]) -> Option<Vec<ChunkId>> {
         .then(|| ids.iter().copied().map(ChunkId).collect())
 }
 
-fn rejected(wire: WireRejection) -> Result<PushRejection> {
+fn decode_rejection(wire: WireRejection) -> Result<PushRejection> {
     if wire.lacks.is_empty() {
         let kind = ErrorKind::from_name(&wire.kind).unwrap_or(ErrorKind::Invalid);
         return Ok(PushRejection::Failed(Error::new(kind, wire.what)));

@@ -84,6 +84,7 @@ impl ResponsePacer {
     /// Charges `bytes` that have arrived and waits until the limit covers them.
     pub(crate) async fn charge(&mut self, bytes: usize) {
         self.limiter.record_transferred(bytes);
+        // Asking for no bytes only waits for those already transferred.
         self.acquire(0).await;
     }
 
@@ -92,9 +93,9 @@ impl ResponsePacer {
     pub(crate) async fn acquire(&mut self, wanted: usize) -> usize {
         loop {
             let not_yet_urgent = self.urgency.as_ref().filter(|urgency| !urgency.is_urgent());
+            let is_urgent = not_yet_urgent.is_none();
             let allowed = std::future::poll_fn(|context| {
-                self.limiter
-                    .poll_allowed(context, not_yet_urgent.is_none(), wanted)
+                self.limiter.poll_allowed(context, is_urgent, wanted)
             });
             let Some(urgency) = not_yet_urgent else {
                 return allowed.await;
@@ -165,6 +166,7 @@ impl Body for PacedBody {
             return Poll::Ready(None);
         }
 
+        // The flag stays set if `ready!` returns early.
         this.progress.is_throttled.store(true, Ordering::Relaxed);
         let wanted = this.remaining.len().min(MAX_FRAME_BYTES);
         let allowed = ready!(this.limiter.poll_allowed(context, this.is_urgent, wanted));

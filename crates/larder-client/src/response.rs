@@ -54,7 +54,8 @@ fn parse(text: &[u8]) -> Option<Parts> {
             .headers_mut()
             .append(name, HeaderValue::from_bytes(field.value).ok()?);
     }
-    Some(response.into_parts().0)
+    let (head, ()) = response.into_parts();
+    Some(head)
 }
 
 /// The body of a response, without its framing.
@@ -139,8 +140,12 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
         if self.remaining > 0 || matches!(self.framing, Framing::Length | Framing::UntilClose) {
             return Ok(self.remaining == 0);
         }
-        if self.framing == Framing::NextChunk && self.line().await? != CRLF {
-            return Err(ErrorKind::InvalidData.into());
+
+        if self.framing == Framing::NextChunk {
+            let end_of_previous_chunk = self.line().await?;
+            if end_of_previous_chunk != CRLF {
+                return Err(ErrorKind::InvalidData.into());
+            }
         }
         let line = self.line().await?;
         let size = match httparse::parse_chunk_size(&line) {
@@ -148,8 +153,11 @@ impl<S: AsyncBufRead + Unpin> Body<S> {
             Ok(Status::Complete((_, size))) if line[0].is_ascii_hexdigit() => size,
             _ => return Err(ErrorKind::InvalidData.into()),
         };
-        (self.framing, self.remaining) = (Framing::NextChunk, size);
-        if self.remaining == 0 {
+        self.framing = Framing::NextChunk;
+        self.remaining = size;
+
+        if size == 0 {
+            // This was the last chunk. Skip the trailer fields, and expect no further framing.
             while self.line().await? != CRLF {}
             self.framing = Framing::Length;
         }

@@ -133,11 +133,10 @@ impl RemoteServer {
             None if authorization.is_empty() => request,
             None => request.header(header::AUTHORIZATION, authorization),
         };
-        self.second_factor_code
-            .iter()
-            .fold(request, |request, second_factor_code| {
-                request.header(CODE_HEADER, second_factor_code)
-            })
+        match &self.second_factor_code {
+            Some(code) => request.header(CODE_HEADER, code),
+            None => request,
+        }
     }
 
     /// Sets the callback that supplies a new token if the server rejects the current one.
@@ -168,6 +167,7 @@ impl RemoteServer {
         problem: Option<&[u8]>,
         sent_authorization: &str,
     ) -> Error {
+        // Recognize a redirect from http:// to https:// at the same address.
         if let Some(address) = self.base_url.strip_prefix("http://")
             && let Some(location) = head.headers.get(header::LOCATION)
             && location
@@ -201,8 +201,9 @@ impl RemoteServer {
                 }
                 // A device ignores the server's hint, because our own message already advises
                 // logging in again.
+                let is_device = self.token_source.is_some();
                 return match problem.hint {
-                    Some(hint) if self.token_source.is_none() => rejected.with_hint(hint),
+                    Some(hint) if !is_device => rejected.with_hint(hint),
                     _ => rejected,
                 };
             }
@@ -259,12 +260,12 @@ impl RemoteServer {
         // A path in the URL may be a project name that was included by mistake. It may also be the
         // server's base path, so this is only a hint.
         let has_path = self.base_url.matches('/').count() > 2;
-        let project_hint = "if this is the URL of a project, leave out the project name";
-        Error::new(self.foreign_error_kind, message).with_hint(if has_path {
-            project_hint
+        let hint = if has_path {
+            "if this is the URL of a project, leave out the project name"
         } else {
             "check the URL"
-        })
+        };
+        Error::new(self.foreign_error_kind, message).with_hint(hint)
     }
 
     pub(crate) fn timed_out(&self) -> Error {

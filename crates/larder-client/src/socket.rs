@@ -100,11 +100,11 @@ impl Socket {
 
     /// Returns the error for a response that did not upgrade to a WebSocket.
     pub(crate) async fn rejection(client: &ApiClient, head: ResponseHead) -> Error {
-        let rejected = client
-            .expect_type(head, "", CallOptions::default())
-            .await
-            .err();
-        rejected.unwrap_or_else(|| client.server.invalid_response("no WebSocket"))
+        // Expect no media type, so that `expect_type` converts the response to its error.
+        match client.expect_type(head, "", CallOptions::default()).await {
+            Err(error) => error,
+            Ok(_) => client.server.invalid_response("no WebSocket"),
+        }
     }
 }
 

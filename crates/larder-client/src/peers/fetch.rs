@@ -4,7 +4,7 @@
 
 use super::list::Peers;
 use super::peer::Peer;
-use crate::chunk_connection::{ChunkConnections, ChunkFetch};
+use crate::chunk_connection::{ChunkConnections, ChunkFetch, FetchKind};
 use crate::connection::ApiClient;
 use larder_core::{ChunkId, Error, ErrorKind, Result};
 use larder_device_proto::{ChunkCallback, FileChunk};
@@ -83,6 +83,7 @@ impl PeerFetch<'_> {
                 ids: &ids,
                 ..self.wanted
             };
+            // A part that belongs to no peer's offer is for the server.
             let result = match offers.get(part.offer_index) {
                 Some((peer, _)) => self.fetch_part_from_peer(&mut call, peer, &part, &wanted),
                 None => self.fetch_part_from_server(&mut call, &part, &wanted),
@@ -98,6 +99,7 @@ impl PeerFetch<'_> {
             result?;
         }
 
+        // Report a chunk that the server lacks only if no peer has supplied it either.
         for at in call.absent {
             if call.chunks.is_missing(at) {
                 (call.on_chunk)(at, None)?;
@@ -142,7 +144,7 @@ impl PeerFetch<'_> {
         }
         let from_server: Vec<FileChunk> = positions.iter().map(|at| chunks[*at]).collect();
         let wanted = ChunkFetch {
-            file_chunks: Some(&from_server),
+            kind: FetchKind::SeveralFiles(&from_server),
             ..self.wanted
         };
         self.fetch_from_server(&wanted, &mut |at, body| on_chunk(positions[at], body))
@@ -197,10 +199,10 @@ impl PeerFetch<'_> {
         } else {
             FILTER_WAIT_OFFLINE
         };
-        let refreshes = peers.iter().filter_map(|peer| peer.refresh_started_at());
-        let filter_deadlines = refreshes
-            .filter(|(_, has_failed)| !has_failed)
-            .map(|(at, _)| at + wait);
+        let filter_deadlines = peers
+            .iter()
+            .filter_map(|peer| peer.filter_expected_since())
+            .map(|since| since + wait);
         filter_deadlines
             .chain(self.peers.first_list_deadline())
             .max()
@@ -261,6 +263,7 @@ impl PeerFetch<'_> {
                 Err(error)
             }
             Err(error) => {
+                // The server is not at fault if the device that hosts the content is unavailable.
                 let outcome = if error.is_hosted_elsewhere() {
                     PartOutcome::Complete
                 } else {

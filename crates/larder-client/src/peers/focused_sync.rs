@@ -4,7 +4,7 @@
 
 use super::fetch::{FailedPart, PeerFetch};
 use super::peer::Peer;
-use crate::chunk_connection::ChunkFetch;
+use crate::chunk_connection::{ChunkFetch, FetchKind};
 use larder_core::{ChunkId, Result};
 use larder_device_proto::{ChunkCallback, SliceCipher, SliceRequest, SliceResponse, WantedSlices};
 use larder_policy::peers::{FocusRound, PartOutcome, SourcePart, WantedChunks};
@@ -102,7 +102,11 @@ impl<'a> FocusedSync<'a> {
         peer.stats.rounds.fetch_add(1, Ordering::Relaxed);
         peer.record_sent(body.len());
         let request = ChunkFetch {
-            slices: Some((&body, count + 1)),
+            // The response has a frame for each slice, and one closing frame.
+            kind: FetchKind::Slices {
+                body: &body,
+                frames: count + 1,
+            },
             ..call.wanted
         };
 
@@ -115,7 +119,8 @@ impl<'a> FocusedSync<'a> {
                 return Ok(());
             };
             knows_file = true;
-            let decrypted = if frame == count {
+            let is_closing_frame = frame == count;
+            let decrypted = if is_closing_frame {
                 response.finish(&encrypted)
             } else {
                 response.accept_slice(encrypted.into())

@@ -161,7 +161,8 @@ impl Peers {
             .addresses
             .first()
             .map_or(list.port, SocketAddr::port);
-        let port_changed = std::mem::replace(&mut list.port, port) != port;
+        let port_changed = list.port != port;
+        list.port = port;
         list.listener = Some(listener);
         list.is_unreported = true;
         drop(list);
@@ -182,13 +183,9 @@ impl Peers {
     /// Like `authenticate`, but waits up to a second for a list that includes the peer.
     pub async fn authenticate_or_wait(&self, token: &str) -> Option<Arc<Peer>> {
         let mut updates = self.updates.subscribe();
-        drop(
-            tokio::time::timeout(
-                LIST_WAIT,
-                updates.wait_for(|()| self.authenticate(token).is_some()),
-            )
-            .await,
-        );
+        let listed = updates.wait_for(|()| self.authenticate(token).is_some());
+        // After a timeout, the check below rejects the token.
+        let _ = tokio::time::timeout(LIST_WAIT, listed).await;
         self.authenticate(token)
     }
 
@@ -202,6 +199,7 @@ impl Peers {
     /// Returns the traffic statistics since startup.
     pub fn status(&self) -> PeersStatus {
         let mut peers = self.current();
+        // A device can have several entries, which share their counters. Keep only the first.
         let mut seen = std::collections::HashSet::new();
         peers.retain(|entry| seen.insert(entry.info.device.clone()));
         PeersStatus {
@@ -229,9 +227,11 @@ impl Peers {
 
     /// Returns the age of the list. Uses the absolute difference, in case the clock was set back.
     fn age_s(&self, list: &PeerList) -> i64 {
-        self.storage.get().map_or(0, |(_, clock)| {
-            (clock.now().secs() - list.confirmed_at.secs()).abs()
-        })
+        match self.storage.get() {
+            Some((_, clock)) => (clock.now().secs() - list.confirmed_at.secs()).abs(),
+            // A list that is not persisted never expires.
+            None => 0,
+        }
     }
 
     pub(super) fn now(&self) -> Tick {
@@ -258,8 +258,11 @@ impl Peers {
     /// server.
     pub(crate) fn take_unreported(&self) -> Option<WirePeerAnnouncement> {
         let mut list = self.list.lock();
-        let is_unreported = std::mem::take(&mut list.is_unreported);
-        is_unreported.then(|| WirePeerAnnouncement {
+        if !list.is_unreported {
+            return None;
+        }
+        list.is_unreported = false;
+        Some(WirePeerAnnouncement {
             listener: list.listener.clone(),
             known: list.to_wire(),
         })
@@ -267,17 +270,23 @@ impl Peers {
 
     /// Applies a list received from the server.
     pub(crate) fn update(&self, server: &ApiClient, peers: WirePeers) {
-        let is_same = self.replace(server, peers);
+        let has_changed = self.replace(server, peers);
         let mut list = self.list.lock();
         list.is_connected = true;
         list.first_list_deadline = None;
         drop(list);
-        self.confirm(!is_same);
+        self.confirm(has_changed);
+    }
+
+    /// Records a sign of life from the server, which confirms the current list.
+    pub(crate) fn confirm_unchanged(&self) {
+        let has_changed = false;
+        self.confirm(has_changed);
     }
 
     /// Records that the server has confirmed the list. Saves the list if `has_changed` is set, and
     /// periodically otherwise.
-    pub(crate) fn confirm(&self, has_changed: bool) {
+    fn confirm(&self, has_changed: bool) {
         let mut list = self.list.lock();
         if let Some((_, clock)) = self.storage.get()
             && (has_changed || list.is_connected)
@@ -306,15 +315,16 @@ impl Peers {
     }
 
     /// Replaces the peers and the limits, and aborts requests to removed peers. Returns true if the
-    /// list is unchanged.
+    /// list has changed.
     fn replace(&self, server: &ApiClient, WirePeers { mut peers, limits }: WirePeers) -> bool {
         peers.truncate(MAX_PEERS);
-        if !server.rate_limiter.apply_server_limits(limits) {
+        let can_enforce_limits = server.rate_limiter.apply_server_limits(limits);
+        if !can_enforce_limits {
             peers.clear();
         }
 
         let mut list = self.list.lock();
-        let is_same = list.to_wire() == peers && list.limits == limits;
+        let has_changed = list.to_wire() != peers || list.limits != limits;
         list.limits = limits;
 
         let old = std::mem::take(&mut list.entries);
@@ -336,7 +346,7 @@ impl Peers {
                 peer.abort_requests();
             }
         }
-        is_same
+        has_changed
     }
 
     fn save(&self) {
@@ -408,7 +418,7 @@ mod tests {
             );
             let mut saved_hours = Vec::new();
             for hour in 0..50 {
-                peers.confirm(false);
+                peers.confirm_unchanged();
                 assert_eq!(peers.age_s(&peers.list.lock()), 0);
                 if std::fs::remove_file(data.path().join(PEERS_FILE)).is_ok() {
                     saved_hours.push(hour);

@@ -1,7 +1,7 @@
 //! A single peer: the connections to it, and the Bloom filter of its chunks. A peer may send wrong
 //! bytes, be slow or be unreachable, so everything it sends is verified before use.
 
-use crate::chunk_connection::{ChunkConnections, ChunkFetch};
+use crate::chunk_connection::{ChunkConnections, ChunkFetch, FetchKind};
 use crate::connection::{ApiClient, ApiRequest};
 use http::StatusCode;
 use larder_core::{ChunkId, NodeId, Result, hex};
@@ -134,6 +134,7 @@ impl Peer {
     /// unreachable.
     pub(super) fn offer(&self, file: NodeId, ids: &[ChunkId]) -> Option<Vec<bool>> {
         let (filter, _) = self.state.lock().filter.clone()?;
+        // A peer that publishes a file lists one marker for it instead of all its chunks.
         let has_file =
             self.info.listener.as_ref()?.publishes && filter.may_contain(&file_marker(file));
         Some(
@@ -143,11 +144,14 @@ impl Peer {
         )
     }
 
-    /// Returns when the pending Bloom filter request started, and whether the previous request
-    /// failed.
-    pub(super) fn refresh_started_at(&self) -> Option<(Instant, bool)> {
+    /// Returns when the pending Bloom filter request started. Returns `None` if the previous
+    /// request failed, because the response is then not worth waiting for.
+    pub(super) fn filter_expected_since(&self) -> Option<Instant> {
         let state = self.state.lock();
-        Some((state.refresh_started_at?, state.retry.failures() > 0))
+        if state.retry.failures() > 0 {
+            return None;
+        }
+        state.refresh_started_at
     }
 
     /// Makes the next call refresh the Bloom filter.
@@ -184,9 +188,12 @@ impl Peer {
             let state = self.state.lock();
             (state.client_index, state.filter.clone())
         };
+
+        // Try each address in turn, starting with the one that worked last.
         let mut found = None;
         for at in (0..self.clients.len()).map(|step| (first_client + step) % self.clients.len()) {
-            let request = fetch_filter(&self.clients[at].1, cached.as_ref());
+            let (_, client) = &self.clients[at];
+            let request = fetch_filter(client, cached.as_ref());
             if let Ok(Some(filter)) = tokio::time::timeout(FILTER_TIMEOUT, request).await {
                 found = Some((at, filter));
                 break;
@@ -198,6 +205,7 @@ impl Peer {
             state.retry.succeeded();
             FILTER_TTL
         } else {
+            // Maximum jitter yields the full delay.
             state.retry.next_delay(u32::MAX)
         };
         state.filter = found.map(|(_, filter)| filter);
@@ -225,10 +233,10 @@ impl Peer {
             ..*wanted
         };
         self.stats.requests.fetch_add(1, Ordering::Relaxed);
-        let path = wanted.slices.map_or_else(
-            || format!("/chunks/{}", wanted.file),
-            |_| "/slices".to_owned(),
-        );
+        let path = match wanted.kind {
+            FetchKind::Slices { .. } => "/slices".to_owned(),
+            _ => format!("/chunks/{}", wanted.file),
+        };
         self.connections.fetch(client, &path, &wanted, on_chunk)
     }
 

@@ -19,9 +19,10 @@ const LONG_CODE_WORDS: usize = 12;
 const DISTINCT_CHARS: usize = 4;
 /// The maximum number of digits in a room number.
 const MAX_DIGITS: usize = 16;
-/// The Argon2id memory cost in KiB, and the number of passes.
+/// The Argon2id memory cost in KiB, and the number of passes and parallel lanes.
 const MEMORY_KIB: u32 = 19_456;
 const PASSES: u32 = 2;
+const LANES: u32 = 1;
 
 /// A room number and four or twelve words, such as `4827-apple-fox-river-stone`.
 #[derive(Clone, PartialEq, Eq)]
@@ -39,6 +40,7 @@ impl RoomCode {
         } else {
             SHORT_CODE_WORDS
         };
+        // Draw a 16-bit number for the four-digit room number, followed by one for each word.
         let mut bytes = vec![0; 2 * (1 + count)];
         random(&mut bytes);
         let number =
@@ -71,18 +73,18 @@ impl FromStr for RoomCode {
             .split(|character: char| !character.is_alphanumeric())
             .filter(|word| !word.is_empty())
             .collect();
-        if !(1..=MAX_DIGITS).contains(&room_id.len())
-            || ![SHORT_CODE_WORDS, LONG_CODE_WORDS].contains(&typed.len())
-        {
+        let has_number = (1..=MAX_DIGITS).contains(&room_id.len());
+        let has_all_words = matches!(typed.len(), SHORT_CODE_WORDS | LONG_CODE_WORDS);
+        if !has_number || !has_all_words {
             return Err(Error::invalid("this is not a valid room code").with_hint(hint));
         }
 
         let mut words = Vec::new();
         for typed in typed {
-            let is_long = typed.len() >= DISTINCT_CHARS;
+            let is_unique_prefix = typed.len() >= DISTINCT_CHARS;
             let word = WORDS
                 .lines()
-                .find(|word| *word == typed || (is_long && word.starts_with(typed)));
+                .find(|word| *word == typed || (is_unique_prefix && word.starts_with(typed)));
             let Some(word) = word else {
                 return Err(
                     Error::invalid(format!("{typed:?} is not a valid code word"))
@@ -142,7 +144,8 @@ impl RoomKeys {
     /// # Errors
     /// `Unavailable` if there is too little memory.
     pub(super) fn new(code: &RoomCode) -> Result<Self> {
-        let params = Params::new(MEMORY_KIB, PASSES, 1, None).expect("the parameters are in range");
+        let params =
+            Params::new(MEMORY_KIB, PASSES, LANES, None).expect("the parameters are in range");
         let salt = format!("larder room {}", code.room_id);
         let mut key = [0; 32];
         Argon2::new(Algorithm::Argon2id, Version::V0x13, params)

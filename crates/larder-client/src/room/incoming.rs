@@ -44,9 +44,11 @@ impl Contents {
     /// `Invalid` for an escaping or duplicate path, too many folders, or sizes that do not add up;
     /// `NameTooLong`.
     pub(super) fn new(name: &str, size_bytes: u64, mut files: Vec<RoomFile>) -> Result<Self> {
+        // Validate the name both before and after stripping it.
+        Name::new(name)?;
         // Strip leading dots, as browsers do. Otherwise a sender could add a `.profile` or `.ssh`
         // to the receiver's home directory.
-        let name = Name::new(name).and_then(|_| Name::new(name.trim_start_matches('.')))?;
+        let name = Name::new(name.trim_start_matches('.'))?;
         if room_folder_count(&files) > MAX_ROOM_FOLDERS {
             return Err(Error::invalid(format!(
                 "it has more than {MAX_ROOM_FOLDERS} folders"
@@ -65,6 +67,8 @@ impl Contents {
             paths.push(format!("{names}/"));
         }
 
+        // Every path now ends with a slash, so comparing sorted neighbors finds both duplicates and
+        // entries that lie inside another entry.
         paths.sort_unstable();
         if let Some(pair) = paths.windows(2).find(|pair| pair[1].starts_with(&pair[0])) {
             return Err(Error::invalid(format!(
@@ -165,25 +169,32 @@ impl Incoming {
     /// come after them. The parts only count as stored once [`Incoming::hash_existing`] has read
     /// them. The last part is never reused.
     pub(super) fn reusable_parts(&self, parts: RoomPieces) -> Result<u64> {
+        // Content is written in order, so it ends in the first file that is incomplete.
         let mut found_bytes = 0;
         for file in self.contents.files.iter().filter(|file| file.size > 0) {
             let length = self
                 .path(file)
                 .metadata()
                 .map_or(0, |metadata| metadata.len());
-            found_bytes += if length > file.size { 0 } else { length };
+            if length <= file.size {
+                found_bytes += length;
+            }
             if length != file.size {
                 break;
             }
         }
-        let kept = (found_bytes / parts.plaintext_bytes()).min(parts.count().saturating_sub(1));
+
+        let complete_parts = found_bytes / parts.plaintext_bytes();
+        let kept = complete_parts.min(parts.count().saturating_sub(1));
         if kept == 0 {
-            return remove(&self.content_path).map(|()| 0);
+            remove(&self.content_path)?;
+            return Ok(0);
         }
+
+        let kept_bytes = kept * parts.plaintext_bytes();
         for (number, file) in self.contents.files.iter().enumerate() {
-            if file.size == 0
-                || self.contents.layout.start(number) >= kept * parts.plaintext_bytes()
-            {
+            // `publish` creates the empty files, and would fail if they already existed.
+            if file.size == 0 || self.contents.layout.start(number) >= kept_bytes {
                 remove(&self.path(file))?;
             }
         }
@@ -220,7 +231,8 @@ impl Incoming {
         };
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let needed = self.contents.layout.size_bytes() - self.position();
-        if disk.f_blocks == 0 || needed <= free {
+        let is_space_unknown = disk.f_blocks == 0;
+        if is_space_unknown || needed <= free {
             return Ok(());
         }
         let dir = self.dir.display();
@@ -252,9 +264,10 @@ impl Incoming {
             file.write_all_at(&bytes[span.bytes], span.offset)
                 .map_err(|e| path_error(&path, e))?;
 
-            if end / WRITE_BEHIND_BYTES > span.offset / WRITE_BEHIND_BYTES {
+            let has_filled_window = end / WRITE_BEHIND_BYTES > span.offset / WRITE_BEHIND_BYTES;
+            if has_filled_window {
                 let from = span.offset / WRITE_BEHIND_BYTES * WRITE_BEHIND_BYTES;
-                // This is only a hint, so ignore errors.
+                // `DontNeed` starts the writeback. It is only a hint, so ignore errors.
                 let _ = rustix::fs::fadvise(
                     &file,
                     from,

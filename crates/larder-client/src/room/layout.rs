@@ -21,14 +21,16 @@ impl Layout {
     /// Lays out files of these sizes. Returns `None` if their sum overflows.
     pub(super) fn new(sizes: impl Iterator<Item = u64>) -> Option<Self> {
         let mut ends: Vec<u64> = Vec::new();
+        let mut end: u64 = 0;
         for size in sizes {
-            ends.push(size.checked_add(ends.last().copied().unwrap_or(0))?);
+            end = end.checked_add(size)?;
+            ends.push(end);
         }
         Some(Self(ends))
     }
 
     pub(super) fn size_bytes(&self) -> u64 {
-        self.start(self.0.len())
+        self.0.last().copied().unwrap_or(0)
     }
 
     /// Returns the start offset of the file with this index.
@@ -39,12 +41,13 @@ impl Layout {
     /// Returns the spans that make up the `length` bytes at `start`. Empty files have no spans.
     pub(super) fn spans(&self, start: u64, length: usize) -> impl Iterator<Item = Span> {
         let end = start + length as u64;
-        let files = self.0.partition_point(|file_end| *file_end <= start)..self.0.len();
-        let spans = files
+        let first_file = self.0.partition_point(|file_end| *file_end <= start);
+        let spans = (first_file..self.0.len())
             .take_while(move |file| self.start(*file) < end)
             .map(move |file| {
                 let from = self.start(file).max(start);
-                let bytes = (from - start) as usize..(self.0[file].min(end) - start) as usize;
+                let to = self.0[file].min(end);
+                let bytes = (from - start) as usize..(to - start) as usize;
                 Span {
                     file,
                     offset: from - self.start(file),

@@ -82,7 +82,9 @@ impl OutgoingFiles {
                     Error::invalid(format!("two of the paths are named {name}")).with_hint(hint)
                 );
             }
-            listing.add(path, if paths.len() == 1 { "" } else { &name }, &metadata)?;
+            // A single path becomes the root of the offer.
+            let relative_path = if paths.len() == 1 { "" } else { name.as_str() };
+            listing.add(path, relative_path, &metadata)?;
             names.push(name);
         }
 
@@ -185,10 +187,9 @@ impl OutgoingFiles {
     /// Same as [`OutgoingFiles::read`].
     pub(super) fn hash_more(&self) -> Result<()> {
         let start = self.hashed_bytes();
-        self.read(
-            start,
-            &mut vec![0; HASH_STEP_BYTES.min(self.size_bytes() - start) as usize],
-        )
+        let length = HASH_STEP_BYTES.min(self.size_bytes() - start);
+        // Reading advances the hash.
+        self.read(start, &mut vec![0; length as usize])
     }
 
     /// Returns the hash of the content, once all of it was read.
@@ -243,7 +244,9 @@ impl Listing {
             }
         }
 
-        if self.files.len() > before || folder.is_empty() {
+        let has_entries = self.files.len() > before;
+        let is_root = relative_path.is_empty();
+        if has_entries || is_root {
             return Ok(());
         }
 

@@ -143,6 +143,7 @@ impl RoomView {
             None => self.transfers.push(transfer),
         }
         if self.transfers.len() > MAX_TRANSFERS {
+            // Drop the oldest finished transfer, or else the oldest of all.
             let oldest = self
                 .transfers
                 .iter()
@@ -210,7 +211,8 @@ impl<'a> RoomClient<'a> {
                     return Ok(());
                 };
                 // Disk errors can have a transient kind too, but must not be retried.
-                if !error.is_transient() || error.errno().is_some() {
+                let is_disk_error = error.errno().is_some();
+                if !error.is_transient() || is_disk_error {
                     return Err(error);
                 }
 
@@ -224,7 +226,7 @@ impl<'a> RoomClient<'a> {
                     return Err(error);
                 };
 
-                self.show_progress(format!("Waiting: {error}"), 0, 0);
+                self.show_status(format!("Waiting: {error}"));
                 self.client.drop_idle();
                 tokio::time::sleep(retry_at.since(now)).await;
             }
@@ -249,7 +251,9 @@ impl<'a> RoomClient<'a> {
         while !has_room_state {
             has_room_state = self.process_message(&mut socket, &request_sender).await?;
         }
-        if !self.has_joined.replace(true) {
+        // Rejoining only counts as progress once the connection has lasted for a while.
+        if !self.has_joined.get() {
+            self.has_joined.set(true);
             self.record_progress();
         }
 
@@ -512,6 +516,11 @@ impl<'a> RoomClient<'a> {
         )
         .await
         .map(drop)
+    }
+
+    /// Shows a step that has no measurable progress.
+    pub(super) fn show_status(&self, step: String) {
+        self.show_progress(step, 0, 0);
     }
 
     pub(super) fn show_progress(&self, step: String, done: u64, total: u64) {

@@ -155,6 +155,14 @@ struct StagedContent {
     published: Arc<Mutex<Option<PathBuf>>>,
 }
 
+/// What a receiver still has to do for the current offer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Receiving,
+    /// The content is stored, but the sender has not been told yet.
+    SendingReceipt,
+}
+
 /// An offer whose signature was checked.
 struct Offer {
     entry: RoomTransfer,
@@ -183,7 +191,7 @@ impl Receiver<'_> {
     /// Receives one offer, and sends the receipt. Returns false if the user declines the offer.
     async fn receive_next(&self) -> Result<bool> {
         self.room
-            .run_with_retries(&|_| self.work(false).boxed_local())
+            .run_with_retries(&|_| self.work(Stage::Receiving).boxed_local())
             .await?;
         let Some(transfer) = self.accepted.borrow().clone() else {
             return Ok(false);
@@ -210,7 +218,7 @@ impl Receiver<'_> {
             let _ = timeout(
                 RECEIPT_TIMEOUT,
                 self.room
-                    .run_with_retries(&|_| self.work(true).boxed_local()),
+                    .run_with_retries(&|_| self.work(Stage::SendingReceipt).boxed_local()),
             )
             .await;
         }
@@ -280,9 +288,8 @@ impl Receiver<'_> {
             .map_err(|error| self.room.stale_as_transient(error))
     }
 
-    /// Accepts offers until one has been stored or declined. If `is_stored` is set, only sends the
-    /// receipt.
-    async fn work(&self, is_stored: bool) -> Result<()> {
+    /// Accepts offers until one has been stored or declined, or only sends the receipt.
+    async fn work(&self, stage: Stage) -> Result<()> {
         loop {
             // The sender may have canceled the transfer while we were disconnected.
             if let Some(last) = self.accepted.borrow().as_ref()
@@ -291,12 +298,11 @@ impl Receiver<'_> {
                 check_not_failed(transfer)?;
             }
 
-            self.room
-                .show_progress("Waiting for the sender".to_owned(), 0, 0);
+            self.room.show_status("Waiting for the sender".to_owned());
             let entry = self.room.wait_for(|view| self.choose_offer(view)).await;
             let offer = self.verify_offer(entry).await?;
 
-            if is_stored {
+            if stage == Stage::SendingReceipt {
                 let is_same = self
                     .staged
                     .borrow()
@@ -339,19 +345,20 @@ impl Receiver<'_> {
     fn choose_offer(&self, view: &RoomView) -> Option<RoomTransfer> {
         let in_progress = self.accepted.borrow();
         let candidates = view.transfers.iter().filter(|offer| {
-            offer.sender_id != view.own_id
+            let is_for_us = offer.sender_id != view.own_id
                 && offer
                     .receiver_id
                     .as_ref()
-                    .is_none_or(|receiver| *receiver == view.own_id)
-                && !has_failed(offer)
-                && !offer.verified
-                && view.is_online(&offer.sender_id)
-                && in_progress
-                    .as_ref()
-                    .is_none_or(|in_progress| in_progress.filename == offer.filename)
-                && !self.finished_offers.borrow().contains(id_prefix(offer))
+                    .is_none_or(|id| *id == view.own_id);
+            let is_available =
+                !has_failed(offer) && !offer.verified && view.is_online(&offer.sender_id);
+            let is_other_file = in_progress
+                .as_ref()
+                .is_some_and(|current| current.filename != offer.filename);
+            let is_finished = self.finished_offers.borrow().contains(id_prefix(offer));
+            is_for_us && is_available && !is_other_file && !is_finished
         });
+        // `false` sorts first, so an accepted offer wins.
         candidates.min_by_key(|offer| !offer.accepted).cloned()
     }
 
@@ -368,7 +375,11 @@ impl Receiver<'_> {
             .choose_offer(view)
             .is_some_and(|other| other.sender_id != transfer.sender_id)
             && !view.is_online(&transfer.sender_id);
-        (has_failed(transfer) || is_replaced).then(|| check_not_failed(transfer))
+        if has_failed(transfer) || is_replaced {
+            Some(check_not_failed(transfer))
+        } else {
+            None
+        }
     }
 
     /// Fetches an offer's file list and verifies its signature.
@@ -377,7 +388,8 @@ impl Receiver<'_> {
         if entry.file_count > 0 {
             let path = transfer_path(&entry.transfer_id, "/files");
             let listed = self.room.call(Method::GET, &path, Vec::new()).await;
-            RoomFiles { files } = listed.map_err(|error| self.room.stale_as_transient(error))?;
+            let listed: RoomFiles = listed.map_err(|error| self.room.stale_as_transient(error))?;
+            files = listed.files;
         }
 
         let description = Statement::Offer {
@@ -424,6 +436,7 @@ impl Receiver<'_> {
         } else {
             &entry.offer_id
         };
+        // The key is fixed, so that a transfer can resume in a room with a different code.
         let content_id =
             digest(&[0; 32], id, description).to_hex()[..2 * ID_PREFIX_DIGITS].to_owned();
         Ok(Offer {
@@ -510,8 +523,9 @@ impl Receiver<'_> {
             };
             let path = transfer_path(&transfer_id, "/accept");
             let accepted = self.room.call(Method::POST, &path, json(&accept)).await;
-            RoomTransfer { transfer_id, .. } =
+            let accepted: RoomTransfer =
                 accepted.map_err(|error| self.room.stale_as_transient(error))?;
+            transfer_id = accepted.transfer_id;
         }
 
         let sealed = entry.offer_sealed;
@@ -560,6 +574,7 @@ impl Receiver<'_> {
             } = staged.clone();
             let is_stored = run_blocking(move || {
                 let mut incoming = incoming.lock();
+                // An attempt that lost its connection may have published the content already.
                 if published.lock().is_none() {
                     if !is_intact {
                         incoming.clear()?;
@@ -617,6 +632,7 @@ impl Receiver<'_> {
             match self.fetch_from(transfer, incoming, first).await {
                 Ok(None) => {}
                 Ok(Some(part)) => {
+                    // The part failed to decrypt. Only repeated failures of the same part count.
                     failed_attempts.retain(|earlier| *earlier == part);
                     failed_attempts.push(part);
                     if failed_attempts.len() == MAX_ATTEMPTS as usize {
@@ -631,7 +647,9 @@ impl Receiver<'_> {
                     });
                     let timed_out = error.kind() == ErrorKind::Unavailable
                         && started_at.elapsed() >= RESPONSE_TIMEOUT;
-                    if !is_stalled || !timed_out || error.errno().is_some() {
+                    let is_disk_error = error.errno().is_some();
+                    let is_expected_timeout = is_stalled && timed_out && !is_disk_error;
+                    if !is_expected_timeout {
                         return Err(error);
                     }
                 }

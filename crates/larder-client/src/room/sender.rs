@@ -116,10 +116,12 @@ async fn new_room<'a>(
             Err(error) if is_room_number_taken(&error) && retries < MAX_ROOM_NUMBER_RETRIES => {
                 retries += 1
             }
-            Err(error) if error.kind() != ErrorKind::Unavailable || !settings.wait_forever => {
-                return Err(error);
+            // Joining tries to create the room again, and waits for the server.
+            Err(error) if error.kind() == ErrorKind::Unavailable && settings.wait_forever => {
+                return Ok(room);
             }
-            _ => return Ok(room),
+            Err(error) => return Err(error),
+            Ok(()) => return Ok(room),
         }
     }
 }
@@ -210,9 +212,7 @@ impl Sender<'_> {
         for transfer in earlier {
             self.offers.borrow_mut().push(transfer.offer_id.clone());
             if has_failed(transfer) || self.is_delivered(transfer) {
-                self.reported_finished
-                    .borrow_mut()
-                    .insert(transfer.transfer_id.clone(), has_failed(transfer));
+                self.mark_finished(transfer);
             }
         }
     }
@@ -255,7 +255,8 @@ impl Sender<'_> {
                 self.offer().await?;
                 continue;
             };
-            if !self.is_announced.replace(true) {
+            if !self.is_announced.get() {
+                self.is_announced.set(true);
                 (self.room.settings.notify)(RoomEvent::Offered {
                     code: &self.room.code,
                     offer,
@@ -264,9 +265,7 @@ impl Sender<'_> {
 
             match running.or_else(|| own_transfers.iter().find(|transfer| self.is_open(transfer))) {
                 Some(transfer) => self.room.show_transfer(&self.room.view.borrow(), transfer),
-                None => self
-                    .room
-                    .show_progress("Waiting for a receiver".to_owned(), 0, 0),
+                None => self.room.show_status("Waiting for a receiver".to_owned()),
             }
             changes
                 .changed()
@@ -279,10 +278,11 @@ impl Sender<'_> {
     /// too.
     async fn offer(&self) -> Result<()> {
         let last = self.offers.borrow().last().cloned();
-        if let Some(id) = last
-            && self.offer_as(&id).await?
-        {
-            return Ok(());
+        if let Some(id) = last {
+            let is_offered = self.offer_as(&id).await?;
+            if is_offered {
+                return Ok(());
+            }
         }
 
         let mut random = [0; ID_PREFIX_DIGITS / 2];
@@ -330,18 +330,19 @@ impl Sender<'_> {
         let Some(receiver) = &transfer.receiver_id else {
             return Ok(());
         };
+
+        // Report the end of a transfer only once, unless it has restarted after a failure.
         let had_failed = self.reported_finished.borrow_mut().remove(id);
         let has_restarted = had_failed == Some(true) && !has_failed(transfer);
         if had_failed.is_some() && !has_restarted {
-            self.reported_finished
-                .borrow_mut()
-                .insert(id.clone(), has_failed(transfer));
+            self.mark_finished(transfer);
             return Ok(());
         }
 
         let other = &self.room.view.borrow().participant_name(receiver);
         let notify = self.room.settings.notify;
         if transfer.error_code == Some(ErrorCode::NoActivity) {
+            // Repeating the offer resumes a transfer that has timed out.
             self.offer_as(&transfer.offer_id).await?;
         } else if has_failed(transfer) {
             self.reported_started.borrow_mut().remove(id);
@@ -356,16 +357,15 @@ impl Sender<'_> {
                 other,
                 reason: "the acceptance is not signed with the code, so nothing was sent",
             });
-            self.reported_finished
-                .borrow_mut()
-                .insert(id.clone(), false);
+            self.mark_finished(transfer);
             return self
                 .room
                 .delete(&transfer_path(id, ""))
                 .await
                 .map_err(|error| self.room.stale_as_transient(error));
         } else {
-            if self.reported_started.borrow_mut().insert(id.clone()) {
+            let is_new = self.reported_started.borrow_mut().insert(id.clone());
+            if is_new {
                 notify(RoomEvent::Accepted { other, transfer });
             }
             if !self.is_delivered(transfer) {
@@ -380,10 +380,15 @@ impl Sender<'_> {
             });
         }
 
+        self.mark_finished(transfer);
+        Ok(())
+    }
+
+    /// Records that the end of `transfer` needs no further report.
+    fn mark_finished(&self, transfer: &RoomTransfer) {
         self.reported_finished
             .borrow_mut()
-            .insert(id.clone(), has_failed(transfer));
-        Ok(())
+            .insert(transfer.transfer_id.clone(), has_failed(transfer));
     }
 
     fn is_accept_signed(&self, transfer: &RoomTransfer) -> bool {
@@ -412,13 +417,17 @@ impl Sender<'_> {
         if !transfer.accept_sealed && !transfer.verifies {
             return transfer.status == RoomStatus::Completed;
         }
+        if !transfer.verified {
+            return false;
+        }
+
         let receipt = transfer.verified_signature.as_deref();
         let is_genuine = self
             .room
             .keys
             .verify(&transfer.offer_id, Statement::Receipt, receipt);
-        transfer.verified
-            && (is_genuine || !transfer.accept_sealed || !self.is_accept_signed(transfer))
+        let needs_signed_receipt = transfer.accept_sealed && self.is_accept_signed(transfer);
+        is_genuine || !needs_signed_receipt
     }
 
     /// Returns true for a transfer that has started and not finished.
@@ -521,10 +530,10 @@ impl Sender<'_> {
         let (digest, body) = read.await?;
 
         self.read_bytes.set(self.read_bytes.get().max(range.end));
-        // Wakes `publish_hash`.
-        self.room
-            .view
-            .send_if_modified(|_| range.end == parts.file_size);
+        if range.end == parts.file_size {
+            // Wake `publish_hash`, which watches the view.
+            self.room.view.send_modify(|_| {});
+        }
         let path = self.room.path(&transfer_path(
             &transfer_id,
             &format!("/chunks/{first_chunk}"),
@@ -608,7 +617,10 @@ impl Sender<'_> {
             // for the hash.
             let lacks_hash =
                 transfer.status == RoomStatus::Completed && transfer.hash_signature.is_none();
-            let reason = reason.or(lacks_hash.then_some("the sender canceled it"));
+            let reason = match reason {
+                None if lacks_hash => Some("the sender canceled it"),
+                _ => reason,
+            };
             let report = RoomReport {
                 error: reason.map(str::to_owned),
                 ..RoomReport::default()
@@ -634,7 +646,8 @@ impl Sender<'_> {
                 .map(|other| &other.participant_id)
                 .any(|id| *id != view.own_id && !finished.contains(&id))
         };
-        if self.options.code.is_none() && !is_used {
+        let is_own_room = self.options.code.is_none();
+        if is_own_room && !is_used {
             let _ = self.room.delete("").await;
         }
     }

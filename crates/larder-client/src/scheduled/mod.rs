@@ -16,7 +16,7 @@ use larder_drive::Clock;
 use larder_rest_proto::{
     DueRun, NewRunReport, NextRun, RunOutcome, ScheduleEntry, ScheduleType, time,
 };
-use process::SyncProcess;
+use process::{SyncExit, SyncProcess};
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -49,6 +49,13 @@ struct RunningSync {
     process: SyncProcess,
     /// When the last report was sent.
     reported_at: Instant,
+}
+
+/// The state of a run, as reported to the server.
+#[derive(Clone, Copy)]
+enum RunState {
+    InProgress,
+    Finished { may_retry: bool },
 }
 
 /// The schedules that this device runs for one server.
@@ -91,11 +98,12 @@ impl DeviceSchedules {
     /// Checks the runs in progress, and starts any that are due. Returns how long to wait before
     /// calling again.
     pub fn poll(&mut self) -> Duration {
-        let running = std::mem::take(&mut self.running);
-        self.running = running
-            .into_iter()
-            .filter_map(|running| self.poll_run(running))
-            .collect();
+        for running in std::mem::take(&mut self.running) {
+            if let Some(still_running) = self.poll_run(running) {
+                self.running.push(still_running);
+            }
+        }
+
         for _ in 0..MAX_RUNS {
             if self.next_poll_at > Instant::now() || self.running.len() >= MAX_RUNS {
                 break;
@@ -171,7 +179,7 @@ impl DeviceSchedules {
                     error: Some(message),
                     ..RunOutcome::default()
                 };
-                self.report(&run, true, outcome, false);
+                self.report(&run, RunState::Finished { may_retry: false }, outcome);
             }
         }
     }
@@ -211,8 +219,8 @@ impl DeviceSchedules {
 
     /// Reports a run's progress. Returns `None` once the run has finished.
     fn poll_run(&self, mut running: RunningSync) -> Option<RunningSync> {
-        if let Some(exit) = running.process.try_wait() {
-            self.report(&running.run, true, exit.outcome, exit.may_retry);
+        if let Some(SyncExit { outcome, may_retry }) = running.process.try_wait() {
+            self.report(&running.run, RunState::Finished { may_retry }, outcome);
             return None;
         }
         if running.reported_at.elapsed() >= REPORT_INTERVAL {
@@ -224,7 +232,8 @@ impl DeviceSchedules {
                 RunOutcome::default()
             };
             running.reported_at = Instant::now();
-            if !self.report(&running.run, false, outcome, false) {
+            let may_continue = self.report(&running.run, RunState::InProgress, outcome);
+            if !may_continue {
                 running.process.stop_and_wait();
                 return None;
             }
@@ -233,23 +242,17 @@ impl DeviceSchedules {
     }
 
     /// Sends a report. Returns false if the server has canceled the run.
-    fn report(
-        &self,
-        run: &DueRun,
-        is_finished: bool,
-        outcome: RunOutcome,
-        may_retry: bool,
-    ) -> bool {
+    fn report(&self, run: &DueRun, state: RunState, outcome: RunOutcome) -> bool {
         let RunOutcome { counts, error } = outcome;
         let DueRun {
             lease, schedule, ..
         } = run;
         let report = NewRunReport {
             lease: lease.clone(),
-            done: is_finished,
+            done: matches!(state, RunState::Finished { .. }),
             counts,
             error,
-            retry: may_retry,
+            retry: matches!(state, RunState::Finished { may_retry: true }),
         };
 
         match self.connection.report_run(&schedule.schedule_id, &report) {
@@ -272,19 +275,17 @@ impl DeviceSchedules {
         }
         for RunningSync { run, process, .. } in std::mem::take(&mut self.running) {
             process.stop_and_wait();
+            let mut outcome = RunOutcome::default();
             // Watching a folder never finishes on its own, so stopping it is not an error.
-            let error = (!is_watched(&run.schedule)).then(|| "the device stopped it".to_owned());
-            self.report(
-                &run,
-                true,
-                RunOutcome {
-                    error,
-                    ..RunOutcome::default()
-                },
-                true,
-            );
+            if !is_watched(&run.schedule) {
+                outcome.error = Some("the device stopped it".to_owned());
+            }
+            self.report(&run, RunState::Finished { may_retry: true }, outcome);
         }
-        self.last_error.map_or(Ok(()), Err)
+        match self.last_error {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 }
 

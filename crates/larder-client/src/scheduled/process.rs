@@ -180,7 +180,8 @@ impl SyncProcess {
     /// Stops the process and waits for it to exit. Kills it if that takes too long.
     pub fn stop_and_wait(self) {
         self.request_stop();
-        // If the process is still running after this, stopping the reader thread kills it.
+        // Discard the output until it ends, which means that the process has exited. If the
+        // deadline passes first, dropping `self` kills the process.
         let deadline = Instant::now() + EXIT_TIMEOUT;
         while self
             .lines
@@ -194,7 +195,8 @@ impl SyncProcess {
 fn merge_output(outcome: &mut RunOutcome, response: &Value) {
     let text = |field: &Value| field.as_str().unwrap_or_default().to_owned();
     let mut counts = RunOutcome::from_response(response).counts;
-    if response["failed"].is_object() {
+    let is_summary = response["failed"].is_object();
+    if is_summary {
         // A file that is waiting to be synced is not an error while the process is running. It
         // becomes one only if it is still waiting when the process exits.
         outcome.error = response["warnings"][0]
@@ -207,7 +209,8 @@ fn merge_output(outcome: &mut RunOutcome, response: &Value) {
         }
     }
 
-    if response["message"].is_string() {
+    let is_error = response["message"].is_string();
+    if is_error {
         let parts = [&response["message"], &response["hint"]].map(text);
         outcome.error = Some(parts.join(": ").trim_end_matches(": ").to_owned());
     }

@@ -201,6 +201,7 @@ struct Transfer<'a> {
 }
 
 impl ReceiveControl for Transfer<'_> {
+    /// Opens the existing file at the destination, if any, so that its chunks can be reused.
     fn prepare(&self) -> Result<Option<File>> {
         Ok(File::open(&self.target.path).ok())
     }
@@ -248,6 +249,7 @@ impl Transfer<'_> {
             let _ = thread.spawn_scoped(scope, move || self.progress_loop(&finished));
 
             let outcome = self.receive().and_then(|()| self.confirm_not_canceled());
+            // Closing the channel ends the progress thread.
             drop(running);
             outcome
         })
@@ -288,13 +290,13 @@ impl Transfer<'_> {
     /// canceled download must not leave a file there.
     fn confirm_not_canceled(&self) -> Result<()> {
         // If the server is unreachable, publish the file anyway.
-        let _ = self.report_progress(self.verified_bytes());
+        let _ = self.report_progress(self.reportable_bytes());
         self.admit().map(drop)
     }
 
     /// Returns the byte count for intermediate reports. It stays below the file size, because
     /// reporting all bytes would complete the transfer before they are verified.
-    fn verified_bytes(&self) -> u64 {
+    fn reportable_bytes(&self) -> u64 {
         self.download
             .done_bytes()
             .min(self.download.size_bytes().saturating_sub(1))
@@ -321,7 +323,7 @@ impl Transfer<'_> {
 
             if update.is_multiple_of(UPDATES_PER_REPORT) {
                 // If the server is unreachable, another report follows soon.
-                let _ = self.report_progress(self.verified_bytes());
+                let _ = self.report_progress(self.reportable_bytes());
             }
             if finished.recv_timeout(PROGRESS_INTERVAL) != Err(RecvTimeoutError::Timeout) {
                 return;
@@ -344,11 +346,11 @@ impl Transfer<'_> {
         }
     }
 
-    /// Reports to the server that this machine has `verified_bytes` of the file.
-    fn report_progress(&self, verified_bytes: u64) -> Result<()> {
+    /// Reports to the server that this machine has `done_bytes` of the file.
+    fn report_progress(&self, done_bytes: u64) -> Result<()> {
         let report = TransferChange::new(TransferAction::Progress);
         self.send(&TransferChange {
-            bytes_transferred: Some(verified_bytes),
+            bytes_transferred: Some(done_bytes),
             ..report
         })
     }
@@ -378,6 +380,7 @@ impl Transfer<'_> {
 
         let mut commands = self.commands.lock();
         if command != Command::Continue {
+            // Abort the requests in flight, and leave a fresh token for those after a resume.
             std::mem::take(&mut commands.requests).cancel();
         }
         commands.command = command;

@@ -149,14 +149,17 @@ impl FolderDownload<'_> {
         downloader.deps.show("Listing".to_owned());
         let mut entries = downloader.retry(downloader.deadline(), || {
             let start = vec![(TreePath::new(), folder.id)];
+            // Nothing is excluded.
             list_tree(downloader.origin, folder.id, start, &|_, _| false)
         })?;
-        entries.sort_by(|a, b| a.0.cmp(&b.0));
+        // Sorting by path puts each folder before its contents.
+        entries.sort_by(|(a, _), (b, _)| a.cmp(b));
 
         make(to)?;
         let mut folders = HashSet::from([TreePath::new()]);
         let mut files = Vec::new();
         for (relative, found) in entries {
+            // Skip the contents of a folder that could not be created.
             if !folders.contains(parent(&relative)) {
                 continue;
             }
@@ -194,6 +197,7 @@ impl FolderDownload<'_> {
     /// Downloads the small files in batches, and returns the files that need a transfer of their
     /// own.
     fn download_small(&self, files: Vec<WantedFile>) -> Result<Vec<WantedFile>> {
+        // A manifest of depth 0 lists its chunks directly, so it needs no further requests.
         let is_small =
             |file: &WantedFile| file.root.depth == 0 && file.root.size_bytes < LARGE_FILE_BYTES;
         let (small, large): (Vec<_>, Vec<_>) = files.into_iter().partition(is_small);
@@ -230,7 +234,8 @@ impl FolderDownload<'_> {
     /// Downloads one batch. Returns the files whose chunks did not arrive, for example from a host
     /// device.
     fn download_group(&self, files: Vec<WantedFile>) -> Result<Vec<WantedFile>> {
-        let mut receiver = Receiver::new(self.downloader.origin, 1);
+        let connections_per_group = 1;
+        let mut receiver = Receiver::new(self.downloader.origin, connections_per_group);
         for file in &files {
             // A resumed download must not fetch its finished files again. Check the type first,
             // because opening a FIFO would block.
@@ -253,6 +258,7 @@ impl FolderDownload<'_> {
                 Err(error) => self.report(&file.path, Err(error))?,
             }
         }
+        // The content must be durable before the files get their final names.
         batch.flush()?;
 
         let mut outcomes = Vec::new();
@@ -264,6 +270,7 @@ impl FolderDownload<'_> {
             );
             outcomes.push((file, published));
         }
+        // The names must be durable before the files are reported as downloaded.
         batch.flush()?;
 
         for (file, published) in outcomes {
@@ -320,6 +327,7 @@ impl FolderDownload<'_> {
             Err(error) => return self.report(&file.path, Err(error)),
         };
         match self.downloader.download(&file.node, &file.path, target) {
+            // A lost connection or a cancellation ends the whole download, not just this file.
             Err(error) if error.is_transient() || error.kind() == ErrorKind::Denied => Err(error),
             outcome => self.report(&file.path, outcome),
         }
