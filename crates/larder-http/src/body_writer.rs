@@ -89,7 +89,7 @@ impl<S: Sink> BodyWriter<S> {
             return Ok(());
         }
 
-        let mut sink = self.sink().await?;
+        let mut sink = self.take_sink().await?;
         let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
         let account_check = self.queue.account_check.clone();
@@ -106,14 +106,16 @@ impl<S: Sink> BodyWriter<S> {
     /// # Errors
     /// Same as [`BodyWriter::push`].
     pub async fn finish(mut self) -> Result<ReceivedBody<S>> {
-        let sink = self.sink().await?;
+        let sink = self.take_sink().await?;
         Ok(ReceivedBody {
             sink,
             last_batch: self.batch,
         })
     }
 
-    async fn sink(&mut self) -> Result<Box<S>> {
+    /// Takes the sink, waiting for its job if necessary. The state is `Failed` until the caller
+    /// puts the sink back.
+    async fn take_sink(&mut self) -> Result<Box<S>> {
         match std::mem::replace(&mut self.sink, SinkState::Failed) {
             SinkState::Idle(sink) => Ok(sink),
             SinkState::InJob(job) => job.await,

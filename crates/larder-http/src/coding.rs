@@ -46,7 +46,8 @@ impl Coding {
         } else {
             (Self::Gzip, gzip)
         };
-        (weight > 0.0 && weight >= plain).then_some(coding)
+        let is_preferred = weight > 0.0 && weight >= plain;
+        is_preferred.then_some(coding)
     }
 
     /// Returns the value of Content-Encoding.

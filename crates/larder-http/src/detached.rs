@@ -46,14 +46,17 @@ impl DetachedJobPermit {
         if !queue.claim_detached(&self.user, &self.resumed) {
             return false;
         }
-        if self.steps.fetch_add(1, Ordering::Relaxed) < STEPS_BEFORE_PAUSE
-            || !queue.has_one_job(&self.user)
-        {
+
+        let steps_taken = self.steps.fetch_add(1, Ordering::Relaxed);
+        let should_pause = steps_taken >= STEPS_BEFORE_PAUSE && queue.has_one_job(&self.user);
+        if !should_pause {
             return true;
         }
         if !queue.begin_pause() {
             return false;
         }
+
+        // Pausing has freed a slot, so start the next queued job in that slot.
         let next = queue.next();
         drop(queue);
         if let Some((user, work)) = next {

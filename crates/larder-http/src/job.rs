@@ -40,6 +40,7 @@ pub(crate) fn work<T: Send + 'static, E: Send + 'static>(
         // A panic drops the sender, so the receiver gets an error. The thread continues with the
         // next job.
         if let Ok(result) = catch_unwind(AssertUnwindSafe(|| span.in_scope(|| stop.scope(job)))) {
+            // Sending fails if the caller is not waiting for the result.
             let _ = sender.send(result);
         }
     };
@@ -87,12 +88,14 @@ impl<T, E> Unpin for Job<T, E> {}
 
 impl<T, E> Drop for Job<T, E> {
     fn drop(&mut self) {
-        if let JobState::Running(receiver) = &mut self.state
-            && matches!(
-                receiver.try_recv(),
-                Err(oneshot::error::TryRecvError::Empty)
-            )
-        {
+        let JobState::Running(receiver) = &mut self.state else {
+            return;
+        };
+        let is_unfinished = matches!(
+            receiver.try_recv(),
+            Err(oneshot::error::TryRecvError::Empty)
+        );
+        if is_unfinished {
             self.stop.set();
             self.queue.remove_canceled();
         }

@@ -64,10 +64,9 @@ impl Queue {
 
     /// Tries to acquire a slot for `user` without waiting. Returns true on success.
     pub(crate) fn try_acquire(&mut self, user: &Arc<str>) -> bool {
-        let (running, has_waiting) = self
-            .queues
-            .get(user)
-            .map_or((0, false), |jobs| (jobs.running, !jobs.waiting.is_empty()));
+        let jobs = self.queues.get(user);
+        let running = jobs.map_or(0, |jobs| jobs.running);
+        let has_waiting = jobs.is_some_and(|jobs| !jobs.waiting.is_empty());
         if self.running >= self.slots || running >= self.slots_per_user || has_waiting {
             return false;
         }

@@ -38,7 +38,8 @@ pub fn parse(header: &str, size: u64, max_ranges: usize) -> RequestedRange {
         return RequestedRange::Whole;
     }
     // Count the ranges before allocating anything.
-    if range_set.bytes().filter(|byte| *byte == b',').count() >= max_ranges {
+    let range_count = range_set.bytes().filter(|byte| *byte == b',').count() + 1;
+    if range_count > max_ranges {
         return RequestedRange::Unsatisfiable;
     }
 

@@ -30,6 +30,20 @@ const BLOCK_BYTES: u64 = u16::MAX as u64;
 /// The length of the header of an uncompressed DEFLATE block.
 const BLOCK_HEADER_BYTES: u64 = 5;
 
+/// The signatures with which the records begin.
+const LOCAL_HEADER: &[u8] = b"PK\x03\x04";
+const DATA_DESCRIPTOR: &[u8] = b"PK\x07\x08";
+const DIRECTORY_RECORD: &[u8] = b"PK\x01\x02";
+const ZIP64_END_RECORD: &[u8] = b"PK\x06\x06";
+const ZIP64_END_LOCATOR: &[u8] = b"PK\x06\x07";
+const END_RECORD: &[u8] = b"PK\x05\x06";
+/// The length of the zip64 end record, without its signature and its length field.
+const ZIP64_END_RECORD_BYTES: u64 = 44;
+/// The ID of the zip64 extra field.
+const ZIP64_FIELD_ID: u16 = 1;
+/// The MS-DOS attribute of a folder.
+const DOS_DIRECTORY: u32 = 1 << 4;
+
 /// The range of MS-DOS timestamps: from the start of 1980 to the end of 2107.
 const DOS_FIRST_S: i64 = 315_532_800;
 const DOS_LAST_S: i64 = 4_354_819_198;
@@ -67,10 +81,10 @@ impl ZipEntry {
         let start = offset - offset % BLOCK_BYTES;
         let end = start.saturating_add(BLOCK_BYTES).min(self.size_bytes);
         let [low, high] = ((end - start) as u16).to_le_bytes();
-        (
-            vec![u8::from(end == self.size_bytes), low, high, !low, !high],
-            start..end,
-        )
+        // The header holds a flag for the final block, the length, and the length's complement.
+        let is_final = end == self.size_bytes;
+        let header = vec![u8::from(is_final), low, high, !low, !high];
+        (header, start..end)
     }
 
     /// Returns true if the sizes are stored in zip64 fields.
@@ -98,9 +112,10 @@ impl ZipEntry {
             Vec::new()
         };
         let extra = [self.time_field(), zip64_field].concat();
+        let unknown_crc = 0;
         [
-            &b"PK\x03\x04"[..],
-            &self.common_fields(0, &extra),
+            LOCAL_HEADER,
+            &self.common_fields(unknown_crc, &extra),
             self.path.as_bytes(),
             &extra,
         ]
@@ -117,7 +132,7 @@ impl ZipEntry {
             _ => sizes.map(|size| to_u32_field(size).to_le_bytes()).concat(),
         };
         [
-            &b"PK\x07\x08"[..],
+            DATA_DESCRIPTOR,
             &self.crc.unwrap_or_default().to_le_bytes(),
             &sizes,
         ]
@@ -141,7 +156,7 @@ impl ZipEntry {
         let extra = [self.time_field(), zip64_field].concat();
 
         [
-            &b"PK\x01\x02"[..],
+            DIRECTORY_RECORD,
             &MADE_BY.to_le_bytes(),
             &self.common_fields(self.crc.unwrap_or_default(), &extra),
             // There is no comment, and only one disk.
@@ -158,13 +173,14 @@ impl ZipEntry {
     /// directory flag.
     fn attributes(&self) -> u32 {
         if self.path.ends_with('/') {
-            return (0o040_755 << 16) | (1 << 4);
+            return (0o040_755 << 16) | DOS_DIRECTORY;
         }
-        (if self.is_executable {
+        let unix_mode = if self.is_executable {
             0o100_755
         } else {
             0o100_644
-        }) << 16
+        };
+        unix_mode << 16
     }
 
     /// Returns the fields shared by the local header and the central directory record.
@@ -202,6 +218,7 @@ impl ZipEntry {
     /// that has none.
     fn time_field(&self) -> Vec<u8> {
         let secs = self.mtime.secs().clamp(i32::MIN.into(), i32::MAX.into()) as i32;
+        // The ID is `UT`, the length is 5, and the flags say that only this one time follows.
         [&b"UT\x05\0\x01"[..], &secs.to_le_bytes()].concat()
     }
 }
@@ -214,13 +231,16 @@ pub fn encoded_length(content_bytes: u64) -> u64 {
 /// Returns how much content is in the first `encoded_bytes` of a file's blocks.
 pub fn content_length(encoded_bytes: u64) -> u64 {
     let block = BLOCK_HEADER_BYTES + BLOCK_BYTES;
-    encoded_bytes / block * BLOCK_BYTES + (encoded_bytes % block).saturating_sub(BLOCK_HEADER_BYTES)
+    let full_blocks = encoded_bytes / block;
+    let in_last_block = (encoded_bytes % block).saturating_sub(BLOCK_HEADER_BYTES);
+    full_blocks * BLOCK_BYTES + in_last_block
 }
 
 /// Returns the end-of-central-directory records for an archive with `count` entries, whose central
 /// directory occupies the byte range `directory`.
 pub fn end_records(count: usize, directory: &Range<u64>) -> Vec<u8> {
     let size = directory.end - directory.start;
+    // Each end record states the count twice: for this disk, and for all disks.
     let short_count = u16::try_from(count).unwrap_or(ZIP64_U16);
     let count = count as u64;
 
@@ -233,20 +253,23 @@ pub fn end_records(count: usize, directory: &Range<u64>) -> Vec<u8> {
             .map(u64::to_le_bytes)
             .concat();
         let record = [
-            &b"PK\x06\x06"[..],
-            &44_u64.to_le_bytes(),
+            ZIP64_END_RECORD,
+            &ZIP64_END_RECORD_BYTES.to_le_bytes(),
             &versions,
+            // This record and the directory are on disk 0.
             &[0; 8],
             &numbers,
         ]
         .concat();
-        let locator_offset = directory.end.to_le_bytes();
+        let record_disk = 0_u32;
+        let record_offset = directory.end;
+        let disk_count = 1_u32;
         [
             &record[..],
-            b"PK\x06\x07",
-            &[0; 4],
-            &locator_offset,
-            &1_u32.to_le_bytes(),
+            ZIP64_END_LOCATOR,
+            &record_disk.to_le_bytes(),
+            &record_offset.to_le_bytes(),
+            &disk_count.to_le_bytes(),
         ]
         .concat()
     } else {
@@ -259,10 +282,12 @@ pub fn end_records(count: usize, directory: &Range<u64>) -> Vec<u8> {
         .concat();
     [
         &zip64_records[..],
-        b"PK\x05\x06",
+        END_RECORD,
+        // This record and the directory are on disk 0.
         &[0; 4],
         &counts,
         &offsets,
+        // There is no comment.
         &[0; 2],
     ]
     .concat()
@@ -281,7 +306,7 @@ fn zip64(numbers: &[u64]) -> Vec<u8> {
         .flat_map(|number| number.to_le_bytes())
         .collect();
     [
-        &1_u16.to_le_bytes()[..],
+        &ZIP64_FIELD_ID.to_le_bytes()[..],
         &(bytes.len() as u16).to_le_bytes(),
         &bytes,
     ]

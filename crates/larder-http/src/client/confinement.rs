@@ -57,7 +57,8 @@ impl Confinement {
 
         let default_port = if is_plain { 80 } else { 443 };
         let mut resolved = resolve(authority, default_port).await?;
-        if !bare_host(authority).eq_ignore_ascii_case(bare_host(&self.service)) {
+        let is_service_host = bare_host(authority).eq_ignore_ascii_case(bare_host(&self.service));
+        if !is_service_host {
             let service_addresses = resolve(&self.service, default_port).await?;
             let service_scopes: Vec<AddressScope> = service_addresses
                 .iter()
@@ -102,9 +103,10 @@ fn scope(address: IpAddr) -> AddressScope {
     match address.to_canonical() {
         IpAddr::V4(v4) => {
             let [first, second, third, _] = v4.octets();
-            let is_carrier_grade_nat = first == 100 && second & 0b1100_0000 == 64;
+            let is_carrier_grade_nat = first == 100 && (64..128).contains(&second);
             // Some clouds serve instance credentials from an address in 192.0.0.0/24.
             let is_special = [first, second, third] == [192, 0, 0];
+            // Connecting to 0.0.0.0 reaches this machine too.
             if first == 0 || v4.is_loopback() {
                 AddressScope::Loopback
             } else if v4.is_link_local() {

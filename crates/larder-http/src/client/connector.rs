@@ -68,6 +68,7 @@ impl Connector {
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         tcp.set_nodelay(true);
         tcp.set_tcp_user_timeout(Some(WRITE_TIMEOUT));
+        // Accept `https` URLs too, because `connect` adds TLS on top.
         tcp.enforce_http(false);
         let tls = TlsConnector::from(Arc::new(tls::config_with(verifier)?));
         Ok(Self {
@@ -120,12 +121,8 @@ impl Connector {
 async fn connect_to_any(addresses: &[SocketAddr], timeout: Duration) -> io::Result<TcpStream> {
     let mut last_error = io::ErrorKind::AddrNotAvailable.into();
     for address in addresses {
-        match tokio::time::timeout(
-            timeout / addresses.len() as u32,
-            TcpStream::connect(address),
-        )
-        .await
-        {
+        let share = timeout / addresses.len() as u32;
+        match tokio::time::timeout(share, TcpStream::connect(address)).await {
             Ok(Ok(socket)) => return Ok(socket),
             Ok(Err(error)) => last_error = error,
             Err(elapsed) => last_error = elapsed.into(),

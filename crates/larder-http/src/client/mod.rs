@@ -84,8 +84,8 @@ impl HttpClient {
     /// # Errors
     /// `Invalid` if the URL has no host or a certificate is invalid.
     pub fn confined(url: &str, trusted: Vec<TrustAnchor>) -> Result<Self> {
-        let connector =
-            Connector::new(Verifier::new(trusted)?, false, Some(Confinement::new(url)?))?;
+        let verifier = Verifier::new(trusted)?;
+        let confinement = Confinement::new(url)?;
         let options = ClientOptions {
             // Some servers close idle connections after 5 s, and a POST that races with that is
             // lost.
@@ -94,6 +94,7 @@ impl HttpClient {
             buffer_bytes: 128 << 10,
             quick_ack: false,
         };
+        let connector = Connector::new(verifier, options.quick_ack, Some(confinement))?;
         Ok(Self::with_connector(connector, options))
     }
 
@@ -160,6 +161,7 @@ impl HttpClient {
     /// Closes the idle connections. Requests in progress are not affected.
     pub fn close_idle(&self) {
         let new = new_pool(&self.connector, self.options);
+        // The binding makes the old pool outlive the lock guard.
         let _old = std::mem::replace(&mut *self.pool.write(), new);
     }
 }

@@ -137,7 +137,10 @@ fn causes<'a>(
         let inner = error
             .downcast_ref::<std::io::Error>()
             .and_then(std::io::Error::get_ref);
-        inner.map_or_else(|| error.source(), |inner| Some(inner))
+        match inner {
+            Some(inner) => Some(inner as &(dyn std::error::Error + 'static)),
+            None => error.source(),
+        }
     })
 }
 
@@ -317,7 +320,8 @@ impl Verifier {
 
     /// Reloads the trust anchors and returns them if they differ from `before`.
     fn reload(&self, before: &Trusted) -> Option<Trusted> {
-        let pinned = self.trust_source.get()?()?;
+        let load_anchors = self.trust_source.get()?;
+        let pinned = load_anchors()?;
         if pinned == before.pinned {
             None
         } else {

@@ -115,9 +115,8 @@ impl PageKind {
 pub fn worker_headers(path: &str) -> Option<[(HeaderName, &'static str); 1]> {
     let policy = match path {
         "service-worker.js" => SERVICE_WORKER_POLICY,
-        _ => path
-            .starts_with("assets/pdf.worker")
-            .then_some(PDF_WORKER_POLICY)?,
+        _ if path.starts_with("assets/pdf.worker") => PDF_WORKER_POLICY,
+        _ => return None,
     };
     Some([(header::CONTENT_SECURITY_POLICY, policy)])
 }
@@ -202,15 +201,11 @@ fn is_passive(media_type: &str) -> bool {
     let is_media = ["image/", "audio/", "video/"]
         .iter()
         .any(|prefix| media_type.starts_with(prefix));
-    (is_media && !media_type.ends_with("+xml"))
-        || [
-            "text/plain",
-            "text/csv",
-            "text/markdown",
-            "application/pdf",
-            "application/json",
-        ]
-        .contains(&media_type)
+    let is_passive_document = matches!(
+        media_type,
+        "text/plain" | "text/csv" | "text/markdown" | "application/pdf" | "application/json"
+    );
+    (is_media && !media_type.ends_with("+xml")) || is_passive_document
 }
 
 /// Returns the HTML that precedes a page's content. The caller must close the page with
