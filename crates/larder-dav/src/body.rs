@@ -148,6 +148,12 @@ struct JobResult {
     pending_fetch: Option<PendingFetch>,
 }
 
+/// The work that a stream has finished waiting for.
+enum Finished {
+    Job(JobResult),
+    Fetch,
+}
+
 enum StreamState {
     Idle(Box<dyn BatchSource>),
     Producing(Job<JobResult, Error>),
@@ -272,9 +278,9 @@ impl Streamed {
             NextBytes::Bytes(bytes) => self.ready.push_back(bytes),
             NextBytes::End => self.state = StreamState::Done,
             NextBytes::NeedsJob => {
-                if let StreamState::Idle(batches) =
-                    std::mem::replace(&mut self.state, StreamState::Done)
-                {
+                // The job needs to own the source, so move the source out of the state.
+                let idle = std::mem::replace(&mut self.state, StreamState::Done);
+                if let StreamState::Idle(batches) = idle {
                     self.start_job(batches);
                 }
             }
@@ -286,7 +292,10 @@ impl Streamed {
         self.state = StreamState::Producing(self.queue.spawn(move || {
             let pending_fetch = batches.fetch();
             let mut batch = VecDeque::new();
-            let has_more = pending_fetch.is_some() || batches.next(&mut batch)?;
+            let mut has_more = true;
+            if pending_fetch.is_none() {
+                has_more = batches.next(&mut batch)?;
+            }
             Ok(JobResult {
                 batches,
                 batch,
@@ -323,16 +332,16 @@ impl Streamed {
             }
 
             let outcome = match &mut self.state {
-                StreamState::Producing(job) => ready!(Pin::new(job).poll(cx)).map(Some),
+                StreamState::Producing(job) => ready!(Pin::new(job).poll(cx)).map(Finished::Job),
                 StreamState::Fetching(pending_fetch, _) => ready!(Pin::new(pending_fetch).poll(cx))
                     .unwrap_or_else(|_| Err(shutting_down()))
-                    .map(|()| None),
+                    .map(|()| Finished::Fetch),
                 StreamState::Idle(_) | StreamState::Done => return Poll::Ready(None),
             };
 
             let before = std::mem::replace(&mut self.state, StreamState::Done);
             match outcome {
-                Ok(Some(job)) => {
+                Ok(Finished::Job(job)) => {
                     if let Some(pending_fetch) = job.pending_fetch {
                         self.state = StreamState::Fetching(pending_fetch, job.batches);
                     } else {
@@ -342,7 +351,7 @@ impl Streamed {
                         }
                     }
                 }
-                Ok(None) => {
+                Ok(Finished::Fetch) => {
                     if let StreamState::Fetching(_, batches) = before {
                         self.state = StreamState::Idle(batches);
                     }
@@ -390,7 +399,7 @@ impl http_body::Body for Body {
                 if let Poll::Ready(Some(Err(error))) = &polled {
                     log_truncated(&stream.request_line, error);
                 }
-                polled.map(|next| next.map(|bytes| bytes.map(Frame::data)))
+                polled.map_ok(Frame::data)
             }
         }
     }

@@ -112,7 +112,8 @@ impl DavCall {
         Ok(Some(header_text.trim()))
     }
 
-    /// Returns true if the request comes from the Nextcloud or ownCloud desktop client.
+    /// Returns true if the request comes from the Nextcloud or ownCloud desktop client. Both
+    /// identify themselves as `mirall`.
     pub(crate) fn is_from_desktop(&self) -> bool {
         self.service.is_nextcloud()
             && self
@@ -137,8 +138,8 @@ impl DavCall {
 
     /// Returns true if the user may set favorites at the URL, which does not require write access.
     pub(crate) fn may_star(&self) -> bool {
-        let is_present = self.service.drive.past_time().is_none();
-        self.user.may_star && is_present && matches!(self.url, ParsedUrl::InProject { .. })
+        let is_in_past = self.service.drive.past_time().is_some();
+        self.user.may_star && !is_in_past && matches!(self.url, ParsedUrl::InProject { .. })
     }
 
     /// Returns the role of the user in the project of the request.
@@ -173,19 +174,21 @@ impl DavCall {
         self: &Arc<Self>,
         lookup: impl Fn(&DavCall) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
-        let rules = self
+        let placement = self
             .service
             .drive
             .placements()
             .map(|placements| placements.current());
-        if rules.is_none_or(|rules| rules.rules.cost() <= MAX_INLINE_COST) {
-            self.lookup_budget.reset(true);
+        let are_rules_cheap =
+            placement.is_none_or(|current| current.rules.cost() <= MAX_INLINE_COST);
+        if are_rules_cheap {
+            self.lookup_budget.reset_inline();
             let result = lookup(self);
             if !self.lookup_budget.is_exhausted() {
                 return result;
             }
         }
-        self.lookup_budget.reset(false);
+        self.lookup_budget.reset();
         let call = self.clone();
         self.queue.call(move || lookup(&call)).await
     }

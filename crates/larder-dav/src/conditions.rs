@@ -125,6 +125,10 @@ impl Tags {
 }
 
 fn parse_tags(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tags>, Failure> {
+    if !headers.contains_key(&name) {
+        return Ok(None);
+    }
+
     let mut list = Vec::new();
     for value in headers.get_all(&name) {
         let invalid =
@@ -161,7 +165,7 @@ fn parse_tags(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tags>, Fai
         }
     }
 
-    Ok(headers.contains_key(&name).then_some(Tags::List(list)))
+    Ok(Some(Tags::List(list)))
 }
 
 fn http_date(headers: &HeaderMap, name: HeaderName) -> Option<Timestamp> {

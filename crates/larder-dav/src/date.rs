@@ -81,23 +81,26 @@ pub(crate) fn parse_secs(text: &str) -> Option<i64> {
         _ => return None,
     };
 
-    if !DAYS
+    let starts_with_weekday = DAYS
         .iter()
-        .any(|name| parts[0].as_bytes().starts_with(&name[..]))
-    {
+        .any(|name| parts[0].as_bytes().starts_with(&name[..]));
+    if !starts_with_weekday {
         return None;
     }
     let month = MONTHS
         .iter()
         .position(|name| name[..] == *month.as_bytes())?;
     let year = match (year.len(), parse_number(year)?) {
-        (2, year) => year + if year < 70 { 2000 } else { 1900 },
+        // A two-digit year is between 1970 and 2069.
+        (2, year) if year < 70 => 2000 + year,
+        (2, year) => 1900 + year,
         (_, year) => year,
     };
 
     let mut time_of_day = time_of_day.split(':').map(parse_number);
     let hour = time_of_day.next()??;
     let minute = time_of_day.next()??;
+    // A leap second is written as 60.
     let second = time_of_day.next()??;
     if time_of_day.next().is_some()
         || !(1601..=9999).contains(&year)

@@ -58,18 +58,12 @@ pub(crate) fn names(drive: &Drive, node: NodeId) -> Result<Vec<PropName>> {
 
 /// Returns the total size of a node's dead properties in bytes, including their names.
 pub(crate) fn total_bytes(drive: &Drive, node: NodeId) -> Result<usize> {
+    let keys = drive.catalog().xattrs(node)?;
     let mut total_bytes = 0;
-    for key in drive
-        .catalog()
-        .xattrs(node)?
-        .iter()
-        .filter(|key| key.starts_with(b"dav."))
-    {
-        total_bytes += key.len()
-            + drive
-                .catalog()
-                .xattr(node, key)
-                .map_or(0, |value| value.len());
+    for key in keys.iter().filter(|key| key.starts_with(b"dav.")) {
+        // An unreadable value counts as empty.
+        let value = drive.catalog().xattr(node, key).unwrap_or_default();
+        total_bytes += key.len() + value.len();
     }
     Ok(total_bytes)
 }

@@ -245,22 +245,17 @@ impl Service {
 
     /// Adds the headers that identify the version of a file that a client has just uploaded.
     pub(crate) fn add_upload_headers(&self, headers: &mut HeaderMap, stored: &Published) {
-        let current_tag = || {
-            let node = self
-                .drive
-                .node(stored.id)
-                .ok()
-                .filter(|node| node.manifest_root() == Some(&stored.root))?;
-            self.etag(&node)
-        };
         // If another client has replaced the content in the meantime, fall back to the plain
         // content tag. It matches no file's Nextcloud tag, so the client downloads the new content.
-        let tag = if self.is_nextcloud() {
-            current_tag()
+        let nextcloud_tag = if self.is_nextcloud()
+            && let Ok(node) = self.drive.node(stored.id)
+            && node.manifest_root() == Some(&stored.root)
+        {
+            self.etag(&node)
         } else {
             None
         };
-        let tag = tag.unwrap_or_else(|| conditions::tag(&stored.root));
+        let tag = nextcloud_tag.unwrap_or_else(|| conditions::tag(&stored.root));
         self.add_version_headers(headers, stored.id, &tag);
     }
 }

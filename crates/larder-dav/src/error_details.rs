@@ -25,7 +25,7 @@ pub(crate) async fn add_details(failure: Failure, call: &Arc<DavCall>) -> Failur
             let fallback_href = urls
                 .first()
                 .unwrap_or(&call.url)
-                .href(&call.service.settings, false);
+                .file_href(&call.service.settings);
 
             let queue = call.queue.clone();
             let call = call.clone();
@@ -66,7 +66,7 @@ struct ChangedNode {
 /// Returns the URL path of the lock that blocked a change to `urls`, or else of the file that a
 /// mount is using. Returns `None` if neither applies any longer.
 fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Failure> {
-    call.lookup_budget.reset(false);
+    call.lookup_budget.reset();
 
     let mut changed = Vec::new();
     let mut in_use = None;
@@ -80,7 +80,7 @@ fn find_lock(call: &DavCall, urls: &[ParsedUrl]) -> Result<Option<Vec<u8>>, Fail
         };
         match url.resolve(&service, &call.lookup_budget, FinalSymlink::Keep)? {
             Resolved::Found(FoundNode { node, entry }) => {
-                let href = || url.href(&service.settings, false);
+                let href = || url.file_href(&service.settings);
                 if service.drive.files_in_use().is_busy(node.id) {
                     in_use = Some(href());
                 }

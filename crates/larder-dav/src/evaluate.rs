@@ -66,11 +66,10 @@ impl Conditions {
     /// # Errors
     /// 412 or 304.
     pub(crate) fn check_tag(&self, tag: &str) -> Result<(), Failure> {
-        let matches_tag = |tags: &Tags| tags.matches(true, Some(tag));
-        if self
-            .if_match
-            .as_ref()
-            .is_some_and(|wanted| !matches_tag(wanted))
+        let exists = true;
+        let matches_tag = |tags: &Tags| tags.matches(exists, Some(tag));
+        if let Some(wanted) = &self.if_match
+            && !matches_tag(wanted)
         {
             return Err(precondition_failed("If-Match"));
         }
@@ -83,6 +82,7 @@ impl Conditions {
     /// Returns true if all conditions hold in at least one list of the If header. Looks up each
     /// resource only once, even if several lists name it.
     fn any_list_holds(&self, call: &DavCall, request_target: &Resolved) -> Result<bool, Failure> {
+        // Group the tokens by resource URL. `None` stands for the request's own URL.
         let mut tokens: HashMap<Option<&str>, Vec<&str>> = HashMap::new();
         for list in &self.if_lists {
             let named = list
@@ -115,6 +115,7 @@ impl Conditions {
                 }
             };
 
+            // A list never holds for a resource that is not on this server.
             let Some(state) = state else { continue };
             let holds = list
                 .conditions
@@ -139,6 +140,7 @@ fn resolve_resource(
     };
     match parsed_url.resolve(&call.service, &call.lookup_budget, FinalSymlink::Follow) {
         Ok(resolved) => Ok(Some((call.service.clone().for_url(&parsed_url), resolved))),
+        // These errors say nothing about the resource, so they fail the request.
         Err(error)
             if call.lookup_budget.is_exhausted()
                 || matches!(
@@ -162,10 +164,14 @@ struct ResourceState {
 impl ResourceState {
     fn read(service: &Service, resolved: &Resolved, tokens: &[&str]) -> Result<Self> {
         let drive = &service.drive;
-        let covering = |node, deep| drive.locks().covering_tokens(tokens, node, deep);
+        let covering = |node, is_deep| drive.locks().covering_tokens(tokens, node, is_deep);
+        // An unmapped URL is covered only by locks that extend below its parent.
+        let is_deep = matches!(resolved, Resolved::Vacant { .. });
         let (tag, covering_tokens) = match resolved {
-            Resolved::Found(found) => (service.etag(&found.node), covering(found.node.id, false)?),
-            Resolved::Vacant { parent, .. } => (None, covering(*parent, true)?),
+            Resolved::Found(found) => {
+                (service.etag(&found.node), covering(found.node.id, is_deep)?)
+            }
+            Resolved::Vacant { parent, .. } => (None, covering(*parent, is_deep)?),
             Resolved::ProjectList | Resolved::MissingParent => (None, Vec::new()),
         };
         Ok(Self {

@@ -137,11 +137,9 @@ impl Failure {
         }
 
         let headers = response.headers_mut();
-        headers.extend(
-            self.headers
-                .into_iter()
-                .map(|(name, value)| (Some(name), value)),
-        );
+        for (name, value) in self.headers {
+            headers.insert(name, value);
+        }
         if self.status == StatusCode::NOT_MODIFIED {
             return response;
         }
@@ -217,10 +215,8 @@ impl From<Error> for Failure {
             StatusCode::PRECONDITION_FAILED => failure.concurrent_change(),
             StatusCode::LOCKED => failure.condition("D:lock-token-submitted"),
             StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => {
-                let wait_s = error
-                    .retry_after()
-                    .map_or(0, |wait| wait.as_secs())
-                    .max(MIN_RETRY_AFTER_S);
+                let requested_wait = error.retry_after().unwrap_or_default();
+                let wait_s = requested_wait.as_secs().max(MIN_RETRY_AFTER_S);
                 failure.header(header::RETRY_AFTER, wait_s.into())
             }
             _ => failure,

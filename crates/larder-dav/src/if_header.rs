@@ -56,8 +56,9 @@ pub(crate) fn parse(value: &[u8]) -> Result<Vec<List>, Failure> {
         if rest.starts_with('<') {
             // The grammar does not allow mixing lists with a resource URL (tagged lists) and lists
             // without one.
-            let untagged = resource_url.is_none() && !lists.is_empty();
-            if untagged || (needs_list && resource_url.is_some()) {
+            let follows_untagged_list = resource_url.is_none() && !lists.is_empty();
+            let follows_url = needs_list && resource_url.is_some();
+            if follows_untagged_list || follows_url {
                 return Err(invalid());
             }
             resource_url = Some(take_delimited(&mut rest, '<', '>')?);
@@ -122,7 +123,7 @@ fn parse_list(rest: &mut &str, resource_url: Option<String>) -> Result<List, Fai
 fn take_delimited(rest: &mut &str, open: char, close: char) -> Result<String, Failure> {
     let inner = rest.strip_prefix(open).ok_or_else(invalid)?;
     let (inside, after) = inner.split_once(close).ok_or_else(invalid)?;
-    // A URL may contain parentheses. See RFC 3986 § 2.2.
+    // Parentheses are not rejected, because a URL may contain them. See RFC 3986 § 2.2.
     if inside.is_empty() || inside.contains(['<', ' ']) {
         return Err(invalid());
     }

@@ -17,9 +17,9 @@
 //! | DELETE | [`delete`] | one commit, however large the folder |
 //! | MKCOL | [`mkcol`] | |
 //! | LOCK, UNLOCK | [`locking`] | mounts honor the same locks |
-//! | PROPFIND, PROPPATCH | [`propfind`], [`proppatch`] | streamed responses, exact property values, atomic
-//! updates | | REPORT | [`report`] | favorites, for Nextcloud clients | | OPTIONS | [`options`] |
-//! Allow lists the methods this user may use on the resource |
+//! | PROPFIND, PROPPATCH | [`propfind`], [`proppatch`] | streamed, exact values, atomic updates |
+//! | REPORT | [`report`] | favorites, for Nextcloud clients |
+//! | OPTIONS | [`options`] | Allow lists the methods this user may use on the resource |
 //!
 //! [`shared`] serves share links, and [`archive`] serves whole folders as zip archives.
 //!

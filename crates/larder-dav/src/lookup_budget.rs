@@ -30,18 +30,16 @@ impl Default for LookupBudget {
 }
 
 impl LookupBudget {
-    /// Resets the budget. `is_small` selects the small one, for lookups on the connection's own
-    /// thread.
-    pub(crate) fn reset(&self, is_small: bool) {
-        self.remaining.store(
-            if is_small {
-                MAX_INLINE_STEPS
-            } else {
-                MAX_STEPS
-            },
-            Ordering::Relaxed,
-        );
-        self.is_inline.store(is_small, Ordering::Relaxed);
+    /// Resets the budget to its full size, for lookups on a blocking thread.
+    pub(crate) fn reset(&self) {
+        self.remaining.store(MAX_STEPS, Ordering::Relaxed);
+        self.is_inline.store(false, Ordering::Relaxed);
+    }
+
+    /// Resets the budget to a small size, for lookups on the connection's own thread.
+    pub(crate) fn reset_inline(&self) {
+        self.remaining.store(MAX_INLINE_STEPS, Ordering::Relaxed);
+        self.is_inline.store(true, Ordering::Relaxed);
     }
 
     /// Returns true if the last lookup used the small budget.
@@ -54,7 +52,8 @@ impl LookupBudget {
     /// # Errors
     /// `Invalid` if the budget is exhausted.
     pub(crate) fn spend(&self) -> Result<()> {
-        if self.remaining.fetch_sub(1, Ordering::Relaxed) > 0 {
+        let available = self.remaining.fetch_sub(1, Ordering::Relaxed);
+        if available > 0 {
             return Ok(());
         }
         Err(Error::invalid(format!(

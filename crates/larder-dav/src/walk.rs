@@ -44,6 +44,7 @@ struct OpenFolder {
     folder: NodeId,
     /// The length of this folder's href, which is a prefix of the walk's current href.
     href_len: usize,
+    /// The name after which the next page starts.
     after: Option<Name>,
     /// Takes the place of `after` in a [sorted](Walk::sorted) walk.
     cursor: Option<Vec<u8>>,
@@ -219,13 +220,13 @@ impl Walk {
             root: self.root,
             budget: &LookupBudget::default(),
         };
-        Ok(
-            match tree.walk(folder, std::slice::from_ref(name), FinalSymlink::Follow) {
-                Ok(Resolved::Found(found)) if is_visible(found.node.kind) => {
-                    Some(found.node).filter(|node| self.shows_linked_folders || !node.is_folder())
-                }
-                _ => None,
-            },
-        )
+        let resolved = tree.walk(folder, std::slice::from_ref(name), FinalSymlink::Follow);
+        let Ok(Resolved::Found(target)) = resolved else {
+            return Ok(None);
+        };
+        if target.node.is_folder() && !self.shows_linked_folders {
+            return Ok(None);
+        }
+        Ok(is_visible(target.node.kind).then_some(target.node))
     }
 }

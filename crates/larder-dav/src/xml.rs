@@ -46,7 +46,8 @@ pub(crate) fn parse(source: &str) -> Result<Element, Failure> {
         .unwrap_or("utf-8")
         .to_ascii_lowercase();
     let is_wide = WIDE_ENCODINGS.iter().any(|wide| encoding.starts_with(wide));
-    if encoding != "utf-8" && (is_wide || !source.is_ascii()) {
+    let reads_as_utf8 = encoding == "utf-8" || (!is_wide && source.is_ascii());
+    if !reads_as_utf8 {
         return Err(invalid("an encoding other than UTF-8"));
     }
     // roxmltree fails to normalize line endings next to a reference. See XML 1.0 § 2.11.
@@ -57,7 +58,8 @@ pub(crate) fn parse(source: &str) -> Result<Element, Failure> {
     };
     let document = Document::parse_with_options(&source, options)
         .map_err(|error| invalid(error.to_string()))?;
-    element(document.root_element(), &Arc::default(), &mut 0)
+    let mut copied_bytes = 0;
+    element(document.root_element(), &Arc::default(), &mut copied_bytes)
 }
 
 fn invalid(reason: impl Into<String>) -> Failure {
@@ -74,7 +76,7 @@ fn element(
 ) -> Result<Element, Failure> {
     // Prefixes are available only from the source text.
     let source = node.document().input_text();
-    let qname = source[node.range().start + 1..]
+    let qname = source[node.range().start + "<".len()..]
         .split([' ', '\t', '\n', '/', '>'])
         .next()
         .unwrap_or_default();
@@ -136,18 +138,20 @@ fn element(
 /// Returns the attributes that declare an element's namespaces and language, or `None` if they are
 /// the same as its parent's.
 fn new_scope(node: Node<'_, '_>) -> Option<Arc<[Attribute]>> {
-    let lang = (XML_NS, "lang");
+    let lang_name = (XML_NS, "lang");
     let is_inherited = node
         .parent()
         .is_some_and(|parent| parent.namespaces().eq(node.namespaces()));
-    if is_inherited && !node.has_attribute(lang) {
+    if is_inherited && !node.has_attribute(lang_name) {
         return None;
     }
     let bindings = node.namespaces().map(|binding| match binding.name() {
         Some(prefix) => (format!("xmlns:{prefix}"), binding.uri().to_owned()),
         None => ("xmlns".to_owned(), binding.uri().to_owned()),
     });
-    let lang = node.ancestors().find_map(|outer| outer.attribute(lang));
+    let lang = node
+        .ancestors()
+        .find_map(|outer| outer.attribute(lang_name));
     Some(
         bindings
             .chain(lang.map(|lang| ("xml:lang".to_owned(), lang.to_owned())))

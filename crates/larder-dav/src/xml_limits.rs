@@ -106,6 +106,7 @@ impl<'a> StartTag<'a> {
                 });
             }
 
+            // The quote opens a value, so `before` ends with `name=` or `name =`.
             let name = before
                 .split_ascii_whitespace()
                 .rfind(|word| *word != "=")
@@ -121,8 +122,8 @@ impl<'a> StartTag<'a> {
     fn declared(&self, mut declared: Declarations) -> Result<Declarations, &'static str> {
         for (name, value) in &self.attributes {
             let prefix = name.strip_prefix("xmlns:");
-            if !is_qname(name) || name.ends_with(":xmlns") || (prefix.is_some() && value.is_empty())
-            {
+            let undeclares_prefix = prefix.is_some() && value.is_empty();
+            if !is_qname(name) || name.ends_with(":xmlns") || undeclares_prefix {
                 return Err("invalid attribute name or namespace");
             }
 

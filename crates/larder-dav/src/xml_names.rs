@@ -32,8 +32,8 @@ impl PropName {
     pub(crate) fn new(ns: impl Into<String>, local: impl Into<String>) -> Option<Self> {
         let ns = ns.into();
         let local = local.into();
-        (ns != XMLNS_NS && ns.chars().all(is_char) && is_ncname(&local))
-            .then_some(Self { ns, local })
+        let is_valid = ns != XMLNS_NS && ns.chars().all(is_char) && is_ncname(&local);
+        is_valid.then_some(Self { ns, local })
     }
 
     pub(crate) fn ns(&self) -> &str {

@@ -165,9 +165,13 @@ impl XmlWriter {
         let start = self.out.len();
         append(&mut self.out);
         // Most text needs no escaping, so it is written first and checked in place.
-        if !is_plain(&self.out[start..], false) {
+        if !is_plain(&self.out[start..], Position::Text) {
             let text = self.out.split_off(start);
-            escape_into(&mut self.out, &String::from_utf8_lossy(&text), false);
+            escape_into(
+                &mut self.out,
+                &String::from_utf8_lossy(&text),
+                Position::Text,
+            );
         }
     }
 
@@ -220,16 +224,14 @@ impl XmlWriter {
     }
 
     fn nextcloud_name(&mut self, tag: &str) {
-        match tag
-            .split_once(':')
-            .and_then(|(prefix, local)| Some((nextcloud_prefix(prefix)?, local)))
+        if let Some((own_prefix, local)) = tag.split_once(':')
+            && let Some(prefix) = nextcloud_prefix(own_prefix)
         {
-            Some((prefix, local)) => {
-                self.out.extend_from_slice(prefix.as_bytes());
-                self.out.push(b':');
-                self.out.extend_from_slice(local.as_bytes());
-            }
-            None => self.out.extend_from_slice(tag.as_bytes()),
+            self.out.extend_from_slice(prefix.as_bytes());
+            self.out.push(b':');
+            self.out.extend_from_slice(local.as_bytes());
+        } else {
+            self.out.extend_from_slice(tag.as_bytes());
         }
     }
 
@@ -237,7 +239,7 @@ impl XmlWriter {
         self.out.push(b' ');
         self.out.extend_from_slice(name.as_bytes());
         self.out.extend_from_slice(b"=\"");
-        escape_into(&mut self.out, value, true);
+        escape_into(&mut self.out, value, Position::AttributeValue);
         self.out.push(b'"');
     }
 }
@@ -256,12 +258,20 @@ fn nextcloud_prefix(prefix: &str) -> Option<&'static str> {
 /// name may contain, become U+FFFD.
 pub(crate) fn escape(text: &str) -> String {
     let mut out = Vec::with_capacity(text.len());
-    escape_into(&mut out, text, true);
+    escape_into(&mut out, text, Position::AttributeValue);
     String::from_utf8(out).unwrap_or_default()
 }
 
+/// Where in a document a string is written.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    Text,
+    AttributeValue,
+}
+
 /// Returns true if `text` can be written as it is. Only attribute values need their quotes escaped.
-fn is_plain(text: &[u8], is_attribute_value: bool) -> bool {
+fn is_plain(text: &[u8], position: Position) -> bool {
+    let is_attribute_value = position == Position::AttributeValue;
     // The loop has no early exit, so that the compiler can vectorize it.
     let mut needs_escape = false;
     for &byte in text {
@@ -274,11 +284,12 @@ fn is_plain(text: &[u8], is_attribute_value: bool) -> bool {
     !needs_escape
 }
 
-fn escape_into(out: &mut Vec<u8>, text: &str, is_attribute_value: bool) {
-    if is_plain(text.as_bytes(), is_attribute_value) {
+fn escape_into(out: &mut Vec<u8>, text: &str, position: Position) {
+    if is_plain(text.as_bytes(), position) {
         out.extend_from_slice(text.as_bytes());
         return;
     }
+    let is_attribute_value = position == Position::AttributeValue;
     let mut buffer = [0; 4];
     for c in text.chars() {
         let replaced: &[u8] = match c {

@@ -23,7 +23,7 @@ pub(super) struct ArchiveEntry {
     pub(super) zip: ZipEntry,
     /// The node as it was when the layout was computed.
     pub(super) node: Node,
-    /// Identifies the node's content.
+    /// Identifies the node's content. Zero for a folder.
     pub(super) content_id: ContentId,
 }
 
@@ -98,7 +98,9 @@ impl LayoutBuilder {
 
         self.memory_bytes += entry_memory_bytes(&entry);
         self.offset = entry.zip.end_offset();
-        if self.offset == u64::MAX || self.memory_bytes > MAX_LAYOUT_BYTES {
+        // `end_offset` saturates.
+        let has_overflowed = self.offset == u64::MAX;
+        if has_overflowed || self.memory_bytes > MAX_LAYOUT_BYTES {
             return Err(too_large());
         }
 
@@ -139,7 +141,8 @@ impl Layout {
     pub(super) fn fill_checksums(&mut self, checksums: &ChecksumCache) {
         for entry in &mut self.entries {
             let sum = checksums.get(entry.content_id);
-            entry.zip.crc = (sum.prefix_bytes == entry.zip.size_bytes).then_some(sum.crc);
+            let covers_whole_file = sum.prefix_bytes == entry.zip.size_bytes;
+            entry.zip.crc = covers_whole_file.then_some(sum.crc);
         }
     }
 

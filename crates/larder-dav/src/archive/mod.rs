@@ -159,7 +159,8 @@ fn build_layout(
 ) -> Result<Layout> {
     let service = &call.service;
     let walk_folder = |node: &Node, href: Vec<u8>| {
-        Walk::new(service.drive.clone(), node.id, href, true).confined_to(service.root)
+        let is_recursive = true;
+        Walk::new(service.drive.clone(), node.id, href, is_recursive).confined_to(service.root)
     };
     let mut builder = LayoutBuilder::default();
     let Some(selection) = selection else {
@@ -180,8 +181,8 @@ fn build_layout(
         };
 
         let mut href = Vec::new();
-        for parent in parent.names() {
-            percent::encode(parent.as_bytes(), &mut href);
+        for ancestor in parent.names() {
+            percent::encode(ancestor.as_bytes(), &mut href);
             href.push(b'/');
         }
 

@@ -83,12 +83,8 @@ impl OpenFile {
         }
         // The hasher may be ahead of the read position, in which case only the bytes beyond it are
         // hashed. If it is behind, the bytes in between are missing, so it cannot be updated.
-        let already_hashed = self
-            .hashed_bytes
-            .checked_sub(self.offset)
-            .map(|bytes| bytes as usize);
-        if let Some(unhashed) =
-            already_hashed.and_then(|already_hashed| bytes.get(already_hashed..))
+        if let Some(already_hashed) = self.hashed_bytes.checked_sub(self.offset)
+            && let Some(unhashed) = bytes.get(already_hashed as usize..)
         {
             self.hasher.update(unhashed);
             self.hashed_bytes += unhashed.len() as u64;
@@ -119,7 +115,8 @@ impl ArchiveStream {
         let lacks_checksum = layout.entries.get(first).is_some_and(|entry| {
             let end = entry.zip.content_start() + entry.zip.encoded_bytes();
             let skipped = entry.zip.content_before(range.start);
-            range.end > end && checksums.get(entry.content_id).prefix_bytes < skipped
+            let reaches_trailer = range.end > end;
+            reaches_trailer && checksums.get(entry.content_id).prefix_bytes < skipped
         });
         // The central directory needs the checksums of all files.
         let skipped_entries = if range.end > layout.directory.start {
@@ -202,11 +199,15 @@ impl ArchiveStream {
         let offset = zip::content_length(range.start);
         let (header, block) = self.layout.entries[index].zip.block(offset);
         let header_start = zip::encoded_length(block.start);
-        let [from, to] = [range.start, range.end]
-            .map(|edge| (edge - header_start).min(header.len() as u64) as usize);
+
+        // Send the part of the block's header that is within `range`, if any.
+        let header_len = header.len() as u64;
+        let from = (range.start - header_start).min(header_len) as usize;
+        let to = (range.end - header_start).min(header_len) as usize;
         if from < to {
             return Ok(Bytes::from(header).slice(from..to));
         }
+
         if self.unsent.is_empty() {
             self.unsent = self.content(index, offset..zip::content_length(range.end))?;
         }
@@ -275,7 +276,9 @@ impl ArchiveStream {
             }
 
             self.cache_checksum(&file);
-            self.reread = (file.offset < size).then_some(file);
+            if file.offset < size {
+                self.reread = Some(file);
+            }
         }
         Ok(())
     }
@@ -294,7 +297,10 @@ impl ArchiveStream {
             Some(index) if lacks_checksum(&index) => Some(index),
             _ => self.skipped_entries.rfind(lacks_checksum),
         };
-        index.map(|index| self.open(index)).transpose()
+        match index {
+            Some(index) => Ok(Some(self.open(index)?)),
+            None => Ok(None),
+        }
     }
 }
 

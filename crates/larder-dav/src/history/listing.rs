@@ -34,7 +34,7 @@ pub(super) enum PageSource {
         project: usize,
         after: Option<Deleted>,
     },
-    /// The contents of a deleted folder. `at` is the time of the folder's deletion.
+    /// The contents of a deleted folder. `deleted_at` is the time of the folder's deletion.
     Children {
         folder: NodeId,
         after: Option<Name>,
@@ -73,7 +73,10 @@ impl Entries for HistoryListing {
             return self.read_page(responses);
         };
 
-        let deletion = deleted_at.map(|at| self.deletion(&node, at)).transpose()?;
+        let deletion = match deleted_at {
+            Some(at) => Some(self.deletion(&node, at)?),
+            None => None,
+        };
         let slash = if node.is_folder() { "/" } else { "" };
         responses.begin(
             &[&self.href, segment.as_bytes(), slash.as_bytes()],
@@ -105,7 +108,8 @@ impl HistoryListing {
                 if project >= self.service.settings.projects.len() {
                     return Ok(false);
                 }
-                if after.is_none() {
+                let is_first_page = after.is_none();
+                if is_first_page {
                     self.service = self.service.clone().for_url(&ParsedUrl::root(project));
                     responses.switch_project(self.service.clone(), self.service.role(&self.user));
                 }

@@ -17,7 +17,7 @@ use crate::call::{DavCall, Depth, read_only_error};
 use crate::dialect::HistoryTarget;
 use crate::failure::Failure;
 use crate::methods::nextcloud::ListKind;
-use crate::methods::propfind::{self, MultistatusBody};
+use crate::methods::propfind::{self, FirstBatch, MultistatusBody};
 use crate::methods::responses::ResponseWriter;
 use crate::methods::{get, options};
 use crate::path::{FoundNode, Resolved};
@@ -53,7 +53,8 @@ async fn list(
 ) -> Result<Response<Body>, Failure> {
     let requested = propfind::read_request(call, body).await?;
     let is_depth_zero = call.depth()? == Some(Depth::Zero);
-    let responses = ResponseWriter::new(call, requested, true);
+    let has_many_resources = true;
+    let responses = ResponseWriter::new(call, requested, has_many_resources);
     let call_clone = call.clone();
     let (responses, mut entries) = call
         .queue
@@ -63,7 +64,12 @@ async fn list(
         entries.source = PageSource::Done;
         entries.page.clear();
     }
-    propfind::stream_multistatus(call, MultistatusBody { responses, entries }, false).await
+    propfind::stream_multistatus(
+        call,
+        MultistatusBody { responses, entries },
+        FirstBatch::OnWorker,
+    )
+    .await
 }
 
 /// Starts the response with the resource that `target` names, and returns a listing of the
@@ -94,6 +100,7 @@ fn start_listing(
                     deleted_at: deleted.at,
                 };
             } else {
+                // A file's URL has no trailing slash.
                 entries.href.pop();
             }
 
@@ -144,11 +151,14 @@ fn find_node(call: &DavCall, target: HistoryTarget) -> Result<Node, Failure> {
     let service = &call.service;
     let node = match target {
         HistoryTarget::Version(id, mtime_secs) => {
-            versions::find(&service.drive, service.node_from_file_id(id), mtime_secs)?
-                .1
-                .node
+            let file = service.node_from_file_id(id);
+            let (_, version) = versions::find(&service.drive, file, mtime_secs)?;
+            version.node
         }
-        HistoryTarget::Deleted(id) => trash::find(&service.drive, service.node_from_file_id(id))?.0,
+        HistoryTarget::Deleted(id) => {
+            let (node, _) = trash::find(&service.drive, service.node_from_file_id(id))?;
+            node
+        }
         HistoryTarget::Current(id) => live_node(&service.drive, service.node_from_file_id(id))?,
         HistoryTarget::Trash | HistoryTarget::Versions(_) => {
             return Err(options::not_allowed(call));
@@ -204,8 +214,11 @@ async fn restore(call: Arc<DavCall>, target: HistoryTarget) -> Result<Response<B
 
 /// Returns true for a URL path such as `/remote.php/dav/trashbin/anna/restore/name`.
 fn is_restore_destination(path: &str) -> bool {
-    let mut names = path.trim_end_matches('/').rsplit('/').skip(1);
-    names.next() == Some("restore") && matches!(names.nth(1), Some("trashbin" | "versions"))
+    let names: Vec<&str> = path.trim_end_matches('/').split('/').collect();
+    matches!(
+        names[..],
+        [.., "trashbin" | "versions", _user, "restore", _name]
+    )
 }
 
 /// Permanently deletes one item in the trash, or empties the trash.

@@ -50,17 +50,20 @@ pub(super) fn restore(call: &DavCall, id: NodeId) -> Result<(), Failure> {
     let drive = &call.service.drive;
     let deleted = own_deletion(drive, id)?;
     let actor = call.actor();
+
+    // The first attempt has no destination, so it uses the original name.
     let mut destination = None;
-    for number in 2..=MAX_NAME_ATTEMPTS {
+    for next_number in 2..=MAX_NAME_ATTEMPTS {
         match drive
             .history()
             .undelete(&actor, &deleted, destination.as_ref())
         {
             Err(error) if error.kind() == ErrorKind::Exists => {
-                let name = deleted.name.with_label(&number.to_string())?;
+                let name = deleted.name.with_label(&next_number.to_string())?;
                 destination = Some(drive.path_of(deleted.parent)?.join(name));
             }
-            restored => return Ok(restored.map(drop)?),
+            Err(error) => return Err(error.into()),
+            Ok(_) => return Ok(()),
         }
     }
     Err(Failure::new(

@@ -15,6 +15,7 @@ fn versions_by_second(
 ) -> Result<(DrivePath, BTreeMap<i64, VersionEntry>)> {
     let path = drive.path_of(file)?;
     let mut versions = drive.history().versions(&path)?;
+    // The current version has no end time, and is left out.
     versions.retain(|version| version.until.is_some() && version.node.is_file());
     // Versions are sorted by when they were replaced. If several have the same modification time in
     // seconds, the newest is inserted last and replaces the others.
@@ -46,10 +47,10 @@ pub(super) fn find(
     mtime_secs: i64,
 ) -> Result<(DrivePath, VersionEntry)> {
     let (path, mut versions) = versions_by_second(drive, file)?;
-    let version = versions.remove(&mtime_secs);
-    version
-        .map(|version| (path, version))
-        .ok_or_else(|| Error::not_found("the file has no such version"))
+    let Some(version) = versions.remove(&mtime_secs) else {
+        return Err(Error::not_found("the file has no such version"));
+    };
+    Ok((path, version))
 }
 
 /// Restores an earlier version of a file. The current content becomes an earlier version in turn.

@@ -73,6 +73,7 @@ impl ChecksumVerifier {
                 _ => return None,
             };
 
+            // No hasher is named `SHA-256`, so that spelling falls back to its only hasher.
             let canonical = hashers
                 .iter()
                 .find(|hasher| hasher.algorithm.eq_ignore_ascii_case(algorithm))
@@ -164,7 +165,8 @@ pub(crate) fn attribute(root: &ManifestRoot, checksum: &str) -> (Vec<u8>, Vec<u8
 pub(crate) fn stored(drive: &Drive, node: &Node) -> Option<String> {
     let value = String::from_utf8(drive.catalog().xattr(node.id, &key()).ok()?).ok()?;
     let (tag, checksum) = value.split_once(' ')?;
-    (etag(node)? == tag).then(|| checksum.to_owned())
+    let is_current = etag(node)? == tag;
+    is_current.then(|| checksum.to_owned())
 }
 
 /// Checks that parsing a checksum header never panics.

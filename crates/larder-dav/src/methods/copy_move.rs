@@ -30,6 +30,7 @@ const MAX_MOVE_ATTEMPTS: u32 = 10;
 /// Handles COPY and MOVE.
 pub(crate) async fn copy_move(call: Arc<DavCall>) -> Result<Response<Body>, Failure> {
     let is_move = call.method().as_str() == "MOVE";
+    // An invalid destination is reported only after the permission checks.
     let parsed = destination(&call);
     let service = match &parsed {
         Ok(url) => call.service.clone().for_url(url),
@@ -172,7 +173,7 @@ fn resolve_endpoints(
     to: &Target,
     final_symlink: FinalSymlink,
 ) -> Result<Endpoints, Failure> {
-    call.lookup_budget.reset(false);
+    call.lookup_budget.reset();
     let resolved = call.resolve(final_symlink)?;
     call.conditions.check(call, &resolved)?;
     let expect = if to.is_cross_project {
@@ -185,11 +186,11 @@ fn resolve_endpoints(
     };
 
     // Depth is ignored for files. Source: RFC 4918 § 9.8.3, § 9.9.2 and § 10.2.
-    let is_shallow = matches!(
+    let is_unsupported_depth = matches!(
         (call.depth()?, call.method().as_str()),
         (Some(Depth::One), _) | (Some(Depth::Zero), "MOVE")
     );
-    if is_shallow && source.node.is_folder() {
+    if is_unsupported_depth && source.node.is_folder() {
         return Err(Failure::bad_request(
             "invalid Depth header: expected infinity, or 0 for COPY",
         ));
@@ -308,7 +309,7 @@ fn move_across_projects(
     actor: &Actor,
     copier: &mut Copier<'_>,
 ) -> Result<Response<Body>, Failure> {
-    call.lookup_budget.reset(false);
+    call.lookup_budget.reset();
     let drive = &call.service.drive;
     let Resolved::Found(FoundNode { node, entry }) = call.resolve(FinalSymlink::Keep)? else {
         return Err(Error::not_found(call.head.uri.path()).into());
@@ -318,8 +319,9 @@ fn move_across_projects(
 
     // Check the locks on the source and its parent first. Otherwise they would be noticed only
     // after the copy has been made.
-    drive.locks().check(&call.actor(), parent, false)?;
-    drive.locks().check(&call.actor(), node.id, true)?;
+    for (changed, is_recursive) in [(parent, false), (node.id, true)] {
+        drive.locks().check(&call.actor(), changed, is_recursive)?;
+    }
 
     let source = NodeSnapshot::new(drive, node, (parent, name))?;
     let (endpoints, copy) = make_copy(call, to, CopyDepth::Infinity, copier)?;
@@ -354,14 +356,16 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         .ok_or_else(|| Failure::new(StatusCode::FORBIDDEN, "projects cannot be moved"))?;
 
     let drive = &call.service.drive;
-    let target = if endpoints.replaces {
-        Some(drive.lookup(endpoints.to.0, &endpoints.to.1)?.id)
+    let replaced = if endpoints.replaces {
+        let (parent, name) = &endpoints.to;
+        Some(drive.lookup(*parent, name)?.id)
     } else {
         None
     };
     // Replacing a folder that contains the source would delete the source too.
-    if let Some(target) = target
-        && is_within(drive.catalog(), from.0, target)?
+    let (source_parent, _) = from;
+    if let Some(replaced) = replaced
+        && is_within(drive.catalog(), source_parent, replaced)?
     {
         return Err(Failure::new(
             StatusCode::FORBIDDEN,
@@ -375,7 +379,9 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         replace: to.replace,
         expect: endpoints.expect,
     };
-    let renamed = if should_delete(drive, &call.actor(), &from, &destination.to, |_| true) {
+    let is_move_to_desktop_trash =
+        should_delete(drive, &call.actor(), &from, &destination.to, |_| true);
+    let renamed = if is_move_to_desktop_trash {
         let (parent, name) = from;
         let mut expect = destination.expect;
         expect.push(Expect::Name(parent, name.clone(), Some(source)));
@@ -387,7 +393,7 @@ fn rename(call: &DavCall, to: &Target) -> Result<Response<Body>, Failure> {
         drive
             .commit(&call.actor(), expect, vec![unlink], Durability::Power)
             .map(drop)
-    } else if target == Some(source) {
+    } else if replaced == Some(source) {
         drive.rename_onto_hard_link(&call.actor(), source, from, destination)
     } else {
         drive.rename_node(&call.actor(), source, from, destination)

@@ -25,7 +25,7 @@ pub(crate) async fn delete(call: Arc<DavCall>) -> Result<Response<Body>, Failure
 
 /// Resolves the URL and removes the resource that it currently names.
 fn remove(call: &DavCall) -> Result<(), Failure> {
-    call.lookup_budget.reset(false);
+    call.lookup_budget.reset();
     let resolved = call.resolve(FinalSymlink::Keep)?;
     call.conditions.check(call, &resolved)?;
     let mut expect = call.conditions.expectations(&resolved);
@@ -40,7 +40,8 @@ fn remove(call: &DavCall) -> Result<(), Failure> {
         ));
     };
     // Depth is ignored for files, for which lftp sends 0. Source: RFC 4918 § 10.2.
-    if !matches!(call.depth()?, None | Some(Depth::Infinity)) && node.is_folder() {
+    let is_shallow = matches!(call.depth()?, Some(Depth::Zero | Depth::One));
+    if is_shallow && node.is_folder() {
         return Err(Failure::bad_request(
             "invalid Depth header: DELETE accepts only infinity",
         ));

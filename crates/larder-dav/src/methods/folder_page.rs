@@ -38,7 +38,11 @@ pub(crate) fn page(call: &DavCall, folder: Option<&Node>) -> Response<Body> {
         name.to_string_lossy().into_owned()
     });
     response(call, PageKind::Folder, || {
-        let head = head(&title, &parent_link(call), "", "");
+        let head = head(Heading {
+            title: &title,
+            above: &parent_link(call),
+            ..Heading::default()
+        });
         match folder {
             Some(folder) => entries(call, folder, head, PageAudience::Members),
             None => projects(call, head),
@@ -60,9 +64,23 @@ pub(crate) fn response(
     response
 }
 
-/// Returns the HTML that precedes the first entry. `above`, `below` and `actions` are HTML
-/// fragments placed above, below and beside the title.
-pub(crate) fn head(title: &str, above: &str, below: &str, actions: &str) -> Vec<u8> {
+/// The title of a page, and the HTML fragments that are placed above, below and beside it.
+#[derive(Default)]
+pub(crate) struct Heading<'a> {
+    pub title: &'a str,
+    pub above: &'a str,
+    pub below: &'a str,
+    pub actions: &'a str,
+}
+
+/// Returns the HTML that precedes the first entry.
+pub(crate) fn head(heading: Heading<'_>) -> Vec<u8> {
+    let Heading {
+        title,
+        above,
+        below,
+        actions,
+    } = heading;
     let start = page_start(title, "");
     let title = escape(&name_text::sanitize_for_display(title));
     format!(
@@ -99,8 +117,14 @@ pub(crate) fn entries(
     audience: PageAudience,
 ) -> Body {
     let drive = call.service.drive.clone();
-    let mut walk = Walk::new(drive.clone(), folder.id, href(call, &call.url), false)
-        .confined_to(call.service.root);
+    let is_recursive = false;
+    let mut walk = Walk::new(
+        drive.clone(),
+        folder.id,
+        href(call, &call.url),
+        is_recursive,
+    )
+    .confined_to(call.service.root);
     if audience == PageAudience::Visitors {
         walk = walk.sorted(BY_NAME);
     }
@@ -131,7 +155,11 @@ pub(crate) fn single_file_page(
         String::from_utf8_lossy(&href)
     );
 
-    let mut page = head(&title, "", "", &download);
+    let mut page = head(Heading {
+        title: &title,
+        actions: &download,
+        ..Heading::default()
+    });
     let size = ByteSize(file.size_bytes()).to_string();
     write_row(
         &mut page,
@@ -162,7 +190,7 @@ pub(crate) fn residency_text(
     let residency = match estimator.estimate(drive.chunks(), root)? {
         LocalState::OnlineOnly => "Online-only",
         LocalState::Partial => "Partly on the server",
-        _ if audience != PageAudience::Members => "",
+        _ if audience == PageAudience::Visitors => "",
         _ => "On the server",
     };
 
@@ -189,15 +217,16 @@ fn projects(call: &DavCall, mut head: Vec<u8>) -> Body {
             ["", "", ""],
         );
     }
-    let empty = if projects.is_empty() { EMPTY_ROW } else { "" };
-    head.extend_from_slice(empty.as_bytes());
+    if projects.is_empty() {
+        head.extend_from_slice(EMPTY_ROW.as_bytes());
+    }
     head.extend_from_slice(PAGE_END.as_bytes());
     Body::whole(head.into())
 }
 
 /// Returns the percent-encoded URL path of a folder.
 fn href(call: &DavCall, url: &ParsedUrl) -> Vec<u8> {
-    url.href(&call.service.settings, true)
+    url.folder_href(&call.service.settings)
 }
 
 /// Writes a table row that links to the percent-encoded `href`. `details` holds three texts: the
@@ -229,11 +258,10 @@ fn time_element(time: Timestamp) -> String {
     let mut text = Vec::with_capacity(20);
     crate::date::write_rfc3339(&mut text, time);
     let text = String::from_utf8_lossy(&text).into_owned();
-    format!(
-        "<time datetime=\"{text}\">{} {}</time>",
-        &text[..10],
-        &text[11..16]
-    )
+    // The text has the form `1994-11-06T08:49:37Z`.
+    let date = &text[..10];
+    let hour_and_minute = &text[11..16];
+    format!("<time datetime=\"{text}\">{date} {hour_and_minute}</time>")
 }
 
 struct Page {

@@ -150,7 +150,7 @@ pub(crate) fn add_validators(
     if let Some(tag) = call.service.etag(node) {
         call.service.add_version_headers(headers, node.id, &tag);
     }
-    let mut date = Vec::with_capacity(29);
+    let mut date = Vec::with_capacity("Sun, 06 Nov 1994 08:49:37 GMT".len());
     let modified = if call.is_from_desktop() {
         mtime::for_desktop(node.mtime)
     } else {
@@ -261,8 +261,8 @@ async fn body(
         None
     };
 
-    let bytes = FileStream::new(call, reader, parts);
-    let started = StartedBody::new(&queue, bytes, |bytes| bytes.has_read).await;
+    let stream = FileStream::new(call, reader, parts);
+    let started = StartedBody::new(&queue, stream, |stream| stream.has_read).await;
     let mut body = Body::resume(
         call.request_line(),
         queue,
@@ -398,6 +398,7 @@ impl FileStream {
             .unwrap_or_default()
             .clamp(range.start, range.end);
         let to = range.end.min(range.start + READ_AHEAD_BYTES);
+        // Extend the read-ahead only once half of it has been consumed.
         let is_due = from < to && from - range.start <= READ_AHEAD_BYTES / 2;
         if !is_due {
             return None;
@@ -410,22 +411,20 @@ impl FileStream {
 
 impl BatchSource for FileStream {
     fn try_next(&mut self) -> NextBytes {
-        let taken = self.next_bytes(|reader, at, end| {
-            reader
-                .try_stream(at, end)
-                .filter(|b| !b.is_empty())
-                .ok_or(())
+        struct WouldBlock;
+        let taken = self.next_bytes(|reader, at, end| match reader.try_stream(at, end) {
+            Some(bytes) if !bytes.is_empty() => Ok(bytes),
+            _ => Err(WouldBlock),
         });
-        if self.read_ahead_end.is_some()
-            && let Some(range) = self.next_read_ahead()
-        {
+        let is_reading_ahead = self.read_ahead_end.is_some();
+        if is_reading_ahead && let Some(range) = self.next_read_ahead() {
             let reader = self.reader.clone();
             self.queue.spawn_detached(move || reader.read_ahead(range));
         }
         match taken {
             Ok(Some(bytes)) => NextBytes::Bytes(bytes),
             Ok(None) => NextBytes::End,
-            Err(()) => NextBytes::NeedsJob,
+            Err(WouldBlock) => NextBytes::NeedsJob,
         }
     }
 

@@ -70,8 +70,8 @@ impl LockDiscovery {
     /// Returns the locks that cover `node`, ordered by token.
     pub(crate) fn locks_on(&mut self, node: &Node) -> Result<Vec<Arc<VisibleLock>>> {
         let drive = &self.service.drive;
-        let own = drive.locks().on_node(node.id, &self.user, MAX_SHOWN_LOCKS);
-        let mut locks: Vec<Arc<VisibleLock>> = own.into_iter().map(VisibleLock::new).collect();
+        let direct = drive.locks().on_node(node.id, &self.user, MAX_SHOWN_LOCKS);
+        let mut locks: Vec<Arc<VisibleLock>> = direct.into_iter().map(VisibleLock::new).collect();
 
         if node.id != NodeId::ROOT {
             let cached_folder = self.folder.as_ref().map(|folder| folder.id);
@@ -98,12 +98,7 @@ impl LockDiscovery {
 
     /// Writes a lock that [`LockDiscovery::locks_on`] returned for the resource at `href`.
     pub(crate) fn write(&self, visible: &VisibleLock, href: &[u8], out: &mut XmlWriter) {
-        let remaining_ns = visible
-            .lock
-            .expires
-            .0
-            .saturating_sub(self.service.drive.now().0)
-            .max(0);
+        let remaining_ns = remaining_ns(&self.service, &visible.lock);
         let ancestor = self
             .folder
             .as_ref()
@@ -114,6 +109,11 @@ impl LockDiscovery {
 }
 
 const NS_PER_S: i64 = 1_000_000_000;
+
+/// Returns the time until `lock` expires, in nanoseconds.
+fn remaining_ns(service: &Service, lock: &Lock) -> i64 {
+    lock.expires.0.saturating_sub(service.drive.now().0).max(0)
+}
 
 impl LockedFolder {
     fn new(service: &Service, id: NodeId, locks: Vec<Lock>) -> Result<Self> {
@@ -147,7 +147,7 @@ impl LockedFolder {
                 self.href.push(b'/');
                 encode(name.as_bytes(), &mut self.href);
             }
-            self.href_lengths.insert(id, self.href.len() + 1);
+            self.href_lengths.insert(id, self.href.len() + "/".len());
         }
         self.href.push(b'/');
         Ok(())
@@ -240,7 +240,7 @@ pub(crate) fn response(service: &Service, lock: &Lock, node: &Node, href: &[u8])
     };
     let root = ancestor.as_ref().map_or(href, |folder| &folder.href);
     // Rounded, so that a new lock does not show a second less than it was granted.
-    let remaining_ns = lock.expires.0.saturating_sub(service.drive.now().0).max(0);
-    VisibleLock::new(lock.clone()).write((remaining_ns + NS_PER_S / 2) / NS_PER_S, root, &mut out);
+    let remaining_s = (remaining_ns(service, lock) + NS_PER_S / 2) / NS_PER_S;
+    VisibleLock::new(lock.clone()).write(remaining_s, root, &mut out);
     Ok(out.finish())
 }

@@ -45,7 +45,7 @@ pub(crate) async fn lock(call: Arc<DavCall>, body: Incoming) -> Result<Response<
     let queue = call.queue.clone();
     // If another writer interferes, the URL is resolved and the preconditions are checked again.
     let attempt = move || {
-        call.lookup_budget.reset(false);
+        call.lookup_budget.reset();
         let resolved = call.resolve(FinalSymlink::Follow)?;
         call.conditions.check(&call, &resolved)?;
         match &wanted {
@@ -92,15 +92,13 @@ impl LockInfo {
         let is_write_lock = root
             .dav_child("locktype")
             .is_some_and(|locktype| locktype.dav_child("write").is_some());
-        let is_shared = match (has_scope("exclusive"), has_scope("shared")) {
-            (true, false) => false,
-            (false, true) => true,
-            _ => {
-                return Err(Failure::bad_request(
-                    "invalid XML: expected the lockscope exclusive or shared",
-                ));
-            }
-        };
+        let is_shared = has_scope("shared");
+        let has_one_scope = is_shared != has_scope("exclusive");
+        if !has_one_scope {
+            return Err(Failure::bad_request(
+                "invalid XML: expected the lockscope exclusive or shared",
+            ));
+        }
         if !root.is_dav("lockinfo") || !is_write_lock {
             return Err(Failure::bad_request(
                 "invalid XML: expected lockinfo with the locktype write",
@@ -147,6 +145,7 @@ fn parse_timeout_s(value: &str) -> Option<u64> {
     if !unit.eq_ignore_ascii_case("second") || !is_number {
         return None;
     }
+    // Parsing fails only if the number is too large.
     Some(secs.parse().unwrap_or(u64::MAX))
 }
 
@@ -216,9 +215,10 @@ fn refresh(call: &DavCall, resolved: Resolved, timeout_s: u64) -> Result<Respons
     };
     let drive = &call.service.drive;
     let tokens: Vec<&str> = call.conditions.tokens().collect();
+    let must_be_deep = false;
     let covering = drive
         .locks()
-        .covering_tokens(&tokens, found.node.id, false)?;
+        .covering_tokens(&tokens, found.node.id, must_be_deep)?;
     let no_lock = || {
         token_mismatch(
             StatusCode::PRECONDITION_FAILED,
@@ -236,7 +236,7 @@ fn refresh(call: &DavCall, resolved: Resolved, timeout_s: u64) -> Result<Respons
 
 /// Releases the lock with this token. The URL may name any resource that the lock covers.
 fn release(call: &DavCall, token: &str) -> Result<(), Failure> {
-    call.lookup_budget.reset(false);
+    call.lookup_budget.reset();
     let resolved = call.resolve(FinalSymlink::Follow)?;
     call.conditions.check(call, &resolved)?;
 

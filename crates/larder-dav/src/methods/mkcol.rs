@@ -44,7 +44,7 @@ pub(crate) async fn create_requested_parents(call: &Arc<DavCall>) -> Result<(), 
     let queue = call.queue.clone();
     let call = call.clone();
     let create = move || -> Result<(), Failure> {
-        call.lookup_budget.reset(false);
+        call.lookup_budget.reset();
         if let Resolved::MissingParent = call.resolve(FinalSymlink::Follow)?
             && let ParsedUrl::InProject { path, .. } = &call.url
             && let Some((parent, _)) = path.split()
@@ -60,7 +60,7 @@ pub(crate) async fn create_requested_parents(call: &Arc<DavCall>) -> Result<(), 
 }
 
 fn create(call: &DavCall, mtime: Option<RequestedTime>) -> Result<Response<Body>, Failure> {
-    call.lookup_budget.reset(false);
+    call.lookup_budget.reset();
     let resolved = call.resolve(FinalSymlink::Follow)?;
     call.conditions.check(call, &resolved)?;
     let expect = call.conditions.expectations(&resolved);

@@ -58,7 +58,11 @@ fn unix_time(text: &str) -> Option<i64> {
     let secs: i64 = whole.parse().ok()?;
     let has_negative_fraction =
         whole.starts_with('-') && fraction.contains(|digit: char| matches!(digit, '1'..='9'));
-    Some(secs.saturating_sub(has_negative_fraction.into()))
+    if has_negative_fraction {
+        Some(secs.saturating_sub(1))
+    } else {
+        Some(secs)
+    }
 }
 
 /// Checks that an accepted time round-trips.

@@ -62,12 +62,12 @@ impl PropNames {
     /// Returns the index of a namespace, which is part of its prefix. Adds the namespace if it is
     /// new.
     fn namespace_index(&mut self, ns: &str) -> usize {
-        let existing = self.namespaces.iter().position(|existing| existing == ns);
-        existing.unwrap_or_else(|| {
-            self.total_bytes += ns.len();
-            self.namespaces.push(ns.to_owned());
-            self.namespaces.len() - 1
-        })
+        if let Some(index) = self.namespaces.iter().position(|existing| existing == ns) {
+            return index;
+        }
+        self.total_bytes += ns.len();
+        self.namespaces.push(ns.to_owned());
+        self.namespaces.len() - 1
     }
 
     /// Starts a multistatus document that declares the prefixes of all the names.

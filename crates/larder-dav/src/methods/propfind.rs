@@ -93,24 +93,38 @@ async fn respond_with_entries(
     let is_slow =
         |live: LiveProp| live.is_quota() || matches!(live, LiveProp::Residency | LiveProp::HeldBy);
     let is_quick = !call.service.is_nextcloud() && !requested.live().any(is_slow);
-    let is_inline = walk.is_none() && call.lookup_budget.is_inline() && is_quick;
+    let lists_children = walk.is_some();
+    let first_batch = if !lists_children && call.lookup_budget.is_inline() && is_quick {
+        FirstBatch::Inline
+    } else {
+        FirstBatch::OnWorker
+    };
 
-    let responses = ResponseWriter::new(call, requested, walk.is_some());
+    let responses = ResponseWriter::new(call, requested, lists_children);
     let entries = Files {
         leading_entries,
         walk,
         encoded_name: Vec::new(),
     };
-    stream_multistatus(call, MultistatusBody { responses, entries }, is_inline).await
+    stream_multistatus(call, MultistatusBody { responses, entries }, first_batch).await
 }
 
-/// Streams `body` as the response. If `is_inline` is true, the first batch is produced on the
-/// current task instead of a worker thread, and the response is not compressed.
+/// Where the first batch of a response is produced.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FirstBatch {
+    /// On the current task. The response is not compressed.
+    Inline,
+    /// On a worker thread.
+    OnWorker,
+}
+
+/// Streams `body` as the response.
 pub(crate) async fn stream_multistatus<E: Entries>(
     call: &DavCall,
     body: MultistatusBody<E>,
-    is_inline: bool,
+    first_batch: FirstBatch,
 ) -> Result<Response<Body>, Failure> {
+    let is_inline = first_batch == FirstBatch::Inline;
     let coding = if is_inline {
         None
     } else {
@@ -189,7 +203,7 @@ fn top_level_entry(call: &DavCall, url: &ParsedUrl) -> Result<LeadingEntry, Fail
         }
     };
     Ok(LeadingEntry {
-        href: url.href(settings, true),
+        href: url.folder_href(settings),
         name,
         node,
         kind,
@@ -346,7 +360,8 @@ impl Entries for Files {
 impl<E: Entries> BatchSource for MultistatusBody<E> {
     fn next(&mut self, into: &mut VecDeque<Bytes>) -> Result<bool> {
         for _ in 0..MAX_ENTRIES_PER_BATCH {
-            if !self.responses.continue_entry()? {
+            let has_room = self.responses.continue_entry()?;
+            if !has_room {
                 break;
             }
             if !self.entries.begin_next(&mut self.responses)? {
@@ -354,7 +369,10 @@ impl<E: Entries> BatchSource for MultistatusBody<E> {
                 return Ok(false);
             }
         }
-        into.extend(Some(self.responses.take()).filter(|bytes| !bytes.is_empty()));
+        let batch = self.responses.take();
+        if !batch.is_empty() {
+            into.push_back(batch);
+        }
         Ok(true)
     }
 }

@@ -24,12 +24,14 @@ pub(crate) async fn proppatch(
     call: Arc<DavCall>,
     body: Incoming,
 ) -> Result<Response<Body>, Failure> {
+    // An invalid body is reported only after the permission check.
     let request = read_changes(&call, body).await;
     let is_favorite = |change: &Change| matches!(change.action, Action::Favorite(_));
     let only_stars = request
         .as_ref()
         .is_ok_and(|(_, changes)| changes.iter().all(is_favorite));
-    if !(only_stars && call.may_star()) {
+    let is_allowed_for_viewers = only_stars && call.may_star();
+    if !is_allowed_for_viewers {
         call.check_writable()?;
     }
 
@@ -74,6 +76,7 @@ struct Change {
 
 #[derive(Clone)]
 enum Action {
+    /// Stores a dead property with this value, or removes the property for `None`.
     Dead(Option<String>),
     Attrs(Attrs),
     Executable(bool),
@@ -211,7 +214,7 @@ fn remove_action(name: &PropName) -> Action {
 }
 
 fn apply(call: &DavCall, names: &PropNames, changes: &[Change]) -> Result<Bytes, Failure> {
-    call.lookup_budget.reset(false);
+    call.lookup_budget.reset();
     let resolved = call.resolve(FinalSymlink::Follow)?;
     call.conditions.check(call, &resolved)?;
     let Resolved::Found(found) = &resolved else {
@@ -299,7 +302,8 @@ fn ops(call: &DavCall, node: &Node, changes: &[Change]) -> Result<(Vec<Op>, bool
                 let new_bytes = value.as_ref().map(|value| name.len() + value.len());
                 sizes.insert(name.clone(), (stored_bytes, new_bytes));
 
-                if current_bytes.is_some() || value.is_some() {
+                let is_already_absent = current_bytes.is_none() && value.is_none();
+                if !is_already_absent {
                     let value = value.clone().map(String::into_bytes);
                     ops.push(Op::SetXattr {
                         node: node.id,
@@ -339,7 +343,8 @@ fn multistatus_body<'a>(
     names: &PropNames,
     changes: impl Iterator<Item = (&'a Change, &'a Action)>,
 ) -> Bytes {
-    let mut out = names.begin(&call.service, 0);
+    let capacity_bytes = 0;
+    let mut out = names.begin(&call.service, capacity_bytes);
     out.open("D:response");
     out.open("D:href");
     out.bytes(&call.url.href(&call.service.settings, node.is_folder()));

@@ -188,14 +188,15 @@ impl LiveProp {
     /// Returns true for properties that only Nextcloud clients see. Their values come from
     /// [`crate::methods::nextcloud`].
     fn is_nextcloud_only(self) -> bool {
-        let others = [
+        let from_owncloud = [
             LiveProp::InstanceId,
             LiveProp::FileId,
             LiveProp::Size,
             LiveProp::ShareTypes,
             LiveProp::DataFingerprint,
         ];
-        others.contains(&self) || self.tag().starts_with("N:")
+        let is_in_nextcloud_namespace = self.tag().starts_with("N:");
+        from_owncloud.contains(&self) || is_in_nextcloud_namespace
     }
 
     /// Returns true for the quota properties, which need a system call to query the free disk
@@ -386,11 +387,15 @@ impl ResidencyWriter {
 /// (W), and create files (C) and folders (K).
 pub(crate) fn permissions(node: &Node, may_write: bool) -> &'static str {
     // Only the root of a project is a folder without a name.
-    match (may_write, node.is_folder(), node.name.is_some()) {
-        (false, _, _) => "G",
-        (true, true, false) => "GCK",
-        (true, true, true) => "GDNVCK",
-        (true, false, _) => "GDNVW",
+    let is_root = node.is_folder() && node.name.is_none();
+    if !may_write {
+        "G"
+    } else if is_root {
+        "GCK"
+    } else if node.is_folder() {
+        "GDNVCK"
+    } else {
+        "GDNVW"
     }
 }
 
@@ -402,24 +407,17 @@ pub(crate) fn is_win32_attributes(text: &str) -> bool {
 /// Returns the stored attributes, or else FILE_ATTRIBUTE_DIRECTORY for a folder and
 /// FILE_ATTRIBUTE_ARCHIVE for a file. Source: [MS-FSCC] § 2.6.
 fn win32_attributes(drive: &Drive, node: &Node) -> String {
-    let stored = drive
-        .catalog()
-        .xattr(
-            node.id,
-            &crate::dead_properties::key(&win32_attributes_name()),
-        )
-        .ok();
-    let stored = stored
-        .and_then(|stored| String::from_utf8(stored).ok())
-        .filter(|text| is_win32_attributes(text));
-    stored.unwrap_or_else(|| {
-        if node.is_folder() {
-            "00000010"
-        } else {
-            "00000020"
-        }
-        .to_owned()
-    })
+    let key = crate::dead_properties::key(&win32_attributes_name());
+    if let Ok(stored) = drive.catalog().xattr(node.id, &key)
+        && let Ok(text) = String::from_utf8(stored)
+        && is_win32_attributes(&text)
+    {
+        text
+    } else if node.is_folder() {
+        "00000010".to_owned()
+    } else {
+        "00000020".to_owned()
+    }
 }
 
 fn write_number(out: &mut Vec<u8>, value: u64) {

@@ -58,10 +58,10 @@ pub(crate) async fn put(call: Arc<DavCall>, body: Incoming) -> Result<Response<B
         return Err(Failure::bad_request(message));
     }
 
-    let update_range = call
-        .header_text("content-range")?
-        .map(UpdateRange::from_content_range)
-        .transpose()?;
+    let update_range = match call.header_text("content-range")? {
+        Some(text) => Some(UpdateRange::from_content_range(text)?),
+        None => None,
+    };
     create_requested_parents(&call).await?;
     store(call, body, update_range).await
 }
@@ -120,9 +120,11 @@ pub(crate) async fn publish(
     let work = move || {
         let drive = &call.service.drive;
         let finalized = content(drive)?;
-        let checksum = verifier
-            .map(|verifier| verify_checksum(verifier, &finalized, drive, plan.old.as_ref()))
-            .transpose()?;
+        let old = plan.old.as_ref();
+        let checksum = match verifier {
+            Some(verifier) => Some(verify_checksum(verifier, &finalized, drive, old)?),
+            None => None,
+        };
         plan.expect.extend(preconditions_if_disconnected(
             (plan.parent, plan.name.clone()),
             plan.old.as_ref(),
@@ -141,11 +143,11 @@ fn verify_checksum(
     drive: &Drive,
     old: Option<&Node>,
 ) -> Result<String, Failure> {
-    let identical_file = old.filter(|old| old.manifest_root() == Some(finalized.root()));
-    let stored_checksums = identical_file
-        .and_then(|identical_file| checksum::stored(drive, identical_file))
-        .filter(|stored_checksums| verifier.is_listed_in(stored_checksums));
-    if let Some(stored_checksums) = stored_checksums {
+    if let Some(old) = old
+        && old.manifest_root() == Some(finalized.root())
+        && let Some(stored_checksums) = checksum::stored(drive, old)
+        && verifier.is_listed_in(&stored_checksums)
+    {
         return Ok(stored_checksums);
     }
     finalized.read(|bytes| verifier.update(bytes))?;
@@ -217,7 +219,8 @@ async fn store(
     }
 
     let max_bytes = MAX_FILE_BYTES.saturating_sub(plan.start);
-    let received_body = receive(&queue, body, state, max_bytes, &|_| true).await?;
+    let unmetered = |_: u64| true;
+    let received_body = receive(&queue, body, state, max_bytes, &unmetered).await?;
     let Some(reader) = old_content else {
         return queue
             .call(move || finish(&call, plan, received_body.into_sink()?))
@@ -309,6 +312,7 @@ fn plan(
 
     let actor = call.actor();
     let drive = &call.service.drive;
+    let is_recursive = false;
     let (parent, name, old) = match resolved {
         Resolved::Found(found) if found.node.is_folder() => {
             return Err(Error::new(ErrorKind::IsADirectory, call.head.uri.path()).into());
@@ -317,14 +321,14 @@ fn plan(
             return Err(Error::denied(call.head.uri.path()).into());
         }
         Resolved::Found(found) => {
-            drive.locks().check(&actor, found.node.id, false)?;
+            drive.locks().check(&actor, found.node.id, is_recursive)?;
             let (parent, name) = found
                 .entry
                 .ok_or_else(|| Error::denied(call.head.uri.path()))?;
             (parent, name, Some(found.node))
         }
         Resolved::Vacant { parent, name } => {
-            drive.locks().check(&actor, parent, false)?;
+            drive.locks().check(&actor, parent, is_recursive)?;
             (parent, name, None)
         }
         Resolved::MissingParent | Resolved::ProjectList => {
@@ -346,12 +350,12 @@ fn plan(
         expect.extend(expect_unchanged((parent, name.clone()), old.as_ref()));
     }
 
-    let expected_entity_len = call
-        .header_text("x-expected-entity-length")?
-        .map(expected_length)
-        .transpose()?;
-    // The expected length comes before Content-Length, because some proxies drop the body that
-    // Finder streams.
+    let expected_entity_len = match call.header_text("x-expected-entity-length")? {
+        Some(text) => Some(expected_length(text)?),
+        None => None,
+    };
+    // The expected length takes precedence over Content-Length, so that the upload fails if a proxy
+    // has dropped the body that Finder streams.
     let len = update_range
         .and_then(UpdateRange::len)
         .or(expected_entity_len)

@@ -38,7 +38,8 @@ pub(crate) struct RequestedProps {
 impl RequestedProps {
     /// Adds the quota if the client requests the values of all properties.
     pub(crate) fn add_quota(&mut self) {
-        if !self.names_only && !self.lists_missing {
+        let is_allprop = !self.names_only && !self.lists_missing;
+        if is_allprop {
             let already_included: Vec<LiveProp> = self.live().collect();
             let missing_quota_props = ALLPROP_QUOTA
                 .iter()
@@ -106,9 +107,8 @@ struct Entry {
     has_ok_propstat: bool,
     /// Indices of the items that the node does not have.
     missing: Vec<usize>,
-    /// The number of missing items that have been written. `None` until the first one has been
-    /// written.
-    missing_written: Option<usize>,
+    /// The number of missing items that have been written.
+    missing_written: usize,
 }
 
 impl Entry {
@@ -209,7 +209,7 @@ impl ResponseWriter {
             next_item: 0,
             has_ok_propstat: false,
             missing: Vec::new(),
-            missing_written: None,
+            missing_written: 0,
         });
     }
 
@@ -238,7 +238,8 @@ impl ResponseWriter {
         };
         let requested = self.requested.clone();
         while self.out.len() < BATCH_BYTES {
-            if !self.write(&requested, &mut entry)? {
+            let has_more = self.write(&requested, &mut entry)?;
+            if !has_more {
                 return Ok(true);
             }
         }
@@ -418,7 +419,9 @@ impl ResponseWriter {
 
     /// Writes the next missing item. At the end, closes the response element and returns false.
     fn write_missing(&mut self, requested: &RequestedProps, entry: &mut Entry) -> bool {
-        if entry.missing_written.is_none() {
+        let is_first_call = entry.missing_written == 0;
+        if is_first_call {
+            // A response needs at least one propstat, even if that is empty.
             if entry.missing.is_empty() {
                 self.open_ok_propstat(entry);
             }
@@ -427,9 +430,8 @@ impl ResponseWriter {
             }
         }
 
-        let missing_written = entry.missing_written.unwrap_or_default();
-        let Some(number) = entry.missing.get(missing_written) else {
-            if missing_written > 0 {
+        let Some(number) = entry.missing.get(entry.missing_written) else {
+            if entry.missing_written > 0 {
                 end_propstat(&mut self.out, "HTTP/1.1 404 Not Found");
             }
             self.out.close();
@@ -437,7 +439,7 @@ impl ResponseWriter {
             return false;
         };
 
-        if missing_written == 0 {
+        if is_first_call {
             begin_propstat(&mut self.out);
         }
         match &requested.items[*number] {
@@ -445,13 +447,14 @@ impl ResponseWriter {
             PropItem::Dead(_, tag) => self.out.empty_tag(tag),
             PropItem::AllDead => {}
         }
-        entry.missing_written = Some(missing_written + 1);
+        entry.missing_written += 1;
         true
     }
 }
 
 fn open_propstat_once(out: &mut XmlWriter, has_ok_propstat: &mut bool) {
-    if !std::mem::replace(has_ok_propstat, true) {
+    if !*has_ok_propstat {
+        *has_ok_propstat = true;
         begin_propstat(out);
     }
 }

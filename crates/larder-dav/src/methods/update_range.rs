@@ -36,6 +36,7 @@ impl UpdateRange {
             "*" => None,
             size => Some(parse_number(size).ok_or_else(invalid)?),
         };
+        // The end of the range, `last + 1`, must not overflow.
         if last < first || last == u64::MAX || size.is_some_and(|size| last >= size) {
             return Err(invalid());
         }

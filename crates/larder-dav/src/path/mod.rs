@@ -172,6 +172,15 @@ impl ParsedUrl {
     /// Returns the canonical URL path as clients see it. It ends with a slash if `is_folder` is
     /// true.
     pub(crate) fn href(&self, settings: &DavSettings, is_folder: bool) -> Vec<u8> {
+        if is_folder {
+            self.folder_href(settings)
+        } else {
+            self.file_href(settings)
+        }
+    }
+
+    /// Returns the canonical URL path without a trailing slash.
+    pub(crate) fn file_href(&self, settings: &DavSettings) -> Vec<u8> {
         let DavSettings {
             base_path,
             prefix,
@@ -188,9 +197,13 @@ impl ParsedUrl {
                 percent::encode(name.as_bytes(), &mut out);
             }
         }
-        if is_folder {
-            out.push(b'/');
-        }
+        out
+    }
+
+    /// Returns the canonical URL path with a trailing slash.
+    pub(crate) fn folder_href(&self, settings: &DavSettings) -> Vec<u8> {
+        let mut out = self.file_href(settings);
+        out.push(b'/');
         out
     }
 
@@ -277,6 +290,7 @@ impl Tree<'_> {
 
     fn find(&self, from: NodeId, names: &[Name], final_symlink: FinalSymlink) -> Result<Resolved> {
         let catalog = self.drive.catalog();
+        // A stack of steps, with the next step last.
         let mut pending: Vec<Step> = names.iter().rev().cloned().map(Step::UrlName).collect();
         let mut current = from;
         let mut entry = None;
@@ -306,14 +320,14 @@ impl Tree<'_> {
             };
 
             let (name, node) = match catalog.lookup(current, &name) {
-                Ok(node) if !node.draft => (name, node),
+                Ok(node) if node.draft => return Ok(not_found(current, name, &pending)),
+                Ok(node) => (name, node),
                 Err(error) if error.kind() == ErrorKind::NotFound && !is_from_symlink => {
                     match self.find_equivalent(current, &name)? {
                         Some(found) => found,
                         None => return Ok(not_found(current, name, &pending)),
                     }
                 }
-                Ok(_) => return Ok(not_found(current, name, &pending)),
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     return Ok(not_found(current, name, &pending));
                 }
@@ -386,6 +400,7 @@ fn not_found(parent: NodeId, name: Name, pending: &[Step]) -> Resolved {
     }
 }
 
+/// Pushes the steps of `target` in reverse order, because `pending` is a stack.
 fn push_symlink_target(target: &[u8], pending: &mut Vec<Step>) -> Result<()> {
     for part in target.rsplit(|byte| *byte == b'/') {
         match part {
@@ -408,10 +423,10 @@ pub(crate) fn fuzz_check(url: &[u8]) {
     let Ok(parsed) = parse(&url, "/dav", &settings.projects) else {
         return;
     };
-    let canonical = parsed.href(&settings, true);
+    let canonical = parsed.folder_href(&settings);
     let url = Uri::try_from(&canonical[..]).expect("the URL is valid");
     let again = parse(&url, "/dav", &settings.projects).expect("its own output is valid");
-    assert_eq!(again.href(&settings, true), canonical);
+    assert_eq!(again.folder_href(&settings), canonical);
 }
 
 #[cfg(test)]
@@ -479,13 +494,13 @@ mod tests {
             projects: projects(),
             ..DavSettings::home(0, 0, |_| {})
         };
-        assert_eq!(parsed.href(&settings, true), url.as_bytes());
+        assert_eq!(parsed.folder_href(&settings), url.as_bytes());
         settings.base_path = "/drive".to_owned();
         assert_eq!(
-            parsed.href(&settings, true),
+            parsed.folder_href(&settings),
             format!("/drive{url}").as_bytes()
         );
-        assert_eq!(ParsedUrl::ServerRoot.href(&settings, true), b"/drive/");
+        assert_eq!(ParsedUrl::ServerRoot.folder_href(&settings), b"/drive/");
     }
 
     #[test]

@@ -24,9 +24,11 @@ pub fn other_normalizations(name: &Name) -> impl Iterator<Item = Name> {
 fn normalize_with(text: &str, normalize: impl Fn(&str, &mut String)) -> String {
     let mut out = String::with_capacity(text.len());
     for part in text.split_inclusive(is_never_normalized) {
-        let (part, fixed) = part.split_at(part.find(is_never_normalized).unwrap_or(part.len()));
-        normalize(part, &mut out);
-        out.push_str(fixed);
+        // Only the last character of a part can be exempt.
+        let exempt_at = part.find(is_never_normalized).unwrap_or(part.len());
+        let (ordinary, exempt) = part.split_at(exempt_at);
+        normalize(ordinary, &mut out);
+        out.push_str(exempt);
     }
     out
 }

@@ -69,7 +69,8 @@ impl DavService {
 /// project list shows the properties of this drive's root.
 fn empty_like(drive: &Drive, random: fn(&mut [u8])) -> Arc<Drive> {
     let clock = drive.clock().clone();
-    let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), (0, 0));
+    let root_uid_and_gid = (0, 0);
+    let catalog = KvCatalog::open(MemoryKv::default(), clock.now(), root_uid_and_gid);
     let catalog = Arc::new(catalog.expect("an empty in-memory index opens"));
     let deps = DriveDeps {
         chunks: Arc::new(MemoryChunks::default()),

@@ -14,7 +14,7 @@ use crate::archive::{self, RequestedArchive};
 use crate::body::Body;
 use crate::call::DavCall;
 use crate::failure::{Failure, Reason};
-use crate::methods::folder_page::{self, PageAudience};
+use crate::methods::folder_page::{self, Heading, PageAudience};
 use crate::methods::{get, options};
 use crate::path::{DavProject, FinalSymlink, FoundNode, ParsedUrl, Resolved};
 use crate::request_line::RequestLine;
@@ -201,12 +201,12 @@ impl ShareService {
         let description = format!("<small>{}</small>", escape(&texts.description));
         let commands = format!("<a class=\"cta\" href=\"?{ARCHIVE_QUERY}\">Download all</a>{form}");
         let page = || {
-            let head = folder_page::head(
-                &name.to_string_lossy(),
-                &parent_link,
-                &description,
-                &commands,
-            );
+            let head = folder_page::head(Heading {
+                title: &name.to_string_lossy(),
+                above: &parent_link,
+                below: &description,
+                actions: &commands,
+            });
             folder_page::entries(call, &found.node, head, PageAudience::Visitors)
         };
         Ok(folder_page::response(call, PageKind::Shared, page))
@@ -217,7 +217,7 @@ impl ShareService {
     /// # Errors
     /// 400 or 404 for an invalid URL; 400 for invalid preconditions.
     fn call(&self, head: request::Parts, shared: SharedNode) -> Result<Arc<DavCall>, Failure> {
-        let uri = redact_secret(&head.uri, &shared);
+        let redacted_uri = redact_secret(&head.uri, &shared);
         let SharedNode {
             id,
             secret,
@@ -260,7 +260,8 @@ impl ShareService {
         };
         let mut call =
             DavCall::new(Arc::new(service), user, head)?.with_account_check(account_check);
-        call.head.uri = uri;
+        // The secret was needed only to parse the URL, and must not reach the log.
+        call.head.uri = redacted_uri;
         Ok(Arc::new(call))
     }
 }
@@ -270,8 +271,11 @@ impl ShareService {
 /// # Errors
 /// `Invalid` or `NameTooLong` for a bad name.
 fn requested_archive(query: &str) -> Result<Option<RequestedArchive>, Error> {
+    if query == ARCHIVE_QUERY {
+        return Ok(Some(RequestedArchive { selection: None }));
+    }
     let Some((ARCHIVE_QUERY, list)) = query.split_once('=') else {
-        return Ok((query == ARCHIVE_QUERY).then_some(RequestedArchive { selection: None }));
+        return Ok(None);
     };
     let mut names = BTreeSet::new();
     for name in list.split('/') {
@@ -295,9 +299,8 @@ fn redact_secret(uri: &Uri, shared: &SharedNode) -> Uri {
     let mut url = uri
         .path()
         .replacen(&*shared.secret.to_string_lossy(), &shared.id, 1);
-    if !shared.has_download_limit
-        && let Some(query) = uri.query()
-    {
+    let serves_thumbnails = !shared.has_download_limit;
+    if serves_thumbnails && let Some(query) = uri.query() {
         url = format!("{url}?{query}");
     }
     url.parse().unwrap_or_default()

@@ -26,18 +26,16 @@ const PNG_SIGNATURE: &[u8] = b"\x89PNG";
 pub(crate) fn requested_size(call: &DavCall) -> Result<Option<ThumbnailSize>, Failure> {
     if call.service.is_nextcloud() {
         let sides = ["x", "y"].map(|side| parameter(call, side).and_then(|text| text.parse().ok()));
-        return Ok(sides
-            .into_iter()
-            .flatten()
-            .max()
-            .map(ThumbnailSize::covering));
+        let longer_side = sides.into_iter().flatten().max();
+        return Ok(longer_side.map(ThumbnailSize::covering));
     }
     let Some(text) = parameter(call, "thumb") else {
         return Ok(None);
     };
-    let size = text.parse().ok().and_then(ThumbnailSize::from_pixels);
-    size.map(Some)
-        .ok_or_else(|| Failure::bad_request("thumb: expected 64, 256 or 1024"))
+    match text.parse().ok().and_then(ThumbnailSize::from_pixels) {
+        Some(size) => Ok(Some(size)),
+        None => Err(Failure::bad_request("thumb: expected 64, 256 or 1024")),
+    }
 }
 
 fn parameter<'a>(call: &'a DavCall, name: &str) -> Option<&'a str> {
@@ -88,8 +86,8 @@ pub(crate) async fn response(
         } else {
             StatusCode::NO_CONTENT
         };
-        // The file's ETag would keep this response valid even after the missing tool has been
-        // installed.
+        // A thumbnail may become available later, for example once a converter is installed. The
+        // file's ETag would not change then, so this response must not be cached.
         response
             .headers_mut()
             .insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));

@@ -61,6 +61,7 @@ pub(crate) fn text(
         list_kind,
         deletion,
     } = *listed;
+    // Only a service for Nextcloud clients has a fingerprint.
     let Some(fingerprint) = service.fingerprint() else {
         return Ok(None);
     };
@@ -154,7 +155,9 @@ fn deleted_property_text(
         LiveProp::DeletedAt => at.secs().to_string(),
         // The Android client expects a number here.
         LiveProp::InstanceId => service.file_id(node.id).to_string(),
-        LiveProp::Permissions => if *may_purge { "GD" } else { "G" }.to_owned(),
+        // G is the permission to read, and D the permission to delete.
+        LiveProp::Permissions if *may_purge => "GD".to_owned(),
+        LiveProp::Permissions => "G".to_owned(),
         _ => return None,
     })
 }

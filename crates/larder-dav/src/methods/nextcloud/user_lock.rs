@@ -49,7 +49,7 @@ pub(crate) async fn response(call: Arc<DavCall>) -> Result<Response<Body>, Failu
 }
 
 fn lock_or_unlock(call: &DavCall) -> Result<Response<Body>, Failure> {
-    call.lookup_budget.reset(false);
+    call.lookup_budget.reset();
     let resolved = call.resolve(FinalSymlink::Follow)?;
     call.conditions.check(call, &resolved)?;
     let Resolved::Found(FoundNode { node, .. }) = resolved else {
@@ -104,7 +104,8 @@ fn unlock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
         return Ok(properties_response(StatusCode::PRECONDITION_FAILED, None));
     };
     // Ordinary WebDAV locks can be released only with their token.
-    if !lock.exempts_holder {
+    let is_user_owned = lock.exempts_holder;
+    if !is_user_owned {
         return Ok(properties_response(StatusCode::LOCKED, Some(&lock)));
     }
     let drive = &call.service.drive;
@@ -121,7 +122,10 @@ fn unlock(call: &DavCall, file: &Node) -> Result<Response<Body>, Failure> {
 
 /// Returns the lock on a file. If there are several shared locks, returns the first.
 fn current_lock(service: &Service, file: &Node) -> Option<Lock> {
-    service.drive.locks().on_node(file.id, "", 1).pop()
+    let no_preferred_user = "";
+    let limit = 1;
+    let locks = service.drive.locks();
+    locks.on_node(file.id, no_preferred_user, limit).pop()
 }
 
 /// Returns true if the client is a Nextcloud client and another user has locked the file. The
@@ -147,12 +151,15 @@ pub(super) fn text(service: &Service, live: LiveProp, file: &Node) -> Option<Str
 
 fn property_text(live: LiveProp, lock: Option<&Lock>) -> Option<String> {
     let Some(lock) = lock else {
-        return (live == LiveProp::Lock).then(String::new);
+        return match live {
+            LiveProp::Lock => Some(String::new()),
+            _ => None,
+        };
     };
     Some(match live {
         LiveProp::Lock => "1".to_owned(),
         LiveProp::LockOwner | LiveProp::LockOwnerName => lock.user.clone(),
-        // Ordinary WebDAV locks are also reported as user-owned.
+        // Type 0 is a user-owned lock. Ordinary WebDAV locks are reported as such too.
         LiveProp::LockOwnerType => "0".to_owned(),
         LiveProp::LockTime => (lock.expires.secs() - lock.timeout_s as i64).to_string(),
         LiveProp::LockTimeout => lock.timeout_s.to_string(),

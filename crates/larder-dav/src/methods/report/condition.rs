@@ -44,7 +44,8 @@ impl Condition {
     /// # Errors
     /// 400 for an unknown operator, an invalid value or too many conditions.
     pub(super) fn parse(clause: &Element) -> Result<Self, Failure> {
-        Self::parse_children(clause, &mut 0).map(Self::All)
+        let mut count = 0;
+        Self::parse_children(clause, &mut count).map(Self::All)
     }
 
     /// Parses the children of an element. `count` is the number of conditions so far.
@@ -84,9 +85,12 @@ impl Condition {
             // Some versions of the iOS app filter by the date taken. The app uploads photos with
             // that date as their modification time.
             ("getlastmodified" | "metadata-photos-original_date_time", _) => {
-                let from_timestamp = || Some(literal.parse::<jiff::Timestamp>().ok()?.as_second());
+                // The value is a Unix time, possibly with a fraction, or an RFC 3339 timestamp.
                 let whole_seconds = literal.split('.').next()?;
-                let second: i64 = whole_seconds.parse().ok().or_else(from_timestamp)?;
+                let second = match whole_seconds.parse::<i64>() {
+                    Ok(second) => second,
+                    Err(_) => literal.parse::<jiff::Timestamp>().ok()?.as_second(),
+                };
                 Self::Modified(match operator {
                     "gt" => second.checked_add(1)?..=i64::MAX,
                     "gte" => second..=i64::MAX,

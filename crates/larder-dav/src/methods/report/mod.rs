@@ -17,7 +17,7 @@ use crate::body::Body;
 use crate::call::DavCall;
 use crate::failure::Failure;
 use crate::methods::checksum::OWNCLOUD_NAMESPACE;
-use crate::methods::propfind::{self, Entries, MultistatusBody};
+use crate::methods::propfind::{self, Entries, FirstBatch, MultistatusBody};
 use crate::methods::responses::{RequestedProps, ResponseWriter};
 use crate::path::{FinalSymlink, FoundNode, ParsedUrl, Resolved, is_visible};
 use crate::xml::{self, Element};
@@ -58,8 +58,14 @@ pub(crate) async fn report(call: &Arc<DavCall>, body: Incoming) -> Result<Respon
         is_parent_inside: HashMap::new(),
         pending: Vec::new().into_iter(),
     };
-    let responses = ResponseWriter::new(call, requested, true);
-    propfind::stream_multistatus(call, MultistatusBody { responses, entries }, false).await
+    let has_many_resources = true;
+    let responses = ResponseWriter::new(call, requested, has_many_resources);
+    propfind::stream_multistatus(
+        call,
+        MultistatusBody { responses, entries },
+        FirstBatch::OnWorker,
+    )
+    .await
 }
 
 /// Returns the properties that the body of a request asks for.
@@ -74,10 +80,10 @@ fn parse(body: &[u8]) -> Result<RequestedProps, Failure> {
     let rules: Vec<&Element> = rules.flat_map(Element::children).collect();
     let is_supported =
         |rule: &&Element| is_owncloud_element(rule, "favorite") && rule.text().trim() == "1";
-    if !is_owncloud_element(&root, "filter-files")
-        || rules.is_empty()
-        || !rules.iter().all(is_supported)
-    {
+    let is_favorites_report = is_owncloud_element(&root, "filter-files")
+        && !rules.is_empty()
+        && rules.iter().all(is_supported);
+    if !is_favorites_report {
         return Err(Failure::new(
             StatusCode::FORBIDDEN,
             "only the favorites report is supported",
@@ -153,7 +159,7 @@ impl Entries for Favorites {
                 path,
                 has_trailing_slash: true,
             }
-            .href(&self.service.settings, true);
+            .folder_href(&self.service.settings);
             self.is_parent_inside.clear();
             self.pending = self
                 .service

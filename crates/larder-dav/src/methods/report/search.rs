@@ -9,7 +9,7 @@ use super::condition::{Candidate, Condition};
 use crate::body::Body;
 use crate::call::DavCall;
 use crate::failure::Failure;
-use crate::methods::propfind::{self, Entries, MultistatusBody};
+use crate::methods::propfind::{self, Entries, FirstBatch, MultistatusBody};
 use crate::methods::responses::{RequestedProps, ResponseWriter};
 use crate::path::{ParsedUrl, is_visible};
 use crate::xml::{self, Element};
@@ -68,8 +68,14 @@ pub(crate) async fn search(call: &Arc<DavCall>, body: Incoming) -> Result<Respon
         settings,
         found,
     };
-    let responses = ResponseWriter::new(call, requested, true);
-    propfind::stream_multistatus(call, MultistatusBody { responses, entries }, false).await
+    let has_many_resources = true;
+    let responses = ResponseWriter::new(call, requested, has_many_resources);
+    propfind::stream_multistatus(
+        call,
+        MultistatusBody { responses, entries },
+        FirstBatch::OnWorker,
+    )
+    .await
 }
 
 fn parse(body: &[u8]) -> Result<(RequestedProps, Search), Failure> {
@@ -77,10 +83,11 @@ fn parse(body: &[u8]) -> Result<(RequestedProps, Search), Failure> {
         .map_err(|_| Failure::bad_request("invalid XML: expected UTF-8"))?;
     let root = xml::parse(source)?;
     let element_at = |names: &[&str]| {
-        let search = root.dav_child("basicsearch");
-        names
-            .iter()
-            .fold(search, |parent, name| parent?.dav_child(name))
+        let mut element = root.dav_child("basicsearch")?;
+        for name in names {
+            element = element.dav_child(name)?;
+        }
+        Some(element)
     };
     let missing = |name: &str| Failure::bad_request(format!("expected a basicsearch with {name}"));
 
@@ -164,6 +171,7 @@ impl Search {
                     });
                 }
                 if matches.len() > self.limit {
+                    // The first match is the oldest.
                     matches.pop_first();
                 }
             })?;
