@@ -151,8 +151,8 @@ impl Connection {
                 }
                 if response.status() == StatusCode::SWITCHING_PROTOCOLS {
                     open_socket.mark_upgraded();
-                    busy.0.mark_upgraded();
-                } else if !drain_body(unread, &busy.0, &account.access).await {
+                    busy.slot.mark_upgraded();
+                } else if !drain_body(unread, &busy.slot, &account.access).await {
                     response
                         .headers_mut()
                         .insert(header::CONNECTION, HeaderValue::from_static("close"));
@@ -171,10 +171,10 @@ impl Connection {
         // The `select!` below is polled for every request. Wrapping `close_reason` in
         // `FuturesUnordered` means that it is polled only when it was woken itself. This matters
         // because polling it takes several locks, some of which are shared by all connections.
-        let mut reasons =
+        let mut pending_reason =
             FuturesUnordered::from_iter([close_reason(&self.slot, access_lost, self.stop)]);
         let closing = async {
-            let reason = reasons.next().await;
+            let reason = pending_reason.next().await;
             if matches!(reason, Some(CloseReason::Shutdown)) {
                 // A new connection may be about to send its first request, and hyper would close it
                 // without reading.
@@ -205,7 +205,8 @@ impl Connection {
         };
         if let Some(Err(error)) = result {
             tracing::debug!(peer = %self.peer, %error, "connection failed");
-            // Only an idle connection counts as a timeout here, not a stalled transfer.
+            // `is_timeout` is true for an idle connection, whose last response may still be in the
+            // send queue. It is false for a stalled transfer.
             if !error.is_timeout() {
                 return;
             }
@@ -213,14 +214,15 @@ impl Connection {
 
         // The end of a paused download may still be in the send queue, which the kernel discards a
         // few minutes after the socket is closed.
-        if account.may_pause() && !reasons.is_empty() && !self.open_socket.is_upgraded() {
+        let was_told_to_close = pending_reason.is_empty();
+        if account.may_pause() && !was_told_to_close && !self.open_socket.is_upgraded() {
             // SAFETY: without an upgrade, hyper's connection owns the socket until this function
             // returns.
             let socket = unsafe { BorrowedFd::borrow_raw(descriptor) };
             tokio::select! {
                 () = send_queue::drain(socket) => {}
                 () = stall_limit(&account, self.client_timeout) => {}
-                _ = reasons.next() => {}
+                _ = pending_reason.next() => {}
             }
         }
     }
@@ -239,14 +241,13 @@ async fn handshake(
         let connection = http_builder(HANDSHAKE_TIMEOUT)
             .keep_alive(false)
             .serve_connection(TokioIo::new(socket), service);
-        return connection
-            .await
-            .map(|()| None)
-            .map_err(std::io::Error::other);
+        connection.await.map_err(std::io::Error::other)?;
+        return Ok(None);
     }
     let stream = acceptor.accept(socket).await?;
-    let is_challenge = stream.get_ref().1.alpn_protocol() == Some(ACME_ALPN_PROTOCOL);
-    Ok((!is_challenge).then_some(stream))
+    let (_, session) = stream.get_ref();
+    let is_challenge = session.alpn_protocol() == Some(ACME_ALPN_PROTOCOL);
+    Ok(if is_challenge { None } else { Some(stream) })
 }
 
 /// Waits for a reason to close a connection, and returns the first one.
@@ -345,18 +346,20 @@ async fn drain_body(
 }
 
 /// Marks the connection as busy while a request is being handled.
-struct BusyGuard(Arc<ConnectionSlot>);
+struct BusyGuard {
+    slot: Arc<ConnectionSlot>,
+}
 
 impl BusyGuard {
     fn new(slot: &Arc<ConnectionSlot>) -> Self {
         slot.busy();
-        Self(slot.clone())
+        Self { slot: slot.clone() }
     }
 }
 
 impl Drop for BusyGuard {
     fn drop(&mut self) {
-        self.0.idle();
+        self.slot.idle();
     }
 }
 

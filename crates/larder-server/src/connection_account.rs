@@ -23,6 +23,7 @@ pub(crate) struct ConnectionAccount {
 }
 
 struct AccountState {
+    /// The user's name, and the ID of the device if there is one.
     charged_to: Option<(String, Option<String>)>,
     /// The user's limits. Holding them here keeps the user's account alive while traffic is charged
     /// to one of the user's devices.
@@ -32,6 +33,15 @@ struct AccountState {
     password_use: PasswordUse,
     /// Set if the client may pause the current request.
     pause_kind: Option<PauseKind>,
+}
+
+/// The result of [`ConnectionAccount::begin_anonymous_wait`].
+pub(crate) enum AnonymousWait {
+    Started,
+    /// The client is authenticated, so the connection stays busy.
+    NotAnonymous,
+    /// Too many unfinished requests come from the client's address.
+    TooManyRequests,
 }
 
 impl ConnectionAccount {
@@ -48,6 +58,7 @@ impl ConnectionAccount {
             password_use: PasswordUse::default(),
             pause_kind: None,
         };
+        // Streams start at version 0, so their first call to `limits_if_changed` gets the limits.
         let version = AtomicUsize::new(1);
         Self {
             accounts: accounts.clone(),
@@ -98,13 +109,17 @@ impl ConnectionAccount {
     }
 
     /// Marks the connection as idle while an anonymous client sends the rest of its request.
-    /// Returns `None` for authenticated clients, and `Some(false)` if too many such requests come
-    /// from the same address.
-    pub(crate) fn begin_anonymous_wait(&self) -> Option<bool> {
-        let address = self.access.anonymous_address()?;
+    pub(crate) fn begin_anonymous_wait(&self) -> AnonymousWait {
+        let Some(address) = self.access.anonymous_address() else {
+            return AnonymousWait::NotAnonymous;
+        };
         // Behind a proxy, another client may have logged in on this connection before.
         self.state.lock().charged_to = None;
-        Some(self.slot.begin_anonymous_wait(address))
+        if self.slot.begin_anonymous_wait(address) {
+            AnonymousWait::Started
+        } else {
+            AnonymousWait::TooManyRequests
+        }
     }
 
     /// Marks the connection as busy again, because the whole request has arrived.

@@ -137,7 +137,9 @@ impl ConnectionPool {
         if state.closing >= MAX_CLOSING {
             return None;
         }
-        if address.is_some_and(|address| !state.has_room_for(address)) {
+        if let Some(address) = address
+            && !state.make_room_for(address)
+        {
             return None;
         }
 
@@ -153,6 +155,7 @@ impl ConnectionPool {
         }
 
         let id = self.next_tick();
+        // The ID is also the logical time since which the new connection has been idle.
         let idle = Arc::new(AtomicU64::new(id));
         let close = Arc::new(Notify::new());
         let connection = ConnectionState {
@@ -192,24 +195,36 @@ impl PooledConnections {
             .count()
     }
 
-    /// Returns true if there is room for another connection from a network.
-    fn has_room_for(&mut self, address: IpAddr) -> bool {
-        self.has_room(|other| other == address, &PER_ADDRESS)
-            && self.has_room(|other| site(other) == site(address), &PER_SITE)
+    /// Makes room for another connection from a network. Returns false if that is not possible.
+    fn make_room_for(&mut self, address: IpAddr) -> bool {
+        if !self.make_room(|other| other == address, &PER_ADDRESS) {
+            return false;
+        }
+        self.make_room(|other| site(other) == site(address), &PER_SITE)
     }
 
     /// Returns true if `limits` allow another connection from the source whose addresses match
     /// `matches_source`. If necessary, makes room by closing one of the source's idle anonymous
     /// connections.
-    fn has_room(&mut self, matches_source: impl Fn(IpAddr) -> bool, limits: &SourceLimits) -> bool {
+    fn make_room(
+        &mut self,
+        matches_source: impl Fn(IpAddr) -> bool,
+        limits: &SourceLimits,
+    ) -> bool {
         let is_from_source =
             |connection: &ConnectionState| connection.address.is_some_and(&matches_source);
         let is_anonymous = |connection: &ConnectionState| {
             is_from_source(connection) && !connection.is_authenticated() && !connection.is_closing
         };
-        self.count(|connection| is_from_source(connection) && connection.is_closing)
-            < limits.closing
-            && (self.count(is_anonymous) < limits.anonymous || self.close_idle(is_anonymous))
+
+        let closing = self.count(|connection| is_from_source(connection) && connection.is_closing);
+        if closing >= limits.closing {
+            return false;
+        }
+        if self.count(is_anonymous) < limits.anonymous {
+            return true;
+        }
+        self.close_idle(is_anonymous)
     }
 
     /// Closes the matching connection that has been idle for longest. Returns false if there is
@@ -259,8 +274,11 @@ impl ConnectionSlot {
         let is_counted = |connection: &ConnectionState| {
             connection.address == Some(client) && !connection.is_authenticated()
         };
-        if !state.connections.get(&self.id).is_some_and(is_counted) && !state.has_room_for(client) {
-            return false;
+        if !state.connections.get(&self.id).is_some_and(is_counted) {
+            let has_room = state.make_room_for(client);
+            if !has_room {
+                return false;
+            }
         }
         if let Some(connection) = state.connections.get_mut(&self.id) {
             connection.address = Some(client);
@@ -333,10 +351,12 @@ impl ConnectionSlot {
         if state.connections.get(&self.id).is_none_or(belongs_to_user) {
             return true;
         }
-        if state.count(belongs_to_user) >= self.pool.max_connections.div_ceil(USER_SHARE_DIVISOR)
-            && !state.close_idle(belongs_to_user)
-        {
-            return false;
+        let max_per_user = self.pool.max_connections.div_ceil(USER_SHARE_DIVISOR);
+        if state.count(belongs_to_user) >= max_per_user {
+            let has_room = state.close_idle(belongs_to_user);
+            if !has_room {
+                return false;
+            }
         }
         if let Some(connection) = state.connections.get_mut(&self.id) {
             connection.user = Some(user.into());

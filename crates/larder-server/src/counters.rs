@@ -42,10 +42,11 @@ pub struct MethodCounters {
 impl HttpCounters {
     /// Records a response with `status`. `elapsed` is the time until its headers were ready.
     pub(crate) fn record_response(&self, method: &str, status: u16, elapsed: Duration) {
+        let other = METHODS.len() - 1;
         let method = METHODS
             .iter()
             .position(|known| *known == method)
-            .unwrap_or(METHODS.len() - 1);
+            .unwrap_or(other);
         let class = usize::from(status / 100).clamp(1, CLASSES.len()) - 1;
         self.methods[method].classes[class].fetch_add(1, Ordering::Relaxed);
         self.methods[method].durations.record(elapsed);

@@ -17,7 +17,7 @@ pub struct DavProjects {
     services: Arc<Services>,
     /// Opens projects.
     api: Api,
-    /// The service for requests to `home_service`, which is the most common case.
+    /// The service for requests to the project `home`, which is the most common case.
     home_service: DavService,
     /// The service for requests that need no project.
     no_project_service: DavService,
@@ -122,10 +122,8 @@ impl DavProjects {
         });
 
         // A copy to another project only reads its source.
-        let source_action = action(
-            source.role,
-            changes_source || (is_change && !is_cross_project),
-        );
+        let writes_source_project = changes_source || (is_change && !is_cross_project);
+        let source_action = action(source.role, writes_source_project);
         let source_number = source.number;
         let destination_action = destination
             .as_ref()
@@ -273,10 +271,10 @@ impl DavProjects {
             Err(error) if error.kind() == ErrorKind::NotFound && !name.is_ascii() => error,
             handle => return handle,
         };
-        let others: Vec<Name> = Name::new(name)
-            .iter()
-            .flat_map(other_normalizations)
-            .collect();
+        let Ok(name) = Name::new(name) else {
+            return Err(not_found);
+        };
+        let others: Vec<Name> = other_normalizations(&name).collect();
         for other in others {
             match self
                 .api
@@ -318,6 +316,8 @@ impl DavProjects {
     }
 }
 
+/// Returns the caller as a WebDAV user. `role` caps the caller's role in each project, so `Owner`
+/// leaves those roles unchanged.
 fn dav_user(caller: &Caller, role: Role) -> User {
     User {
         name: caller.user.clone(),

@@ -57,11 +57,10 @@ fn dav_url<B>(request: &Request<B>) -> Option<Uri> {
     // slashes.
     let file = file.replace("%2F", "/").replace("%2f", "/");
     // The query is relevant only for thumbnails.
-    let query = request
-        .uri()
-        .query()
-        .filter(|query| query.split('&').any(|pair| pair.starts_with(THUMB)));
-    let query = query.map(|query| format!("?{query}")).unwrap_or_default();
+    let query = match request.uri().query() {
+        Some(query) if query.split('&').any(|pair| pair.starts_with(THUMB)) => format!("?{query}"),
+        _ => String::new(),
+    };
     format!("/dav/{project}/{file}{query}")
         .parse::<PathAndQuery>()
         .ok()

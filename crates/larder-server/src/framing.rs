@@ -112,6 +112,7 @@ impl Framing {
     /// # Errors
     /// If the message is rejected, returns the number of bytes before the offending byte.
     fn feed_head_line(&mut self, bytes: &[u8]) -> Result<usize, usize> {
+        // Empty lines before a request line are ignored. See RFC 9112 § 2.2.
         if self.head.is_empty() && matches!(bytes[0], b'\r' | b'\n') {
             return Ok(1);
         }
@@ -124,7 +125,9 @@ impl Framing {
         }
 
         self.head.extend_from_slice(&bytes[..len]);
-        if line_end.is_some() && (self.head.ends_with(b"\n\r\n") || self.head.ends_with(b"\n\n")) {
+        let ends_with_empty_line = self.head.ends_with(b"\n\r\n") || self.head.ends_with(b"\n\n");
+        if line_end.is_some() && ends_with_empty_line {
+            // Rejecting the head's last byte keeps hyper from seeing a complete request.
             self.state = state_after_head(&self.head).ok_or(len - 1)?;
             self.head.clear();
         }

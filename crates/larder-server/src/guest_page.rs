@@ -54,9 +54,9 @@ impl GuestPage {
         }
 
         let headers = response.headers();
-        if !names_html(headers, header::CONTENT_TYPE)
-            || headers.contains_key(header::CONTENT_DISPOSITION)
-        {
+        let is_page = names_html(headers, header::CONTENT_TYPE)
+            && !headers.contains_key(header::CONTENT_DISPOSITION);
+        if !is_page {
             return response;
         }
 

@@ -44,7 +44,9 @@ pub(crate) fn field(form: &str, name: &str) -> Option<String> {
     let value = form
         .split('&')
         .find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='))?;
-    String::from_utf8(unescape_bytes(&value.replace('+', " ")).ok()?).ok()
+    let with_spaces = value.replace('+', " ");
+    let decoded = unescape_bytes(&with_spaces).ok()?;
+    String::from_utf8(decoded).ok()
 }
 
 /// Checks that decoding never expands a field.

@@ -78,6 +78,7 @@ async fn accept(
             "display_name": form.field("display_name"),
             "password": form.field("password"),
         });
+        // The account does not exist yet, so the call is anonymous.
         (account.to_string(), Err(AuthError::Unknown))
     } else {
         let mut caller = match log_in(form::parse_login(&form)).await {
@@ -144,7 +145,7 @@ impl InvitePages {
         .await
     }
 
-    /// Calls the REST API.
+    /// Calls the REST API. An anonymous call passes `Err(AuthError::Unknown)` as its caller.
     async fn call_api(
         &self,
         call: Builder,

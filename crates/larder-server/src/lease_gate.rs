@@ -87,11 +87,13 @@ impl LeaseGate {
     /// Waits until everything produced before this call may be sent to clients. Returns false if it
     /// must not be sent.
     pub async fn wait_for_release(&self) -> bool {
-        let is_stored = self.lease.is_stored()
-            || tokio::select! {
+        let mut is_stored = self.lease.is_stored();
+        if !is_stored {
+            is_stored = tokio::select! {
                 is_stored = self.wait_until_stored() => is_stored,
                 () = self.lease_expired() => false,
             };
+        }
         is_stored && self.has_lease()
     }
 
@@ -102,13 +104,18 @@ impl LeaseGate {
     async fn wait_until_stored(&self) -> bool {
         let waits_started_before = self.waits_started.load(Ordering::SeqCst);
         let mut last_successful_wait = self.last_successful_wait.clone().lock_owned().await;
+        // A wait that started after this call also covers this call's commits.
         if *last_successful_wait > waits_started_before {
             return true;
         }
         let number = self.waits_started.fetch_add(1, Ordering::SeqCst) + 1;
         let lease = self.lease.clone();
         let waited = tokio::task::spawn_blocking(move || {
-            lease.wait_stored().map(|()| *last_successful_wait = number)
+            let stored = lease.wait_stored();
+            if stored.is_ok() {
+                *last_successful_wait = number;
+            }
+            stored
         });
         matches!(waited.await, Ok(Ok(())))
     }
@@ -201,15 +208,10 @@ impl<S: Unpin> GatedSocket<S> {
             Self::Watched(watched, _) => {
                 let mut watched = watched.lock();
                 watched.waker.clone_from(context.waker());
-                call(
-                    Pin::new(
-                        watched
-                            .socket
-                            .as_mut()
-                            .ok_or_else(|| io::Error::other(NO_LEASE))?,
-                    ),
-                    context,
-                )
+                match &mut watched.socket {
+                    Some(socket) => call(Pin::new(socket), context),
+                    None => Poll::Ready(Err(io::Error::other(NO_LEASE))),
+                }
             }
         }
     }
@@ -356,12 +358,13 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for GatedStream<S> {
         let total = parts.iter().map(|part| part.len()).sum();
         let released = ready!(this.poll_released(context, total))?;
         let polled = this.socket_state.poll(context, |socket, context| {
-            match parts
-                .iter()
-                .find(|part| released < total && !part.is_empty())
+            // A vectored write cannot stop after the released bytes, so write a single part then.
+            if released < total
+                && let Some(first) = parts.iter().find(|part| !part.is_empty())
             {
-                Some(first) => socket.poll_write(context, &first[..released.min(first.len())]),
-                None => socket.poll_write_vectored(context, parts),
+                socket.poll_write(context, &first[..released.min(first.len())])
+            } else {
+                socket.poll_write_vectored(context, parts)
             }
         });
         this.record_written(polled)

@@ -124,7 +124,8 @@ impl HttpListener {
         }
 
         let drained = async { while connections.join_next().await.is_some() {} };
-        let drain_timeout = if http_service.gate.is_some() {
+        let is_in_cluster = http_service.gate.is_some();
+        let drain_timeout = if is_in_cluster {
             FAILOVER_DRAIN_TIMEOUT
         } else {
             DRAIN_TIMEOUT
@@ -140,7 +141,7 @@ impl HttpListener {
 fn connection_limits() -> [usize; 2] {
     let files = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
     let available = usize::try_from(files.saturating_sub(RESERVED_FILES)).unwrap_or(usize::MAX);
-    let max_connections = MAX_CONNECTIONS.min(available.max(MIN_CONNECTIONS));
+    let max_connections = available.clamp(MIN_CONNECTIONS, MAX_CONNECTIONS);
     [
         max_connections,
         MAX_WEBSOCKETS.min(available.saturating_sub(max_connections)),

@@ -57,11 +57,9 @@ impl PagesState {
     async fn query_drive<T: Send + 'static>(&self, query: fn(&Drive) -> Result<T>) -> Option<T> {
         let drive = self.auth.services().home().clone();
         let task = tokio::task::spawn_blocking(move || query(&drive));
-        tokio::time::timeout(PROBE_TIMEOUT, task)
-            .await
-            .ok()?
-            .ok()?
-            .ok()
+        let joined = tokio::time::timeout(PROBE_TIMEOUT, task).await.ok()?;
+        let query_result = joined.ok()?;
+        query_result.ok()
     }
 
     /// Returns true if the store responds. Concurrent calls share one check.
@@ -87,9 +85,9 @@ impl PagesState {
             return Ok(());
         }
         let caller = sender::caller(&self.auth, headers, client.address).await;
-        match caller.map(|caller| caller.is_admin()) {
-            Ok(true) => Ok(()),
-            Ok(false) => {
+        match caller {
+            Ok(caller) if caller.is_admin() => Ok(()),
+            Ok(_) => {
                 Err((StatusCode::FORBIDDEN, "only admins can see this page\n").into_response())
             }
             Err(rejection) => Err(rejection_response(&rejection)),
@@ -216,9 +214,9 @@ async fn metrics(
         return rejected;
     }
     let usage = state.query_drive(|drive| drive.quota().usage()).await;
-    let text = state.render_metrics.clone();
+    let render = state.render_metrics.clone();
     // This may block, because some of a device's metrics are read from its index.
-    let Ok(text) = tokio::task::spawn_blocking(move || text(usage)).await else {
+    let Ok(text) = tokio::task::spawn_blocking(move || render(usage)).await else {
         return StatusCode::INTERNAL_SERVER_ERROR.into_response();
     };
     (

@@ -7,7 +7,7 @@
 //! Closing the connection with unread data would reset it, and the response would be lost. See
 //! RFC 9112 § 9.3 and § 9.6.
 
-use super::connection_account::ConnectionAccount;
+use super::connection_account::{AnonymousWait, ConnectionAccount};
 use http::{HeaderMap, Request, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
@@ -66,8 +66,9 @@ pub(crate) fn wrap(
     request: Request<Incoming>,
     account: &Arc<ConnectionAccount>,
 ) -> (Request<RequestBody>, Option<UnreadBody>) {
-    let unread = (!request.body().is_end_stream()).then(UnreadBody::default);
-    let is_client_sending = unread.is_none() || !expects_continue(request.headers());
+    let has_body = !request.body().is_end_stream();
+    let unread = has_body.then(UnreadBody::default);
+    let is_client_sending = !has_body || !expects_continue(request.headers());
     let wrap_body = |body| RequestBody {
         body: Some(body),
         is_client_sending,
@@ -124,11 +125,13 @@ impl RequestBody {
     fn poll_wait(&mut self, context: &mut Context<'_>) -> Poll<BodyError> {
         if let BodyWait::NotYet = self.wait {
             self.wait = match self.account.begin_anonymous_wait() {
-                None => BodyWait::Authenticated,
-                Some(true) => {
+                AnonymousWait::NotAnonymous => BodyWait::Authenticated,
+                AnonymousWait::Started => {
                     BodyWait::Anonymous(Box::pin(tokio::time::sleep(ANONYMOUS_BODY_TIMEOUT)))
                 }
-                Some(false) => return Poll::Ready("too many requests from this address".into()),
+                AnonymousWait::TooManyRequests => {
+                    return Poll::Ready("too many requests from this address".into());
+                }
             };
         }
         let BodyWait::Anonymous(deadline) = &mut self.wait else {
@@ -156,7 +159,8 @@ impl Body for RequestBody {
         let Poll::Ready(frame) = Pin::new(body).poll_frame(context) else {
             return self.poll_wait(context).map(|error| Some(Err(error)));
         };
-        if !matches!(frame, Some(Ok(_))) {
+        let has_ended = matches!(frame, None | Some(Err(_)));
+        if has_ended {
             self.body = None;
             if let BodyWait::Anonymous(_) = self.wait {
                 self.account.end_anonymous_wait();

@@ -59,7 +59,11 @@ impl RequestGuard {
     /// Returns the address that a connection is counted under, or `None` for a trusted proxy, which
     /// carries many clients.
     pub(crate) fn counted_address(&self, peer: IpAddr) -> Option<IpAddr> {
-        (!self.proxies.contains(peer)).then_some(peer)
+        if self.proxies.contains(peer) {
+            None
+        } else {
+            Some(peer)
+        }
     }
 
     /// Returns the client of a request that came from `peer`, and removes the base path from its
@@ -78,7 +82,7 @@ impl RequestGuard {
         // headers, or from a page that uses DNS rebinding.
         let targets_this_machine = || {
             (public_url.is_none() && host_is_ipv4(request))
-                || host(request, 0).is_none_or(|host| self.hosts.is_local_name(host.host()))
+                || direct_host(request).is_none_or(|host| self.hosts.is_local_name(host.host()))
         };
         client.is_local = client.is_local && targets_this_machine();
 
@@ -102,15 +106,19 @@ impl RequestGuard {
 
         let base = public_url.base_path().clone();
         let is_forwarded = client.is_proxied() && forwarded::has_client_address(request.headers());
-        (is_forwarded || base.strip_from(request.uri().path()).is_some()).then_some(base)
+        let applies = is_forwarded || base.strip_from(request.uri().path()).is_some();
+        applies.then_some(base)
     }
 
     /// Warns that forwarding headers are being ignored. This is logged only once, because any
     /// client can send such headers and must not be able to flood the log.
     fn warn_about_untrusted_proxy(&self, peer: IpAddr) {
-        if !self.has_warned.load(Ordering::Relaxed)
-            && !self.has_warned.swap(true, Ordering::Relaxed)
-        {
+        // Load first, so that later requests do not write to the shared flag.
+        if self.has_warned.load(Ordering::Relaxed) {
+            return;
+        }
+        let is_first = !self.has_warned.swap(true, Ordering::Relaxed);
+        if is_first {
             tracing::warn!(
                 %peer,
                 "ignoring headers from an untrusted proxy: add the proxy with --trusted-proxy"
@@ -120,15 +128,17 @@ impl RequestGuard {
 
     /// Returns true if the client used HTTPS, either to this server or to a trusted proxy.
     pub(crate) fn is_secure(&self, client: Client, headers: &HeaderMap) -> bool {
-        let is_public = || {
-            self.hosts
-                .public_url
-                .as_ref()
-                .is_some_and(PublicUrl::is_https)
-        };
-        let is_https =
-            || forwarded::is_https(headers, client.proxy_count).unwrap_or_else(is_public);
-        self.has_tls || (client.is_proxied() && is_https())
+        if self.has_tls {
+            return true;
+        }
+        if !client.is_proxied() {
+            return false;
+        }
+
+        // If the proxy does not report the scheme, assume the scheme of the public URL.
+        let public_url = self.hosts.public_url.as_ref();
+        forwarded::is_https(headers, client.proxy_count)
+            .unwrap_or_else(|| public_url.is_some_and(PublicUrl::is_https))
     }
 
     /// Returns this server's URL without a trailing slash. This is the public URL if one is
@@ -184,6 +194,7 @@ pub(crate) fn check<B>(
     let headers = request.headers();
     let is_proxied = proxy_count > 0;
     let is_mutating = !is_read_only(request.method()) || headers.contains_key(header::UPGRADE);
+    // A shortcut for the most common request, which would pass both checks below.
     if !is_mutating && !is_proxied && host_is_ipv4(request) {
         return Ok(());
     }
@@ -272,21 +283,23 @@ fn host_is_ipv4<B>(request: &Request<B>) -> bool {
 }
 
 /// Returns the host that the client requested. Trusted proxies may forward it in a header.
-pub(crate) fn host<B>(request: &Request<B>, proxy_count: usize) -> Option<Authority> {
-    let headers = request.headers();
-    let forwarded = if proxy_count > 0 {
-        forwarded::host(headers, proxy_count)
-    } else {
-        None
-    };
-    let forwarded = forwarded.and_then(|host| host.parse().ok());
-    forwarded
-        .or_else(|| request.uri().authority().cloned())
-        .or_else(|| {
-            headers
-                .get(header::HOST)
-                .and_then(|host| host.to_str().ok()?.trim().parse().ok())
-        })
+fn host<B>(request: &Request<B>, proxy_count: usize) -> Option<Authority> {
+    if proxy_count > 0
+        && let Some(text) = forwarded::host(request.headers(), proxy_count)
+        && let Ok(host) = text.parse()
+    {
+        return Some(host);
+    }
+    direct_host(request)
+}
+
+/// Returns the host in the request's URL or Host header, ignoring forwarding headers.
+pub(crate) fn direct_host<B>(request: &Request<B>) -> Option<Authority> {
+    if let Some(authority) = request.uri().authority() {
+        return Some(authority.clone());
+    }
+    let text = request.headers().get(header::HOST)?.to_str().ok()?;
+    text.trim().parse().ok()
 }
 
 /// Returns true if the request was triggered by a page from a site that is not in `hosts`.

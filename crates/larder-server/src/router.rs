@@ -49,11 +49,9 @@ const PAGE_CHALLENGE: HeaderValue = HeaderValue::from_static("Session realm=\"La
 
 /// Returns true if a response carries a file or an archive, and holds at most 3 MiB of memory.
 fn is_pausable_download(response: &Response) -> bool {
-    response.headers().contains_key(header::ACCEPT_RANGES)
-        && response
-            .extensions()
-            .get::<larder_dav::LargeArchive>()
-            .is_none()
+    let is_download = response.headers().contains_key(header::ACCEPT_RANGES);
+    let extensions = response.extensions();
+    is_download && extensions.get::<larder_dav::LargeArchive>().is_none()
 }
 
 /// All services of the HTTP server.
@@ -105,7 +103,7 @@ impl HttpService {
         // Browsers omit the request mode over plain HTTP, so there the session cookie is the only
         // sign that a page is loading an image or opening a WebSocket.
         let is_from_page = request_guard::is_from_page(request.headers())
-            || (is_api && cookie::secret(request.headers(), false).is_some());
+            || (is_api && cookie::has_plain_session(request.headers()));
 
         let method = request.method().clone();
         let span = tracing::debug_span!(
@@ -550,8 +548,8 @@ impl HttpService {
             },
         };
 
-        // A rejected caller still reaches the API, because some endpoints are public.
         let secret = cookie::secret(headers, is_secure).map(str::to_owned);
+        // A rejected caller still reaches the API, because some endpoints are public.
         let auth_result = match auth_result {
             Ok(caller) => {
                 connection.access.depend_on_caller(&caller);
@@ -647,17 +645,15 @@ impl HttpService {
         let caller = match caller {
             Ok(caller) => caller,
             Err(rejection) => {
-                let delayed = connection
+                connection
                     .idle_during(self.rate_limiter.throttle_anonymous_files(client))
-                    .await;
-                return Err(delayed.err().unwrap_or(rejection));
+                    .await?;
+                return Err(rejection);
             }
         };
         self.admit(&caller, headers, client.address, connection)?;
-        self.rate_limiter
-            .throttle_user_files(&caller.user)
-            .await
-            .map(|()| caller)
+        self.rate_limiter.throttle_user_files(&caller.user).await?;
+        Ok(caller)
     }
 
     /// Charges the connection's traffic to the caller, and records the use of the caller's

@@ -102,6 +102,7 @@ pub(crate) struct LimitedStream<S> {
     account_version: usize,
     up: StreamShare,
     down: StreamShare,
+    /// `None` once the connection no longer carries HTTP.
     framing: Option<Framing>,
     socket: Arc<OpenSocket>,
     /// The remainder of [`POISON`] to deliver, once a message has been rejected.
@@ -238,6 +239,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for LimitedStream<S> {
         let wanted = if inside_body { buffer.remaining() } else { 0 };
         this.update_account();
         let Poll::Ready(allowed) = this.up.poll_allowed(context, StreamClass::Bulk, wanted) else {
+            // Waiting for bandwidth is not a stall of the peer.
             this.read_stall.stop();
             return Poll::Pending;
         };
@@ -358,6 +360,7 @@ impl<S: AsyncRead + Unpin> LimitedStream<S> {
     /// Reads and drops bytes until the peer closes its side or sends nothing more, or until
     /// [`LINGER_TIMEOUT`] has passed.
     fn poll_linger(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        // Here `write_stall` holds the overall deadline, and `read_stall` the idle deadline.
         while self.write_stall.timer.as_mut().poll(context).is_pending() {
             let (CloseStep::DrainingBody(scratch) | CloseStep::DrainingRest(scratch)) =
                 &mut self.close_step
@@ -444,6 +447,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        let was_ambiguous = this.poison.is_some();
         loop {
             match this.close_step {
                 CloseStep::Open => {
@@ -451,7 +455,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
                         .framing
                         .as_ref()
                         .is_none_or(Framing::is_between_messages);
-                    this.close_step = if is_complete || this.poison.is_some() {
+                    this.close_step = if is_complete || was_ambiguous {
                         CloseStep::Closing
                     } else {
                         CloseStep::DrainingBody(this.start_linger())
@@ -465,7 +469,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for LimitedStream<S> {
                     // TLS still has to send its closing message.
                     let polled = Pin::new(&mut this.inner).poll_shutdown(context);
                     ready!(this.finish_flush(polled, context))?;
-                    if this.poison.is_none() {
+                    if !was_ambiguous {
                         return Poll::Ready(Ok(()));
                     }
                     this.close_step = CloseStep::DrainingRest(this.start_linger());

@@ -61,6 +61,7 @@ pub(crate) fn page(base: &str) -> String {
         .iter()
         .find(|(path, _)| *path == "index.html")
         .expect("the build includes index.html");
+    // Make the build's relative URLs absolute, because the page is served under many paths.
     String::from_utf8_lossy(&decompressed(page)).replace("\"./", &format!("\"{base}/"))
 }
 

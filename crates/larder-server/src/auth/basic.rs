@@ -101,10 +101,10 @@ impl PendingChecks {
 
 impl Drop for CheckSlot {
     fn drop(&mut self) {
-        let mut queues = self.checks.0.lock();
+        let mut checks = self.checks.0.lock();
         // One reference is ours and one is the map's, so no other request waits.
         if Arc::strong_count(&self.lock) <= 2 {
-            queues.remove(&self.fingerprint);
+            checks.remove(&self.fingerprint);
         }
     }
 }
@@ -209,6 +209,7 @@ impl Auth {
         let slot = self.pending_checks.slot(fingerprint);
         let turn = tokio::time::timeout(HASH_TIMEOUT, slot.lock.clone().lock_owned()).await;
         let turn = turn.map_err(|_| Rejection::Busy)?;
+        // Another request may have verified the credentials during the wait.
         if let Some(caller) = self.cached_caller(headers) {
             return Ok(caller);
         }
@@ -235,6 +236,7 @@ impl Auth {
         let client = describe_client(address, headers);
         let auth = self.clone();
         run_to_completion(async move {
+            // Other requests with these credentials wait until the result is cached.
             let _slot = slot;
             let _turn = turn;
             let checked = auth.check(login, guess, &client, attempt).await;
@@ -280,7 +282,7 @@ impl Auth {
             insert_cached(&self.wrong_passwords, guess, version);
         }
 
-        let reason = if verified.is_ok() {
+        let reason_if_rejected = if verified.is_ok() {
             WRONG_CODE
         } else {
             WRONG_PASSWORD
@@ -291,7 +293,8 @@ impl Auth {
         };
 
         if matches!(checked, Err(Rejection::BadCredentials)) {
-            self.events.record_login_failure(&name, client, reason);
+            self.events
+                .record_login_failure(&name, client, reason_if_rejected);
         }
         self.finish_attempt(attempt, &checked);
         checked
@@ -325,9 +328,10 @@ impl Auth {
     pub(crate) fn begin_attempt(&self, name: &str, address: IpAddr) -> Result<Attempt, Rejection> {
         let mut login_limiter = self.login_limiter.lock();
         let attempt = login_limiter.take(address, name, tick());
+        // Known addresses are exempt from some limits, so a lookup may help the next attempt.
         if attempt.is_err()
             && let Ok(guard) = self.address_lookup_permit.clone().try_acquire_owned()
-            && login_limiter.needs_address_lookup(name)
+            && login_limiter.claim_address_lookup(name)
         {
             self.load_known_addresses(name.to_owned(), guard);
         }
@@ -379,12 +383,8 @@ impl Auth {
         code: Option<String>,
         attempt: &mut Attempt,
     ) -> Result<Caller, Rejection> {
-        if !self
-            .services
-            .logins()
-            .needs_code(&caller)
-            .map_err(log_check_failure)?
-        {
+        let needs_code = self.services.logins().needs_code(&caller);
+        if !needs_code.map_err(log_check_failure)? {
             return Ok(caller);
         }
         let code = code.ok_or(Rejection::NeedsCode)?;
@@ -412,11 +412,8 @@ impl Auth {
     pub(crate) fn cached_caller(&self, headers: &HeaderMap) -> Option<Caller> {
         let fingerprint = self.fingerprint(headers)?;
         let caller = self.verified.lock().get(&fingerprint).cloned()?;
-        self.services
-            .callers()
-            .revalidate(&caller)
-            .ok()?
-            .then_some(caller)
+        let is_unchanged = self.services.callers().revalidate(&caller).ok()?;
+        is_unchanged.then_some(caller)
     }
 
     /// Returns a keyed hash of the user name and password. It is independent of the header's
@@ -488,6 +485,7 @@ fn log_check_failure(error: Error) -> Rejection {
 }
 
 fn too_many_attempts(wait: Duration) -> Rejection {
+    // Round up, so that the client does not retry too early.
     Rejection::TooManyAttempts(wait.as_secs() + 1)
 }
 

@@ -94,6 +94,7 @@ impl<K: BucketKey> Buckets<K> {
         }
     }
 
+    /// If there are too many buckets, drops a quarter of them, so that sorting is rarely needed.
     fn evict_fullest(&mut self, now: Tick) {
         if self.0.len() <= MAX_BUCKETS {
             return;
@@ -104,7 +105,7 @@ impl<K: BucketKey> Buckets<K> {
             .iter()
             .map(|(key, bucket)| (bucket.missing_tokens(now), key.clone()))
             .collect();
-        missing.sort_by(|a, b| a.0.total_cmp(&b.0));
+        missing.sort_by(|(a, _), (b, _)| a.total_cmp(b));
         for (_, key) in missing.into_iter().take(MAX_BUCKETS / 4) {
             self.0.remove(&key);
         }

@@ -23,17 +23,14 @@ pub(crate) fn secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
     values(headers, if is_secure { NAME } else { PLAIN_NAME }).next()
 }
 
+/// Returns true if a request has the session cookie that is used over plain HTTP.
+pub(crate) fn has_plain_session(headers: &HeaderMap) -> bool {
+    values(headers, PLAIN_NAME).next().is_some()
+}
+
 /// Returns the secret of the login that is in progress in the requesting browser.
 pub(crate) fn login_secret(headers: &HeaderMap, is_secure: bool) -> Option<&str> {
-    values(
-        headers,
-        if is_secure {
-            LOGIN_NAME
-        } else {
-            PLAIN_LOGIN_NAME
-        },
-    )
-    .next()
+    values(headers, login_cookie_name(is_secure)).next()
 }
 
 /// Returns the token in the cookie of a room.
@@ -52,6 +49,14 @@ pub(crate) fn set_room(room: &str, secret: &str, is_secure: bool) -> HeaderValue
         ),
         is_secure,
     )
+}
+
+fn login_cookie_name(is_secure: bool) -> &'static str {
+    if is_secure {
+        LOGIN_NAME
+    } else {
+        PLAIN_LOGIN_NAME
+    }
 }
 
 fn room_cookie_name(room: &str, is_secure: bool) -> String {
@@ -74,7 +79,7 @@ pub(crate) fn values<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator
 /// Returns the Set-Cookie value that stores a session secret, or deletes the cookie for `None`.
 pub(crate) fn set(secret: Option<&str>, is_secure: bool) -> HeaderValue {
     let name = if is_secure { NAME } else { PLAIN_NAME };
-    let max_age_s = secret.map_or(0, |_| MAX_AGE_S);
+    let max_age_s = if secret.is_some() { MAX_AGE_S } else { 0 };
     value(
         &format!("{name}={}; Max-Age={max_age_s}", secret.unwrap_or_default()),
         is_secure,
@@ -84,11 +89,7 @@ pub(crate) fn set(secret: Option<&str>, is_secure: bool) -> HeaderValue {
 /// Returns the Set-Cookie value for a login in progress, or deletes the cookie for `None`. The
 /// browser discards the cookie when it is closed.
 pub(crate) fn set_login(secret: Option<&str>, is_secure: bool) -> HeaderValue {
-    let name = if is_secure {
-        LOGIN_NAME
-    } else {
-        PLAIN_LOGIN_NAME
-    };
+    let name = login_cookie_name(is_secure);
     let expiry = if secret.is_some() { "" } else { "; Max-Age=0" };
     value(
         &format!("{name}={}{expiry}", secret.unwrap_or_default()),

@@ -14,16 +14,28 @@ fn token(headers: &HeaderMap) -> Option<&str> {
     scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
 }
 
-/// Returns the token of a WebDAV request, and whether it is certainly a token. Many clients have a
-/// field for a password but none for a token, so a token is also accepted in the password field,
-/// with any user name. In that case the flag is false, because the text may be a real password that
-/// only looks like a token.
-pub(crate) fn bearer_or_password_token(headers: &HeaderMap) -> Option<(String, bool)> {
+/// A token in the Authorization header.
+pub(crate) struct SentToken {
+    pub text: String,
+    /// True if the text was in the password field, where it may be a real password that only looks
+    /// like a token.
+    pub may_be_password: bool,
+}
+
+/// Returns the token of a WebDAV request. Many clients have a field for a password but none for a
+/// token, so a token is also accepted in the password field, with any user name.
+pub(crate) fn bearer_or_password_token(headers: &HeaderMap) -> Option<SentToken> {
     if let Some(token) = token(headers) {
-        return Some((token.to_owned(), true));
+        return Some(SentToken {
+            text: token.to_owned(),
+            may_be_password: false,
+        });
     }
     let (_, password) = parse_credentials(headers.get(header::AUTHORIZATION)?.as_bytes())?;
-    larder_services::looks_like_token(&password).then_some((password, false))
+    larder_services::looks_like_token(&password).then_some(SentToken {
+        text: password,
+        may_be_password: true,
+    })
 }
 
 /// Returns the caller that `token` belongs to. This takes at most two index lookups, so like
@@ -44,7 +56,8 @@ pub(crate) fn caller(services: &Services, token: &str) -> Result<Caller, Rejecti
 
 /// Converts a rejection to the device API's error type.
 pub(crate) fn rejection(rejection: &Rejection) -> larder_api_common::AuthError {
-    let wait_s = rejection.status().1.unwrap_or(1);
+    let (_, retry_after_s) = rejection.status();
+    let wait_s = retry_after_s.unwrap_or(1);
     match rejection {
         Rejection::BadCredentials => larder_api_common::AuthError::Unknown,
         Rejection::TooManyAttempts(_) | Rejection::RateLimited(_) => {

@@ -12,7 +12,10 @@ pub(crate) fn html(button: &str) -> String {
 /// Extracts the credentials from a submitted form.
 pub(crate) fn parse_login(form: &SubmittedForm) -> Login {
     let text = |name: &str| form.field(name).unwrap_or_default();
-    let code = Some(text("code").trim().to_owned()).filter(|code| !code.is_empty());
+    let code = match text("code").trim() {
+        "" => None,
+        code => Some(code.to_owned()),
+    };
     Login {
         user: text("user"),
         password: text("password"),

@@ -209,7 +209,8 @@ impl LoginLimiter {
             is_known_address,
             keys,
         } = attempt;
-        let key = Key::Code(is_known_address.then_some(*address), user.clone());
+        let known_address = is_known_address.then_some(*address);
+        let key = Key::Code(known_address, user.clone());
         self.buckets.take(std::slice::from_ref(&key), now)?;
         keys.push(key);
         Ok(())
@@ -229,7 +230,7 @@ impl LoginLimiter {
     /// Returns true if the caller should look up the user's earlier logins and pass their addresses
     /// to [`LoginLimiter::add_known_addresses`]. It returns true only once per user, unless the
     /// lookup fails.
-    pub(crate) fn needs_address_lookup(&mut self, user: &str) -> bool {
+    pub(crate) fn claim_address_lookup(&mut self, user: &str) -> bool {
         if self.looked_up_users.len() >= MAX_KNOWN_LOGINS {
             self.looked_up_users.clear();
         }
@@ -379,10 +380,10 @@ mod tests {
             attempts.take(from(201), "owner", Tick(0)).is_err(),
             "strangers have used up all attempts"
         );
-        assert!(attempts.needs_address_lookup("owner") && !attempts.needs_address_lookup("owner"));
+        assert!(attempts.claim_address_lookup("owner") && !attempts.claim_address_lookup("owner"));
         attempts.address_lookup_failed("owner");
         assert!(
-            attempts.needs_address_lookup("owner"),
+            attempts.claim_address_lookup("owner"),
             "the disk may work again"
         );
         attempts.add_known_addresses("owner", vec![from(201)]);

@@ -48,13 +48,20 @@ const ALL_LINES: Allowance = Allowance {
 /// How often a connection checks whether its client's password use should be recorded again.
 const USE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
+/// Whether an event is about a correct or a wrong password.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Outcome {
+    Correct,
+    Wrong,
+}
+
 /// The keys under which events and lines are counted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Key {
     /// Events about the user or link with this name, for either correct or wrong passwords. The
     /// address is `None` for the total over all addresses.
     Event {
-        is_correct: bool,
+        outcome: Outcome,
         name: String,
         address: Option<IpAddr>,
     },
@@ -66,8 +73,10 @@ impl BucketKey for Key {
     fn allowance(&self) -> Allowance {
         match self {
             Key::Event { address: None, .. } => ALL_EVENTS,
-            Key::Event { is_correct, .. } if *is_correct => SUCCESS_EVENTS,
-            Key::Event { .. } => FAILURE_EVENTS,
+            Key::Event { outcome, .. } => match outcome {
+                Outcome::Correct => SUCCESS_EVENTS,
+                Outcome::Wrong => FAILURE_EVENTS,
+            },
             Key::Line(None) => ALL_LINES,
             Key::Line(Some(_)) => LINES_PER_ADDRESS,
         }
@@ -85,13 +94,14 @@ impl PasswordUse {
     /// address is compared because, behind a proxy, each request on a connection may come from a
     /// different client.
     pub(crate) fn is_due(&mut self, address: Option<IpAddr>, now: Tick) -> bool {
-        let is_recent = self
-            .0
-            .is_some_and(|(last, at)| last == address && now.since(at) < USE_CHECK_INTERVAL);
-        if !is_recent {
-            self.0 = Some((address, now));
+        if let Some((last_address, checked_at)) = self.0
+            && last_address == address
+            && now.since(checked_at) < USE_CHECK_INTERVAL
+        {
+            return false;
         }
-        !is_recent
+        self.0 = Some((address, now));
+        true
     }
 }
 
@@ -118,7 +128,7 @@ impl PasswordEvents {
         reason: &'static str,
     ) {
         self.log_rejection(client, reason);
-        if self.try_acquire(&event_keys(false, name, client.address)) {
+        if self.try_acquire(&event_keys(Outcome::Wrong, name, client.address)) {
             let name = name.to_owned();
             let client = client.clone();
             self.record(move |services| {
@@ -132,7 +142,7 @@ impl PasswordEvents {
     /// Records that a client has sent a wrong password for a share link.
     pub(crate) fn record_share_failure(&self, link: &Arc<ShareLink>, client: &Arc<RequestClient>) {
         self.log_rejection(client, WRONG_PASSWORD);
-        if self.try_acquire(&event_keys(false, &link.id, client.address)) {
+        if self.try_acquire(&event_keys(Outcome::Wrong, &link.id, client.address)) {
             let link = link.clone();
             let client = client.clone();
             self.record(move |services| services.accounts().audit_rejected_share(&link, &client));
@@ -153,7 +163,7 @@ impl PasswordEvents {
         else {
             return;
         };
-        if self.try_acquire(&event_keys(true, &caller.user, address)) {
+        if self.try_acquire(&event_keys(Outcome::Correct, &caller.user, address)) {
             let caller = caller.clone();
             self.record(move |services| services.accounts().audit_password_use(&caller));
         }
@@ -185,10 +195,10 @@ impl PasswordEvents {
     }
 }
 
-/// Returns the rate limit keys for an event. `is_correct` is true for a correct password.
-fn event_keys(is_correct: bool, name: &str, address: IpAddr) -> [Key; 2] {
+/// Returns the rate limit keys for an event: one for its address, and one for all addresses.
+fn event_keys(outcome: Outcome, name: &str, address: IpAddr) -> [Key; 2] {
     [Some(network(address)), None].map(|address| Key::Event {
-        is_correct,
+        outcome,
         name: name_key(name),
         address,
     })
@@ -212,7 +222,7 @@ mod tests {
         let mut buckets = Buckets::default();
         let mut fail = |n: u8, name: &str| {
             buckets
-                .take(&event_keys(false, name, from(n)), Tick(0))
+                .take(&event_keys(Outcome::Wrong, name, from(n)), Tick(0))
                 .is_ok()
         };
         assert_eq!((0..5).filter(|_| fail(1, "owner")).count(), 3);
@@ -250,12 +260,12 @@ mod tests {
         let mut record_use = |n: u8, at_s: u64| {
             let now = Tick(0).after(Duration::from_secs(at_s));
             buckets
-                .take(&event_keys(true, "owner", from(n)), now)
+                .take(&event_keys(Outcome::Correct, "owner", from(n)), now)
                 .is_ok()
         };
         assert_eq!((0..3600).filter(|at_s| record_use(1, *at_s)).count(), 1);
         assert!(record_use(2, 0) && record_use(1, 3601));
-        let failure_result = buckets.take(&event_keys(false, "owner", from(1)), Tick(0));
+        let failure_result = buckets.take(&event_keys(Outcome::Wrong, "owner", from(1)), Tick(0));
         assert_eq!(failure_result, Ok(()), "failures are counted separately");
     }
 

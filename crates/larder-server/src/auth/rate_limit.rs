@@ -146,7 +146,7 @@ impl RateLimiter {
 
     async fn delay(&self, sender: Sender) -> Result<(), Rejection> {
         let reserved = self.buckets.lock().reserve(sender, tick(), MAX_DELAY);
-        let wait = reserved.map_err(|wait| Rejection::RateLimited(wait.as_secs() + 1))?;
+        let wait = reserved.map_err(rate_limited)?;
         if !wait.is_zero() {
             self.counters
                 .delayed_requests
@@ -158,8 +158,13 @@ impl RateLimiter {
 
     fn count(&self, sender: Sender, now: Tick) -> Result<(), Rejection> {
         let taken = self.buckets.lock().take(&[sender], now);
-        taken.map_err(|wait| Rejection::RateLimited(wait.as_secs() + 1))
+        taken.map_err(rate_limited)
     }
+}
+
+fn rate_limited(wait: Duration) -> Rejection {
+    // Round up, so that the client does not retry too early.
+    Rejection::RateLimited(wait.as_secs() + 1)
 }
 
 #[cfg(test)]

@@ -15,16 +15,11 @@ use larder_rest_proto::ROOM_TOKEN_HEADER;
 /// Prefixes the path of a file transfer call with `/api`, which the Chunked File Transfer
 /// specification omits.
 pub(crate) fn rewrite_legacy_path<B>(request: &mut Request<B>) {
-    let room_and_rest = request
-        .uri()
-        .path()
-        .strip_prefix("/rooms/")
-        .and_then(|rest| rest.split_once('/'));
-    if room_and_rest.is_some_and(|(_, rest)| rest.starts_with("file-transfer"))
-        && let Some(Ok(uri)) = request
-            .uri()
-            .path_and_query()
-            .map(|path| format!("/api{path}").parse::<Uri>())
+    if let Some(room_path) = request.uri().path().strip_prefix("/rooms/")
+        && let Some((_room, call)) = room_path.split_once('/')
+        && call.starts_with("file-transfer")
+        && let Some(path) = request.uri().path_and_query()
+        && let Ok(uri) = format!("/api{path}").parse::<Uri>()
     {
         *request.uri_mut() = uri;
     }

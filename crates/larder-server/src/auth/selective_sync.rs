@@ -30,7 +30,8 @@ impl SelectiveSyncCache {
         device: &Token,
     ) -> Result<Arc<Drive>> {
         let record = rules::read(&project.drive, &device.id)?;
-        if record.version == 0 {
+        let has_rules = record.version > 0;
+        if !has_rules {
             return Ok(project.drive.clone());
         }
         let placements = self.placements((project.number, device.id.clone()), record);

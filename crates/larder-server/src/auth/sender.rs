@@ -23,9 +23,9 @@ pub(crate) async fn caller(
     if let Some(caller) = auth.cached_caller(headers) {
         return Ok(caller);
     }
-    if let Some((token, is_bearer)) = device_token::bearer_or_password_token(headers) {
-        match device_token::caller(auth.services(), &token) {
-            Err(Rejection::BadCredentials) if !is_bearer => {}
+    if let Some(token) = device_token::bearer_or_password_token(headers) {
+        match device_token::caller(auth.services(), &token.text) {
+            Err(Rejection::BadCredentials) if token.may_be_password => {}
             result => return result,
         }
     }

@@ -2,7 +2,7 @@
 //! limits for users and devices, and a device's network mode.
 
 use super::accounts::LimitTarget;
-use larder_core::{Error, ErrorKind, Result};
+use larder_core::{Error, Result, existing};
 use larder_drive::{Actor, Drive, Frontend};
 use larder_policy::{Direction, NetworkMode, Timetable};
 use larder_services::{Caller, SERVER, Services};
@@ -96,11 +96,12 @@ impl RateLimits {
         }
     }
 
-    fn entries(&self) -> [(&'static str, &'static str, &Option<Timetable>); 3] {
+    /// Returns each limit together with the key under which it is saved.
+    fn entries(&self) -> [(&'static str, &Option<Timetable>); 3] {
         [
-            ("down", settings::LIMIT_DOWN, &self.down),
-            ("up", settings::LIMIT_UP, &self.up),
-            ("total", settings::LIMIT_TOTAL, &self.total),
+            (settings::LIMIT_DOWN, &self.down),
+            (settings::LIMIT_UP, &self.up),
+            (settings::LIMIT_TOTAL, &self.total),
         ]
     }
 
@@ -108,7 +109,7 @@ impl RateLimits {
     fn is_off(&self) -> bool {
         self.entries()
             .iter()
-            .all(|(.., limit)| limit.as_ref().is_none_or(Timetable::is_off))
+            .all(|(_, limit)| limit.as_ref().is_none_or(Timetable::is_off))
     }
 
     /// Returns true if there is nothing to save: every limit is either unset or plain `off`,
@@ -117,14 +118,14 @@ impl RateLimits {
         let off = Timetable::always(None);
         self.entries()
             .iter()
-            .all(|(.., limit)| limit.as_ref().is_none_or(|limit| *limit == off))
+            .all(|(_, limit)| limit.as_ref().is_none_or(|limit| *limit == off))
     }
 
     /// Returns true if a limit is 0 at some times.
     pub fn has_pauses(&self) -> bool {
         self.entries()
             .iter()
-            .any(|(.., limit)| limit.as_ref().is_some_and(Timetable::has_pauses))
+            .any(|(_, limit)| limit.as_ref().is_some_and(Timetable::has_pauses))
     }
 
     /// Checks that these limits are valid for a server. Only devices may have a limit of 0, because
@@ -145,7 +146,7 @@ impl RateLimits {
     pub(crate) fn is_scheduled(&self) -> bool {
         self.entries()
             .iter()
-            .any(|(.., limit)| limit.as_ref().is_some_and(|limit| !limit.is_constant()))
+            .any(|(_, limit)| limit.as_ref().is_some_and(|limit| !limit.is_constant()))
     }
 
     /// Formats the limits so that [`RateLimits::parse`] reads them back.
@@ -275,7 +276,7 @@ impl LimitTable {
     pub fn save(&self, drive: &Drive, before: &Self, audit_ops: Vec<Op>) -> Result<()> {
         let mut ops = Vec::new();
         let new_and_old = std::iter::zip(self.global.entries(), before.global.entries());
-        for ((_, key, limit), (_, _, old)) in new_and_old {
+        for ((key, limit), (_, old)) in new_and_old {
             if limit != old {
                 ops.push(set_setting(key, limit.as_ref().map(ToString::to_string)));
             }
@@ -303,6 +304,7 @@ impl LimitTable {
             return Ok(());
         }
         ops.extend(audit_ops);
+        // The commit creates no nodes, so the UID and GID of 0 do not matter.
         let actor = Actor::new(Frontend::Api, 0, 0, SERVER);
         drive.commit(&actor, Vec::new(), ops, Durability::Power)?;
         Ok(())
@@ -337,8 +339,5 @@ pub fn account_exists(services: &Services, account: &LimitTarget) -> Result<bool
         LimitTarget::Device(id) => services.tokens().find(&Caller::operator(""), id).map(drop),
         LimitTarget::File(_) | LimitTarget::Fetch(_) => Ok(()),
     };
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
-        result => result.map(|()| true),
-    }
+    Ok(existing(result)?.is_some())
 }

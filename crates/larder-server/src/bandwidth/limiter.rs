@@ -169,14 +169,14 @@ impl Limiter {
     /// Returns the time at which a device may resume sending, or `None` if its upload limit is not
     /// currently 0.
     pub fn uploads_resume_at(&self) -> Option<Timestamp> {
-        let remaining = self
+        let minutes_left = self
             .table
             .lock()
             .global
             .up
             .as_ref()?
             .pause_minutes_left(clock::week_minute())?;
-        Some(clock::minutes_later(remaining))
+        Some(clock::minutes_later(minutes_left))
     }
 
     /// Returns how much a device may use its network.

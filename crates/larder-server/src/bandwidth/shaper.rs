@@ -147,7 +147,8 @@ impl LimitNode {
 
 impl Drop for LimitNode {
     fn drop(&mut self) {
-        if self.parent.is_some() {
+        let is_root = self.parent.is_none();
+        if !is_root {
             self.shaper.state.lock().throttle.remove_level(self.level);
         }
     }
@@ -200,6 +201,7 @@ impl StreamShare {
             let ticket = match self.pending_ticket {
                 Some(ticket) => ticket,
                 None => {
+                    // The balance is not positive here, and the request also covers that debt.
                     let missing = (wanted as u64).saturating_add_signed(-self.balance_bytes);
                     let ticket = state
                         .throttle
@@ -212,7 +214,8 @@ impl StreamShare {
 
             let Some(bytes) = state.granted.remove(&ticket) else {
                 let previous_waker = state.waiting.insert(ticket, context.waker().clone());
-                if previous_waker.is_none() {
+                let is_new_waiter = previous_waker.is_none();
+                if is_new_waiter {
                     shaper.changed.notify_one();
                 }
                 return Poll::Pending;

@@ -73,6 +73,7 @@ pub(crate) fn failure(uri: &Uri, error: &Error) -> Response {
 
 fn with_message(uri: &Uri, status: StatusCode, message: &str, data: Value) -> Response {
     let is_v2 = uri.path().starts_with(V2_PREFIX);
+    // OCS has its own status codes, which differ between its versions.
     let code = match status {
         StatusCode::OK if is_v2 => 200,
         StatusCode::OK => 100,

@@ -130,7 +130,8 @@ impl LoginFlows {
         let taken = self.0.take(now, |pending| {
             pending.poll_secret == poll && pending.granted_by.is_some()
         })?;
-        Some((taken.granted_by.clone()?, taken))
+        let caller = taken.granted_by.clone()?;
+        Some((caller, taken))
     }
 
     /// Puts back a client whose token could not be issued, so that it can poll again. Its deadline
@@ -156,7 +157,8 @@ pub(crate) async fn begin(
     let agent = String::from_utf8_lossy(agent).into_owned();
     let server = pages.guard.server_url(&request, client);
     let submitted = SubmittedForm::read(request.into_body()).await;
-    let [device, replaces] = ["device", "replaces"].map(|name| submitted.as_ref()?.field(name));
+    let device = submitted.as_ref().and_then(|form| form.field("device"));
+    let replaces = submitted.as_ref().and_then(|form| form.field("replaces"));
 
     let kind = if device.is_some() {
         TokenKind::Device
@@ -229,7 +231,8 @@ pub(crate) async fn show(
     // later.
     let caller = caller.filter(|caller| services.callers().require_recent_login(caller).is_ok());
     let alternatives = alternative_logins(services, request.uri(), caller.as_ref());
-    form_page(StatusCode::OK, &pending, "", &alternatives)
+    let no_problem = "";
+    form_page(StatusCode::OK, &pending, no_problem, &alternatives)
 }
 
 /// Grants the client access, provided that the user is logged in or logs in with this form.
@@ -285,7 +288,7 @@ pub(crate) async fn grant(
     };
 
     // Check now that the token can be issued, because the user may have too many and clients do not
-    // display errors.
+    // display errors. The token is not committed here, so nothing is stored.
     let token_request = pending.requested_token();
     let prepared = pages
         .api
@@ -343,10 +346,7 @@ fn token_name(agent: &str) -> String {
     let plain: String = characters
         .map(|character| if character == '/' { ' ' } else { character })
         .collect();
-    let end = (0..=plain.len().min(MAX_NAME_BYTES))
-        .rev()
-        .find(|end| plain.is_char_boundary(*end));
-    let name = plain[..end.unwrap_or_default()].trim();
+    let name = plain[..plain.floor_char_boundary(MAX_NAME_BYTES)].trim();
     if name.is_empty() {
         "Nextcloud client".to_owned()
     } else {

@@ -90,10 +90,12 @@ async fn call(
 
     if parts.method == Method::GET && name == "cloud/capabilities" {
         let has_credentials = parts.headers.contains_key(header::AUTHORIZATION);
-        let may_share = has_credentials
-            && sender::caller(&pages.auth, &parts.headers, client.address)
-                .await
-                .is_ok_and(|caller| caller.scopes == Scopes::Admin);
+        let may_share = if has_credentials {
+            let caller = sender::caller(&pages.auth, &parts.headers, client.address).await;
+            caller.is_ok_and(|caller| caller.scopes == Scopes::Admin)
+        } else {
+            false
+        };
         return response(
             &parts.uri,
             StatusCode::OK,
@@ -132,7 +134,7 @@ async fn user_call(
 
     let data = match (parts.method.as_str(), name) {
         ("GET", name) if name == "cloud/user" || is_own_user_record(name, caller) => {
-            api.run(caller, user).await?
+            api.run(caller, describe_user).await?
         }
         ("GET", "core/getapppassword") if is_from_client => {
             let agent = parts
@@ -200,6 +202,7 @@ fn capabilities(may_share: bool, server_url: &str) -> Value {
         "edition": "",
         "extendedSupport": false,
     });
+    // This also turns `https` into `wss`.
     let push_url = server_url.replacen("http", "ws", 1) + push::PATH;
 
     json!({
@@ -245,7 +248,7 @@ fn is_own_user_record(name: &str, caller: &Caller) -> bool {
 }
 
 /// Describes the caller, with the quota for the projects that the caller pays for.
-fn user(services: &Services, caller: &Caller) -> larder_core::Result<Value> {
+fn describe_user(services: &Services, caller: &Caller) -> larder_core::Result<Value> {
     let name = &caller.user;
     let display_name = services.accounts().display_name(name)?;
     let Account {

@@ -44,8 +44,8 @@ fn file_url(uri: &Uri) -> Option<Uri> {
             (Some(id), _) => format!("{}{id}?{query}", urls::BY_ID_PREFIX),
             (None, Some(file)) => {
                 // As a query value, the path has its slashes percent-encoded.
-                let names = String::from_utf8(unescape_bytes(file).ok()?).ok()?;
-                let names: Vec<String> = names
+                let file_path = String::from_utf8(unescape_bytes(file).ok()?).ok()?;
+                let names: Vec<String> = file_path
                     .split('/')
                     .map(larder_core::percent::encoded)
                     .collect();

@@ -197,8 +197,9 @@ impl PushStream {
             let needs_access_check = tokio::select! {
                 // Cannot fail, because `Services` owns the sender.
                 _ = access_changes.changed() => true,
-                // Credentials can also expire. Messages are ignored: clients only send `listen
-                // notify_file_id`, after which a server may still send notifications without IDs.
+                // Check at every heartbeat too, because credentials can expire. Other messages are
+                // ignored: clients only send `listen notify_file_id`, after which a server may
+                // still send notifications without IDs.
                 received = socket.receive() => matches!(received?, Received::Heartbeat),
                 () = due => {
                     socket.send(Message::text("notify_file")).await?;
@@ -240,6 +241,7 @@ impl PushStream {
         }
 
         self.projects = projects;
+        // Dropping the old set aborts its tasks.
         self.tasks = JoinSet::new();
         for handle in handles {
             let project = Arc::new(

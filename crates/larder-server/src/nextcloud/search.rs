@@ -61,7 +61,8 @@ pub(crate) fn files(
         let mut after = None;
         while count < end {
             let page = drive.search().by_name(&text, after.as_ref(), end - count)?;
-            let wanted = page.entries.iter().skip(offset.saturating_sub(count));
+            let before_offset = offset.saturating_sub(count);
+            let wanted = page.entries.iter().skip(before_offset);
             entries.extend(wanted.map(|found| entry_json(&project, found, server)));
             count += page.entries.len();
             after = page.next;
@@ -71,7 +72,8 @@ pub(crate) fn files(
         }
     }
 
-    let cursor = (count == end && end <= MAX_OFFSET).then_some(end);
+    let may_have_next_page = count == end && end <= MAX_OFFSET;
+    let cursor = may_have_next_page.then_some(end);
     Ok(json!({
         "name": TITLE,
         "isPaginated": cursor.is_some(),

@@ -18,6 +18,8 @@ const LINK_SHARE_TYPE: u8 = 3;
 /// Nextcloud's permission bits for reading and for adding files.
 const READ: u8 = 1;
 const CREATE: u8 = 4;
+/// The length of the date at the start of a timestamp.
+const DATE_CHARS: usize = "2027-03-20".len();
 /// The number of links read per page, and the maximum number of pages.
 const LINKS_PER_PAGE: usize = 100;
 const MAX_PAGES: usize = 50;
@@ -46,18 +48,19 @@ impl ShareCall {
     /// `Invalid` for features that Larder does not support; `NotFound`; errors from
     /// [`larder_services::ShareLinks::create`] and related methods.
     pub(crate) fn run(&self, services: &Services, caller: &Caller) -> Result<Value> {
-        match (self.method.as_str(), self.link_id.is_empty()) {
-            ("GET", true) => self.list(services, caller),
-            ("POST", true) => self.add(services, caller),
-            ("GET", false) => Ok(json!([self.to_json(&self.link(services, caller)?)])),
-            ("PUT", false) => {
+        let names_link = !self.link_id.is_empty();
+        match self.method.as_str() {
+            "GET" if !names_link => self.list(services, caller),
+            "POST" if !names_link => self.add(services, caller),
+            "GET" if names_link => Ok(json!([self.to_json(&self.link(services, caller)?)])),
+            "PUT" if names_link => {
                 let Share { id, project, .. } = self.link(services, caller)?.share;
                 services
                     .shares()
                     .change(caller, &project, &id, &self.requested_update()?)?;
                 Ok(self.to_json(&self.link(services, caller)?))
             }
-            ("DELETE", false) => {
+            "DELETE" if names_link => {
                 let Share { id, project, .. } = self.link(services, caller)?.share;
                 services
                     .shares()
@@ -144,7 +147,9 @@ impl ShareCall {
             Some(bits) if bits & READ == 0 => Some(ShareKind::Upload),
             Some(_) => Some(ShareKind::Both),
             None if self.params.is_set("publicUpload") => Some(ShareKind::Both),
-            None => self.params.text("publicUpload").map(|_| ShareKind::Read),
+            // The flag is present, but turned off.
+            None if self.params.text("publicUpload").is_some() => Some(ShareKind::Read),
+            None => None,
         };
 
         let expires = match self.params.text("expireDate").as_deref() {
@@ -194,6 +199,10 @@ impl ShareCall {
         }
         // Clients detect a password from the `password` and `share_with` fields.
         let password = share.password.then_some("redacted");
+        let expiration = share
+            .expires
+            .as_ref()
+            .map(|end| format!("{end:.DATE_CHARS$} 00:00:00"));
 
         json!({
             "id": numeric_id(share).to_string(),
@@ -206,7 +215,7 @@ impl ShareCall {
             "can_delete": true,
             "permissions": permissions,
             "stime": time::parse("created_at", &share.created_at).unwrap_or_default().secs(),
-            "expiration": share.expires.as_ref().map(|end| format!("{end:.10} 00:00:00")),
+            "expiration": expiration,
             "path": full_path.to_string(),
             "item_type": if *is_folder { "folder" } else { "file" },
             "password": password,
@@ -258,7 +267,7 @@ fn numeric_id(share: &Share) -> u32 {
 /// Returns the last second of a day in UTC. Some clients append a time to the date, which is
 /// ignored.
 fn end_of_day(day: &str) -> Result<String> {
-    let end = format!("{day:.10}T23:59:59Z")
+    let end = format!("{day:.DATE_CHARS$}T23:59:59Z")
         .parse::<jiff::Timestamp>()
         .ok();
     let end =

@@ -35,14 +35,11 @@ pub(crate) fn with_location_prefix(mut response: Response, prefix: &str) -> Resp
     if prefix.is_empty() {
         return response;
     }
-    let location = response
-        .headers()
-        .get(header::LOCATION)
-        .and_then(|location| location.to_str().ok());
-    let full_url = location
-        .filter(|location| location.starts_with('/'))
-        .map(|path| format!("{prefix}{path}"));
-    if let Some(full_url) = full_url.and_then(|full_url| HeaderValue::try_from(full_url).ok()) {
+    if let Some(location) = response.headers().get(header::LOCATION)
+        && let Ok(path) = location.to_str()
+        && path.starts_with('/')
+        && let Ok(full_url) = HeaderValue::try_from(format!("{prefix}{path}"))
+    {
         response.headers_mut().insert(header::LOCATION, full_url);
     }
     response

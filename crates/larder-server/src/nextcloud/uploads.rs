@@ -104,6 +104,7 @@ impl ChunkedUploads<'_> {
             .uploads()
             .find_numbered(caller, &name)
         {
+            // The upload already exists, so MKCOL fails as it does for an existing folder.
             Ok(_) => Ok(StatusCode::METHOD_NOT_ALLOWED),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 let started = services.uploads().start_numbered(
@@ -227,8 +228,9 @@ impl ChunkedUploads<'_> {
                 .uploads()
                 .concatenate_numbered(&caller, &upload, drive, size_bytes)
         });
+        let (put_head, ()) = request.into_parts();
         let response = service
-            .publish(request.into_parts().0, user, account_check, content)
+            .publish(put_head, user, account_check, content)
             .await;
 
         if response.status().is_success() {
@@ -302,6 +304,7 @@ fn total_length(headers: &HeaderMap) -> Result<Option<u64>> {
 fn part_number(part: &str) -> Result<u64> {
     let digits = part.split('-').next().unwrap_or_default();
     match digits.parse() {
+        // `parse` alone would accept a leading plus sign.
         Ok(number) if digits.bytes().all(|digit| digit.is_ascii_digit()) => Ok(number),
         _ => Err(Error::invalid(format!("{part}: expected a part number"))),
     }

@@ -61,15 +61,12 @@ impl FilesRoot {
     /// Rewrites the user name in the Destination header to match its spelling in the request URL.
     /// Clients percent-encode more characters in that header, such as `@`.
     pub(crate) fn normalize_destination(&self, headers: &mut HeaderMap) {
-        let same_user = |(_, files): &(String, FilesRoot)| files.user == self.user;
-        let Some((_, FilesRoot { prefix, .. })) = destination(headers).filter(same_user) else {
-            return;
-        };
-        let written = headers
-            .get("destination")
-            .and_then(|value| value.to_str().ok());
-        let aligned = written.map(|text| text.replacen(&prefix, &self.prefix, 1));
-        if let Some(value) = aligned.and_then(|text| HeaderValue::try_from(text).ok()) {
+        if let Some((_, files)) = destination(headers)
+            && files.user == self.user
+            && let Some(written) = headers.get("destination")
+            && let Ok(text) = written.to_str()
+            && let Ok(value) = HeaderValue::try_from(text.replacen(&files.prefix, &self.prefix, 1))
+        {
             headers.insert("destination", value);
         }
     }
@@ -141,7 +138,8 @@ fn history_target(kind: &str, names: &[String]) -> Option<HistoryTarget> {
 /// is in.
 pub(crate) fn destination(headers: &HeaderMap) -> Option<(String, FilesRoot)> {
     let text = headers.get("destination")?.to_str().ok()?.trim();
-    let uri: Uri = split_origin(text).1.parse().ok()?;
+    let (_, path) = split_origin(text);
+    let uri: Uri = path.parse().ok()?;
     match parse_target(uri.path())? {
         UrlTarget::Files(files) if files.history.is_none() => Some((uri.path().to_owned(), files)),
         UrlTarget::Files(_) | UrlTarget::Upload(_) => None,

@@ -109,13 +109,14 @@ fn person(claims: &Value) -> Result<Person, TokenError> {
 
 /// Reads a time in seconds. Some providers send the number as a string, or an RFC 3339 timestamp.
 fn unix_time(claim: &Value) -> Option<i64> {
-    match claim.as_str() {
-        Some(text) => text
-            .parse()
-            .ok()
-            .or_else(|| Some(text.parse::<jiff::Timestamp>().ok()?.as_second())),
-        None => claim.as_f64().map(|seconds| seconds as i64),
+    let Some(text) = claim.as_str() else {
+        return claim.as_f64().map(|seconds| seconds as i64);
+    };
+    if let Ok(seconds) = text.parse() {
+        return Some(seconds);
     }
+    let timestamp: jiff::Timestamp = text.parse().ok()?;
+    Some(timestamp.as_second())
 }
 
 /// Signs the claims, and checks that they are accepted only if they belong to this login.

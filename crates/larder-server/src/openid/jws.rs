@@ -140,7 +140,7 @@ impl Algorithm {
                 key.verify(parameters, message, signature).ok()
             }
             Self::Ecdsa(algorithm, curve) if key["kty"] == "EC" && key["crv"] == curve => {
-                // An uncompressed point. Source: SEC 1 § 2.3.3.
+                // The prefix 4 marks an uncompressed point. Source: SEC 1 § 2.3.3.
                 let point = [vec![4], bytes("x")?, bytes("y")?].concat();
                 UnparsedPublicKey::new(algorithm, point)
                     .verify(message, signature)

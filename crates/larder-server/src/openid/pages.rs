@@ -98,7 +98,7 @@ async fn start(
 ) -> Response {
     let random = pages.auth.random;
     let (url, pending) = match pages.call(move |provider, _| provider.begin(random)).await {
-        Ok(pending) => pending,
+        Ok(started) => started,
         Err(error) => return pages.failure_page(&error),
     };
     let secret = new_secret(random);
@@ -159,7 +159,8 @@ async fn finish(
     match pages.call(identify).await {
         Ok((_, Some((_, session)))) => pages.complete_login(&return_to, &session, is_secure),
         Ok((identity, None)) => {
-            let response = pages.link_page(StatusCode::OK, &identity, "");
+            let no_problem = "";
+            let response = pages.link_page(StatusCode::OK, &identity, no_problem);
             let login = BrowserLogin {
                 secret,
                 return_to,
@@ -233,13 +234,15 @@ async fn link(
                 .logins()
                 .sign_up_with_identity(&linked_identity, name)?,
         }
+        let links_by_email = false;
         services
             .logins()
-            .log_in_with_identity(&linked_identity, false)
+            .log_in_with_identity(&linked_identity, links_by_email)
     };
 
     match pages.call(link_and_log_in).await {
         Ok(Some((_, session))) => {
+            // Remove the pending login, so that it cannot be completed again.
             pages
                 .logins
                 .take(Instant::now(), |login| login.secret == secret);
@@ -263,13 +266,16 @@ impl ProviderPages {
         &self,
         call: impl FnOnce(&Provider, &Services) -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let busy = || Error::unavailable("too many people are logging in right now");
         let permit = tokio::time::timeout(
             CALL_QUEUE_TIMEOUT,
             self.call_permits.clone().acquire_owned(),
         )
         .await;
-        let permit = permit.map_err(|_| busy())?.map_err(|_| busy())?;
+        let Ok(Ok(permit)) = permit else {
+            return Err(Error::unavailable(
+                "too many people are logging in right now",
+            ));
+        };
         let provider = self.provider.clone();
         let services = self.auth.services().clone();
         let called = tokio::task::spawn_blocking(move || {

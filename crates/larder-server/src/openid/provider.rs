@@ -104,6 +104,16 @@ impl DiscoveryCache {
     }
 }
 
+/// When to fetch a provider's endpoints and keys again.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Refresh {
+    /// If the cache has expired. Retries after a failure are rate limited.
+    IfDue,
+    /// Regardless of the cache. Only a token from the provider itself may cause this, so that
+    /// anonymous clients cannot force a refresh.
+    Always,
+}
+
 /// The endpoints and keys of a provider.
 struct Discovered {
     metadata: Metadata,
@@ -147,7 +157,7 @@ impl Provider {
     /// # Errors
     /// `Unavailable` if discovery fails, including when the provider supplies a forbidden URL.
     pub(crate) fn begin(&self, random: Random) -> Result<(String, PendingLogin)> {
-        let discovered = self.discovered(false)?;
+        let discovered = self.discovered(Refresh::IfDue)?;
         let pending = PendingLogin {
             state: new_secret(random),
             nonce: new_secret(random),
@@ -167,7 +177,7 @@ impl Provider {
     /// `Denied` if the provider does not confirm the login with valid tokens; `Unavailable` if
     /// discovery fails.
     pub(crate) fn identity(&self, code: &str, pending: &PendingLogin) -> Result<VerifiedIdentity> {
-        let mut discovered = self.discovered(false)?;
+        let mut discovered = self.discovered(Refresh::IfDue)?;
         let tokens = self.exchange_code(&discovered.metadata, code, &pending.verifier);
         let tokens = tokens.map_err(|error| unconfirmed_error().with_source(error))?;
 
@@ -181,7 +191,7 @@ impl Provider {
         let mut validated = validate(&discovered);
         if matches!(validated, Err(TokenError::NoMatchingKey)) {
             // The provider may have rotated its keys (Core § 10.1.1).
-            discovered = self.discovered(true)?;
+            discovered = self.discovered(Refresh::Always)?;
             validated = validate(&discovered);
         }
         let mut person =
@@ -253,15 +263,12 @@ impl Provider {
             .map_err(|error| Error::invalid(error.reason()))
     }
 
-    /// Returns the provider's endpoints and keys. They are fetched again if `force_refresh` is set
-    /// or the cache has expired. Retries after a failure are rate limited.
-    fn discovered(&self, force_refresh: bool) -> Result<Arc<Discovered>> {
+    /// Returns the provider's endpoints and keys.
+    fn discovered(&self, refresh: Refresh) -> Result<Arc<Discovered>> {
         // The lock is held during the request, so that other callers wait for its result instead of
         // sending their own.
         let mut cache = self.cache.lock();
-        // `force_refresh` is set only because of a token that came from the provider itself, so
-        // anonymous clients cannot force a refresh.
-        if !force_refresh && !cache.is_due(Instant::now()) {
+        if refresh == Refresh::IfDue && !cache.is_due(Instant::now()) {
             let cached = cache.discovered.clone();
             return cached
                 .ok_or_else(|| Error::unavailable("the provider was unreachable a moment ago"));
@@ -274,12 +281,9 @@ impl Provider {
 
     fn discover(&self) -> Result<Discovered> {
         let issuer = &self.settings.issuer;
-        let metadata = Metadata::parse(
-            &self.send(Request::get(Metadata::url(issuer)), String::new())?,
-            issuer,
-        )?;
-        let keys =
-            serde_json::from_slice(&self.send(Request::get(&metadata.jwks_uri), String::new())?);
+        let get = |url: &str| self.send(Request::get(url), String::new());
+        let metadata = Metadata::parse(&get(&Metadata::url(issuer))?, issuer)?;
+        let keys = serde_json::from_slice(&get(&metadata.jwks_uri)?);
         let keys = keys.map_err(|error| Error::invalid("invalid key set").with_source(error))?;
         Ok(Discovered { metadata, keys })
     }

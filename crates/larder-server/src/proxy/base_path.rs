@@ -41,6 +41,11 @@ impl BasePath {
         &self.0
     }
 
+    /// Returns true if the server is exposed at the root of its host.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Strips the base path from `path`. Returns `None` if `path` is not under it.
     pub(crate) fn strip_from(&self, path: &str) -> Option<String> {
         let rest = path.strip_prefix(self.as_str())?;
@@ -50,7 +55,11 @@ impl BasePath {
         // The path may also be exactly the base path, followed by nothing, by a query, or by the
         // `>` that ends a URL in an If header.
         let is_exact_match = rest.is_empty() || rest.starts_with(['?', '>']);
-        (is_exact_match && !self.0.is_empty()).then(|| format!("/{rest}"))
+        if is_exact_match && !self.is_empty() {
+            Some(format!("/{rest}"))
+        } else {
+            None
+        }
     }
 }
 
@@ -71,16 +80,13 @@ impl FromStr for BasePath {
             .filter(|names| names.split('/').all(is_plain));
         let names = names
             .ok_or_else(|| Error::invalid(format!("invalid path {text:?}: expected /drive")))?;
-        match names
-            .split('/')
-            .next()
-            .filter(|first| RESERVED_SEGMENTS.contains(first))
-        {
-            Some(reserved) => Err(Error::invalid(format!(
-                "{text:?}: Larder itself uses paths under /{reserved}"
-            ))),
-            None => Ok(Self(path.to_owned())),
+        let first = names.split('/').next().unwrap_or_default();
+        if RESERVED_SEGMENTS.contains(&first) {
+            return Err(Error::invalid(format!(
+                "{text:?}: Larder itself uses paths under /{first}"
+            )));
         }
+        Ok(Self(path.to_owned()))
     }
 }
 

@@ -55,7 +55,10 @@ pub(crate) fn prefix(headers: &HeaderMap) -> Option<&str> {
 /// Returns the client's entry in the header `name`, falling back to the parameter `key` in
 /// Forwarded.
 fn client_entry(headers: &HeaderMap, name: &str, key: &str, proxies: usize) -> Option<String> {
-    let select_client = |entries: Vec<String>| entries.into_iter().rev().take(proxies).next_back();
+    let select_client = |entries: Vec<String>| {
+        let index = entries.len().saturating_sub(proxies);
+        entries.into_iter().nth(index)
+    };
     let listed = entries(headers, name);
     if listed.is_empty() {
         select_client(entries(headers, FORWARDED)).and_then(|element| parameter(&element, key))

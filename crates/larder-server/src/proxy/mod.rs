@@ -39,6 +39,7 @@ pub struct Network {
 
 impl Network {
     fn contains(&self, address: IpAddr) -> bool {
+        // For a prefix length of 0, both shifts return `None`, so every address matches.
         match (self.address, address.to_canonical()) {
             (IpAddr::V4(network), IpAddr::V4(other)) => {
                 network.to_bits().checked_shr(32 - self.prefix_len)

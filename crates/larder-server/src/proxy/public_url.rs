@@ -77,12 +77,12 @@ pub(crate) fn origin_matches_host(origin: &str, host: &Authority) -> bool {
     let Some(origin) = authority.and_then(|text| text.parse::<Authority>().ok()) else {
         return false;
     };
-    let port = |authority: &Authority| {
+    let custom_port = |authority: &Authority| {
         authority
             .port_u16()
             .filter(|port| !matches!(port, 80 | 443))
     };
-    origin.host().eq_ignore_ascii_case(host.host()) && port(&origin) == port(host)
+    origin.host().eq_ignore_ascii_case(host.host()) && custom_port(&origin) == custom_port(host)
 }
 
 /// Returns true if a host is this machine: `localhost`, or a loopback address.

@@ -36,7 +36,7 @@ pub(crate) fn strip_base_path<B>(
         }
     }
 
-    if base != BasePath::default() {
+    if !base.is_empty() {
         request.extensions_mut().insert(base);
     }
 }
@@ -61,7 +61,7 @@ pub(crate) fn merge_leading_slashes(uri: &mut Uri) {
 
 /// Returns the URL with `base` stripped, or `None` if it is unchanged.
 fn strip_from_uri(uri: &Uri, base: &BasePath) -> Option<Uri> {
-    if *base == BasePath::default() {
+    if base.is_empty() {
         return None;
     }
     let target = base.strip_from(uri.path_and_query()?.as_str())?;
@@ -90,9 +90,14 @@ pub(crate) fn split_origin(url: &str) -> (&str, &str) {
         let (scheme, rest) = url.split_once(separator)?;
         matches!(scheme, "http" | "https").then_some(rest)
     };
-    let authority = after("://").or_else(|| after("%3A//"));
-    let path_start = authority.and_then(|rest| Some(url.len() - rest.len() + rest.find('/')?));
-    url.split_at(path_start.unwrap_or_default())
+    if let Some(rest) = after("://").or_else(|| after("%3A//"))
+        && let Some(authority_len) = rest.find('/')
+    {
+        let authority_start = url.len() - rest.len();
+        url.split_at(authority_start + authority_len)
+    } else {
+        ("", url)
+    }
 }
 
 /// Checks that rewriting headers never panics.

@@ -58,7 +58,9 @@ pub(crate) fn download_key(
     headers: &HeaderMap,
 ) -> Option<DownloadKey> {
     // Only responses for files and archives have a Content-Disposition header.
-    headers.get(header::CONTENT_DISPOSITION)?;
+    if !headers.contains_key(header::CONTENT_DISPOSITION) {
+        return None;
+    }
     let etag = headers
         .get(header::ETAG)
         .map_or(&b""[..], HeaderValue::as_bytes);
@@ -146,13 +148,15 @@ impl DownloadCounter {
             .get(header::CONTENT_LENGTH)
             .and_then(|value| value.to_str().ok()?.parse().ok());
         let mut remaining_bytes: u64 = length.unwrap_or(size_bytes);
+        // An empty file has no frame that could trigger the call.
         if size_bytes == 0 {
             on_complete();
         }
         Body::new(body.map_frame(move |frame| {
             let bytes = frame.data_ref().map_or(0, |data| data.len() as u64);
             remaining_bytes = remaining_bytes.saturating_sub(bytes);
-            if self.add_sent_bytes(download.client, bytes) >= size_bytes && remaining_bytes == 0 {
+            let sent_bytes = self.add_sent_bytes(download.client, bytes);
+            if sent_bytes >= size_bytes && remaining_bytes == 0 {
                 on_complete();
             }
             frame

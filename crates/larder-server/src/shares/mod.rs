@@ -119,12 +119,15 @@ impl Shares {
         connection: &ConnectionAccount,
     ) -> Response {
         let link = match link {
-            Ok(link) if link.downloads_left != Some(0) => Arc::new(link),
-            other => {
-                let failure = Failure::from(other.err().unwrap_or_else(unknown_link)).for_guests();
-                return failure
-                    .into_logged_response(&request.into_parts().0)
-                    .map(Body::new);
+            Ok(link) if link.downloads_left == Some(0) => Err(unknown_link()),
+            other => other,
+        };
+        let link = match link {
+            Ok(link) => Arc::new(link),
+            Err(error) => {
+                let failure = Failure::from(error).for_guests();
+                let (head, _body) = request.into_parts();
+                return failure.into_logged_response(&head).map(Body::new);
             }
         };
 
@@ -246,7 +249,8 @@ impl Shares {
         };
 
         let is_read = matches!(*request.method(), Method::GET | Method::HEAD);
-        if !link.kind.allows_upload() || (link.kind.allows_read() && is_read) {
+        let is_permitted_read = is_read && link.kind.allows_read();
+        if is_permitted_read || !link.kind.allows_upload() {
             return self.show(request, shared, &link, client.address).await;
         }
         if upload_bytes_left == 0 {
@@ -298,8 +302,9 @@ impl Shares {
 
         // The expiry wraps the body that counts the download, so the download is counted first.
         // Counting would fail once the parcel has expired.
+        let is_parcel = link.parcel_version.is_some();
         if is_get
-            && link.parcel_version.is_some()
+            && is_parcel
             && let Some(download) = download_key
         {
             response = self.expire_after_download(response, download, link);
@@ -373,14 +378,13 @@ fn describe_link(link: &ShareLink, sender: &str) -> String {
 
 /// Returns true if the request is for the link's top-level page, rather than for something in it.
 fn is_visit<B>(request: &Request<B>) -> bool {
-    let is_link_root = request
-        .uri()
-        .path()
-        .trim_end_matches('/')
-        .split('/')
-        .count()
-        == 3;
-    request.method() == Method::GET && is_link_root && request.uri().query().is_none()
+    let uri = request.uri();
+    request.method() == Method::GET && is_link_root(uri.path()) && uri.query().is_none()
+}
+
+/// Returns true if the path of a link has the form `/s/SECRET`, with or without a trailing slash.
+fn is_link_root(path: &str) -> bool {
+    path.trim_end_matches('/').matches('/').count() == 2
 }
 
 /// Returns the secret in the path of a link.

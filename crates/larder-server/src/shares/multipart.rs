@@ -60,10 +60,11 @@ impl FormReader {
     /// files.
     fn poll_file(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<String>>> {
         loop {
-            if std::mem::take(&mut self.is_at_part_start)
-                && let Some(name) = self.form.file_name()
-            {
-                return Poll::Ready(Ok(Some(name.to_owned())));
+            if self.is_at_part_start {
+                self.is_at_part_start = false;
+                if let Some(name) = self.form.file_name() {
+                    return Poll::Ready(Ok(Some(name.to_owned())));
+                }
             }
             match ready!(self.poll_event(context))? {
                 Some(FormEvent::Part(_)) => self.is_at_part_start = true,

@@ -92,7 +92,7 @@ impl LinkPasswords {
         client: Client,
     ) -> Response {
         if !is_password_submission(&request) {
-            return password_page("");
+            return password_page(None);
         }
         let (parts, body) = request.into_parts();
         let Some(form) = SubmittedForm::read(Body::new(body)).await else {
@@ -105,7 +105,7 @@ impl LinkPasswords {
         match checked.and_then(|()| self.cookie_value(link)) {
             Ok(value) => self.admit(&parts, client, &value),
             Err(Rejection::BadCredentials) => {
-                password_page("<p role=\"alert\">Wrong password.</p>\n")
+                password_page(Some("<p role=\"alert\">Wrong password.</p>\n"))
             }
             Err(rejection) => rejection_response(&rejection),
         }
@@ -227,7 +227,8 @@ fn cookie_context(link: &ShareLink) -> String {
 }
 
 /// Returns the form that asks for the password, below `problem`.
-fn password_page(problem: &str) -> Response {
+fn password_page(problem: Option<&str>) -> Response {
+    let problem = problem.unwrap_or_default();
     let content = format!(
         "<h1>This link has a password</h1>\n{problem}<form method=\"post\">\n\
          <label>Password <input name=\"password\" type=\"password\" required autofocus></label>\n\

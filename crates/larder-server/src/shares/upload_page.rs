@@ -29,7 +29,7 @@ pub(crate) async fn response(
     meter: UploadMeter,
 ) -> Result<Response> {
     let (head, body) = request.into_parts();
-    let is_link_root = head.uri.path().trim_end_matches('/').split('/').count() == 3;
+    let is_link_root = super::is_link_root(head.uri.path());
     let is_put = match head.method {
         Method::GET | Method::HEAD if is_link_root => {
             let added = head

@@ -22,16 +22,11 @@ pub(crate) fn instant(tick: Tick) -> tokio::time::Instant {
 
 /// Formats the day of `at` in the local time zone, such as 2026-11-20.
 pub fn format_day(at: Timestamp) -> String {
-    let second = jiff::Timestamp::from_second(at.secs());
-    second.map_or_else(
-        |_| format!("@{}", at.secs()),
-        |second| {
-            second
-                .to_zoned_datetime(TimeZone::system())
-                .date()
-                .to_string()
-        },
-    )
+    let Ok(time) = jiff::Timestamp::from_second(at.secs()) else {
+        return format!("@{}", at.secs());
+    };
+    let local = time.to_zoned_datetime(TimeZone::system());
+    local.date().to_string()
 }
 
 /// Returns the current minute of the week in the local time zone.

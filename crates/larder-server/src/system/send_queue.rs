@@ -24,6 +24,6 @@ pub(crate) async fn drain(socket: BorrowedFd<'_>) {
 fn has_unsent_bytes(socket: BorrowedFd<'_>) -> bool {
     // SAFETY: this opcode writes one `int`.
     let unsent = unsafe { ioctl(socket, Getter::<SIOCOUTQNSD, c_int>::new()) };
-    // A reset does not clear the count.
+    // A connection reset does not clear the count, but it makes `getpeername` fail.
     unsent.is_ok_and(|bytes| bytes > 0) && getpeername(socket).is_ok()
 }

@@ -25,10 +25,10 @@ pub(crate) struct Certificates {
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if hello
+        let is_acme_validation = hello
             .alpn()
-            .is_some_and(|offered| offered.eq([ACME_ALPN_PROTOCOL]))
-        {
+            .is_some_and(|offered| offered.eq([ACME_ALPN_PROTOCOL]));
+        if is_acme_validation {
             self.challenges.lock().get(hello.server_name()?).cloned()
         } else {
             Some(self.server.clone())

@@ -1,7 +1,7 @@
 //! Redirects plain HTTP requests that arrive on the TLS port. Browsers send them for an address
 //! that was typed without `https://`, or that was bookmarked before the server had a certificate.
 
-use crate::request_guard::host;
+use crate::request_guard::direct_host;
 use axum::response::{IntoResponse, Response};
 use http::{Request, StatusCode, header};
 use tokio::net::TcpStream;
@@ -17,7 +17,7 @@ pub(crate) async fn is_plain_http(socket: &TcpStream) -> bool {
 /// permanent redirect, and the server may run without TLS the next time.
 pub(crate) fn to_https<B>(request: &Request<B>) -> Response {
     let text = "this server uses TLS: use https:// in its URL\n";
-    let Some(host) = host(request, 0) else {
+    let Some(host) = direct_host(request) else {
         return (StatusCode::BAD_REQUEST, text).into_response();
     };
     let target = request.uri().path_and_query().map(|target| target.as_str());

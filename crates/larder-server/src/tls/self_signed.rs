@@ -97,9 +97,11 @@ fn sign(names: Vec<String>) -> std::result::Result<NewCertificate, rcgen::Error>
 
 /// Returns this machine's source addresses for outbound traffic.
 fn source_addresses() -> Vec<String> {
+    // Nothing is sent, so the port does not matter.
+    let any_port = 9;
     let own = EXTERNAL_ADDRESSES
         .into_iter()
-        .filter_map(|outside| source_address((outside, 9).into()));
+        .filter_map(|outside| source_address((outside, any_port).into()));
     own.map(|address| address.to_string()).collect()
 }
 

@@ -35,8 +35,8 @@ impl Validity {
             // was the serial number.
             signed.next()?;
         }
-        // Skip the signature algorithm and the issuer.
-        signed.nth(1)?;
+        let _signature_algorithm = signed.next()?;
+        let _issuer = signed.next()?;
         let mut validity = signed.sequence()?;
         Some(Self {
             start: validity.time()?,
@@ -73,9 +73,11 @@ impl<'a> Iterator for DerValues<'a> {
         } else {
             rest.split_at_checked(usize::from(*first - LONG_LENGTH))?
         };
-        let add =
-            |length: usize, digit: &u8| length.checked_mul(256)?.checked_add(usize::from(*digit));
-        let (content, rest) = rest.split_at_checked(digits.iter().try_fold(0, add)?)?;
+        let mut length: usize = 0;
+        for digit in digits {
+            length = length.checked_mul(256)?.checked_add(usize::from(*digit))?;
+        }
+        let (content, rest) = rest.split_at_checked(length)?;
         self.0 = rest;
         Some((*tag, content))
     }
@@ -95,6 +97,7 @@ impl<'a> DerValues<'a> {
         let digits = text
             .strip_suffix(b"Z")
             .filter(|digits| digits.iter().all(u8::is_ascii_digit))?;
+        // The digits are YYMMDDhhmmss or YYYYMMDDhhmmss.
         let seconds = match (tag, digits.len()) {
             (UTC_TIME, 12) => UTCTime::parse(text)?.datetime().unix_timestamp(),
             (GENERALIZED_TIME, 14) => GeneralizedTime::parse(text)?.datetime().unix_timestamp(),

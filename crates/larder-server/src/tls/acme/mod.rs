@@ -56,7 +56,7 @@ pub struct AcmeSettings {
 /// The saved ACME account and the details of the most recent certificate.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Record {
-    /// The URL of the CA's directory.
+    /// The URL of the CA's directory, or empty if the account has to be registered again.
     directory: String,
     /// The account credentials.
     account: Value,
@@ -89,14 +89,14 @@ pub fn load(data_dir: &Path, domains: Vec<String>) -> Result<Tls> {
         cert_setting: origin(),
         key_setting: origin(),
     };
-    Tls::load(files.clone()).or_else(|_| {
-        let generated = self_signed::generate(domains)?;
-        Disk::new(data_dir.to_owned(), None).replace(
-            CERTIFICATE_FILE,
-            (generated.key + &generated.cert).as_bytes(),
-        )?;
-        Tls::load(files)
-    })
+    if let Ok(tls) = Tls::load(files.clone()) {
+        return Ok(tls);
+    }
+
+    let generated = self_signed::generate(domains)?;
+    let pem = generated.key + &generated.cert;
+    Disk::new(data_dir.to_owned(), None).replace(CERTIFICATE_FILE, pem.as_bytes())?;
+    Tls::load(files)
 }
 
 impl Renewal {
