@@ -43,7 +43,8 @@ impl FetchState {
     pub(super) fn run_call(&self, call: &Call) {
         let _span = tracing::debug_span!("fetch", node = %call.file, chunks = call.requests.len())
             .entered();
-        let lease = if self.source.should_store(call.file) {
+        let should_store = self.source.should_store(call.file);
+        let lease = if should_store {
             Some(self.chunks.lease())
         } else {
             None
@@ -57,12 +58,15 @@ impl FetchState {
                 return Ok(());
             };
             let (request, FileChunk { node, id }) = call.requests[index];
-            if call.is_prefetch && self.hold_prefetched(call.requests[index], &body) {
-                return Ok(());
+            if call.is_prefetch {
+                let is_held = self.hold_prefetched(call.requests[index], &body);
+                if is_held {
+                    return Ok(());
+                }
             }
 
             self.fetch_buffer.insert_unstored(id, body.clone());
-            self.deliver(node, &id, &body, lease.is_some());
+            self.deliver(node, &id, &body, should_store);
             unstored.requests.push(request);
             unstored.chunks.push((id, body));
 
@@ -73,7 +77,8 @@ impl FetchState {
             } else {
                 self.expects_quick_arrival(&mut last_arrival)
             };
-            if !is_quick || lease.is_none() || unstored.bytes() >= BATCH_BYTES {
+            let can_batch_more = is_quick && should_store && unstored.bytes() < BATCH_BYTES;
+            if !can_batch_more {
                 self.store(call.file, lease.as_ref(), std::mem::take(&mut unstored));
             }
             Ok(())
@@ -125,14 +130,14 @@ impl FetchState {
             .lock()
             .record(chunk.node, reason, body.len() as u64, self.clock.now());
 
-        let is_in_flight = scheduler.close_request(request);
-        let event = if is_in_flight {
+        let was_in_flight = scheduler.close_request(request);
+        let event = if was_in_flight {
             PlannerEvent::Arrived(request)
         } else {
             PlannerEvent::Stored(chunk.id)
         };
         scheduler.dispatch(self.now(), event);
-        self.pump(&mut scheduler, None);
+        self.pump(&mut scheduler);
         true
     }
 
@@ -146,7 +151,8 @@ impl FetchState {
             self.quick_arrivals.store(0, Ordering::Relaxed);
             return false;
         }
-        self.quick_arrivals.fetch_add(1, Ordering::Relaxed) >= MIN_QUICK_CHUNKS
+        let earlier_arrivals = self.quick_arrivals.fetch_add(1, Ordering::Relaxed);
+        earlier_arrivals >= MIN_QUICK_CHUNKS
     }
 
     /// Verifies the chunk body received for entry `index` of a call. Reports a corrupt or missing
@@ -171,11 +177,12 @@ impl FetchState {
         };
 
         let mut scheduler = self.scheduler.lock();
-        if scheduler.close_request(request) {
+        let was_in_flight = scheduler.close_request(request);
+        if was_in_flight {
             let event = PlannerEvent::Failed(request, failure, jitter(self.random));
             scheduler.dispatch(self.now(), event);
         }
-        self.pump(&mut scheduler, Some(&error));
+        self.pump_with_cause(&mut scheduler, Some(&error));
         None
     }
 
@@ -218,13 +225,14 @@ impl FetchState {
             // Deliver the chunk again, for reads that began while it was being stored, even if
             // storing it failed.
             scheduler.readers.deliver(&id, &body, self.read_deadline());
-            if scheduler.close_request(request) {
+            let was_in_flight = scheduler.close_request(request);
+            if was_in_flight {
                 scheduler.dispatch(self.now(), event);
             } else if matches!(event, PlannerEvent::Arrived(_)) {
                 // The request was abandoned meanwhile. The chunk need not be requested again.
                 scheduler.dispatch(self.now(), PlannerEvent::Stored(id));
             }
-            self.pump(&mut scheduler, error.as_ref());
+            self.pump_with_cause(&mut scheduler, error.as_ref());
         }
     }
 
@@ -236,6 +244,7 @@ impl FetchState {
         let unread_bytes = match &reader {
             None => 0,
             Some(_) if will_be_stored => body.len(),
+            // The buffer has the only copy, so keep the chunk until it is evicted for space.
             Some(_) => usize::MAX,
         };
         self.fetch_buffer.add(id, body, unread_bytes);
@@ -247,7 +256,7 @@ impl FetchState {
         self.causes
             .lock()
             .record(file, reason, body.len() as u64, self.clock.now());
-        self.callback(&mut scheduler);
+        self.run_callbacks(&mut scheduler);
     }
 
     /// Handles a chunk that a shared call has left out. Another device may have the chunk, which a
@@ -255,13 +264,14 @@ impl FetchState {
     fn requeue_absent(&self, request: RequestId, file: NodeId) {
         let mut scheduler = self.scheduler.lock();
         let mut events = scheduler.prefetches.cancel(|reader| reader.file == file);
-        if scheduler.close_request(request) {
+        let was_in_flight = scheduler.close_request(request);
+        if was_in_flight {
             events.push(PlannerEvent::Requeued(request));
         }
         for event in events {
             scheduler.dispatch(self.now(), event);
         }
-        self.pump(&mut scheduler, None);
+        self.pump(&mut scheduler);
     }
 
     /// Hands the requests that a call did not satisfy back to the planner, which requests them file
@@ -270,17 +280,18 @@ impl FetchState {
         let mut scheduler = self.scheduler.lock();
         // Iterate in reverse, because each request goes to the front of the queue.
         for (request, _) in call.requests.iter().rev() {
-            if scheduler.close_request(*request) {
+            let was_in_flight = scheduler.close_request(*request);
+            if was_in_flight {
                 scheduler.dispatch(self.now(), PlannerEvent::Requeued(*request));
             }
         }
-        self.pump(&mut scheduler, None);
+        self.pump(&mut scheduler);
     }
 
     /// Fails the requests that had not been satisfied yet when their call failed.
     fn fail_remaining(&self, call: &Call, error: &Error) {
         let failure = match error.kind() {
-            ErrorKind::Unavailable if self.server.is_none() || error.is_hosted_elsewhere() => {
+            ErrorKind::Unavailable if !self.is_device() || error.is_hosted_elsewhere() => {
                 RequestFailure::HostUnreachable
             }
             ErrorKind::Unavailable
@@ -301,22 +312,26 @@ impl FetchState {
         let mut scheduler = self.scheduler.lock();
         let mut unsatisfied = Vec::new();
         for &(request, chunk) in &call.requests {
-            if scheduler.close_request(request) {
+            let was_in_flight = scheduler.close_request(request);
+            if was_in_flight {
                 unsatisfied.push((request, chunk));
             }
         }
 
-        let is_unreachable = error.is_hosted_elsewhere() && self.server.is_some();
+        let is_unreachable = error.is_hosted_elsewhere() && self.is_device();
         for (request, FileChunk { id, .. }) in &unsatisfied {
             tracing::debug!(chunk = %id, %error, "failed to fetch a chunk");
             scheduler.readers.record_failure(id, is_unreachable);
             scheduler.dispatch(now, PlannerEvent::Failed(*request, failure, jitter));
         }
 
-        if !unsatisfied.is_empty() && scheduler.outage.update(now, self.received()).is_active() {
-            scheduler.fail_reads(now, Some(error), |_| true);
+        if !unsatisfied.is_empty() {
+            let is_outage = scheduler.outage.update(now, self.received()).is_active();
+            if is_outage {
+                scheduler.fail_reads(now, Some(error), |_| true);
+            }
         }
-        self.pump(&mut scheduler, Some(error));
+        self.pump_with_cause(&mut scheduler, Some(error));
     }
 }
 

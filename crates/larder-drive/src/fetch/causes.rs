@@ -31,8 +31,8 @@ impl FetchReason {
         file: NodeId,
         reader: Option<Arc<ReadingProcess>>,
     ) -> Self {
-        let request = requested.get(file);
-        match (reader, request.map(|request| request.request.priority)) {
+        let priority = requested.get(file).map(|file| file.request.priority);
+        match (reader, priority) {
             (Some(process), _) => FetchReason::Read(process),
             (None, Some(pinned_files::PRIORITY)) => FetchReason::Pinned,
             (None, Some(_)) => FetchReason::Requested,

@@ -3,7 +3,7 @@
 
 use super::Fetcher;
 use super::records::{self, FetchRecord};
-use super::requested_files::Phase;
+use super::requested_files::{JobUpdate, Phase};
 use super::residency::scan;
 use super::scheduler::Scheduler;
 use larder_core::{Error, Node, NodeId, Result, Timestamp, name};
@@ -49,8 +49,8 @@ impl Fetcher {
         if pause_flags.all || pause_flags.up {
             return Some(SendingPause { until: None });
         }
-        let until = (self.shared.sending_schedule.read())();
-        until.is_some().then_some(SendingPause { until })
+        let until = (self.shared.sending_schedule.read())()?;
+        Some(SendingPause { until: Some(until) })
     }
 
     /// Executes a command and returns the number of affected files. The global and per-direction
@@ -88,14 +88,18 @@ impl Fetcher {
     ) -> Result<usize> {
         let shared = &*self.shared;
         let mut scheduler = shared.scheduler.lock();
-        let ops: Vec<_> = files
-            .filter_map(|id| scheduler.apply_command(shared.now(), command, id))
-            .collect();
-        shared.pump(&mut scheduler, None);
+        let mut ops = Vec::new();
+        for id in files {
+            if let Some(op) = scheduler.apply_command(shared.now(), command, id) {
+                ops.push(op);
+            }
+        }
+        shared.pump(&mut scheduler);
         shared.feed_cv.notify_one();
         drop(scheduler);
         let affected = ops.len();
-        shared.records.store(ops).map(|()| affected)
+        shared.records.store(ops)?;
+        Ok(affected)
     }
 
     /// Pauses or resumes all transfers, or all transfers in one direction.
@@ -105,13 +109,13 @@ impl Fetcher {
         let pause_flags = scheduler.requested.pause_flags.apply(is_paused, scope);
         scheduler.requested.pause_flags = pause_flags;
         scheduler.update_pause(shared.now());
-        shared.pump(&mut scheduler, None);
+        shared.pump(&mut scheduler);
         let affected = scheduler.requested.unfinished_count();
         drop(scheduler);
         shared
             .records
-            .store(vec![records::pause_flags_op(pause_flags)])
-            .map(|()| affected)
+            .store(vec![records::pause_flags_op(pause_flags)])?;
+        Ok(affected)
     }
 
     /// Returns the user's rate limit for fetching a file, in bytes per second. Reads by
@@ -153,9 +157,13 @@ impl Scheduler {
             _ => return None,
         };
         file.request.is_paused = command == FetchCommand::Pause;
-        let record = (command != FetchCommand::Cancel).then_some(file.request);
+        let record = match command {
+            FetchCommand::Pause | FetchCommand::Resume => Some(file.request),
+            FetchCommand::Cancel => None,
+        };
 
         if let Phase::Transferring { job, are_pages, .. } = file.phase {
+            // Save the progress before the job is canceled.
             if !are_pages
                 && let Some(progress) = self.planner.progress(job, now)
                 && let Some((_, local)) = &mut file.total_and_local
@@ -284,6 +292,7 @@ impl Fetcher {
                 return Err(too_many_files_error());
             }
             for (order, id) in (requested.next_order..).zip(files_to_request.keys()) {
+                // A file that was already requested keeps its place in the order.
                 let order = requested.get(*id).map_or(order, |file| file.request.order);
                 added.push((*id, FetchRecord { order, ..request }));
             }
@@ -298,18 +307,20 @@ impl Fetcher {
         for (id, record) in added {
             // A new request for a paused file resumes it.
             scheduler.apply_command(shared.now(), FetchCommand::Resume, id);
-            let Some(job) = scheduler.requested.replace_request(id, record, now) else {
+            let Some(update) = scheduler.requested.replace_request(id, record, now) else {
                 let amounts = files_to_request.get(&id).copied().flatten();
                 scheduler.requested.add(id, record, amounts, now);
                 continue;
             };
-            match job {
-                Some(job) if scheduler.requested.is_waiting(id) => scheduler.cancel(now, job),
-                Some(job) => scheduler.dispatch(now, PlannerEvent::Reprioritize(job, urgency)),
-                None => {}
+            match update {
+                JobUpdate::Cancel(job) => scheduler.cancel(now, job),
+                JobUpdate::Reprioritize(job) => {
+                    scheduler.dispatch(now, PlannerEvent::Reprioritize(job, urgency))
+                }
+                JobUpdate::Nothing => {}
             }
         }
-        shared.pump(&mut scheduler, None);
+        shared.pump(&mut scheduler);
         shared.feed_cv.notify_one();
         Ok(())
     }
@@ -343,6 +354,7 @@ impl IncompleteFiles {
             self.summary.local_files += 1;
         } else {
             let amounts = Some((file_scan.total, file_scan.local));
+            // A file with several hard links counts only once.
             let previous = self.files_to_request.insert(node.id, amounts);
             if previous.is_none() {
                 self.summary.files += 1;

@@ -33,8 +33,11 @@ impl Fetcher {
             .ok()
             .filter(|node| !node.draft && node.nlink > 0)?;
         let root = node.manifest_root()?;
-        let cipher =
-            Some(SliceCipher::new(root)).filter(|cipher| cipher.id() == request.file_id)?;
+        let cipher = SliceCipher::new(root);
+        if cipher.id() != request.file_id {
+            return None;
+        }
+
         let mut slices = shared.known_slices(root).ok()?;
         slices.retain(|id| !filter.may_contain(id));
         slices.truncate(request.count);
@@ -90,7 +93,8 @@ impl FetchState {
             root,
             |page| local_page(&*self.chunks, page),
             |extents, levels| {
-                if levels == 0 {
+                let is_leaf = levels == 0;
+                if is_leaf {
                     for extent in extents.iter().filter(|extent| !extent.id.is_hole()) {
                         if seen.insert(extent.id) {
                             slices.push(extent.id);

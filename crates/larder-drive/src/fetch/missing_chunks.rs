@@ -101,7 +101,7 @@ impl Fetcher {
             }
             Err(error) => scheduler.readers.complete(callback, Err(error)),
         }
-        shared.pump(&mut scheduler, None);
+        shared.pump(&mut scheduler);
     }
 
     /// Blocking version of [`Fetcher::request`].
@@ -130,7 +130,7 @@ impl Fetcher {
             return;
         };
         let mut scheduler = shared.scheduler.lock();
-        if !scheduler.is_shut_down && scheduler.network_mode.rejection(false).is_none() {
+        if !scheduler.is_shut_down && scheduler.read_rejection().is_none() {
             shared.begin_read_ahead(
                 &mut scheduler,
                 Reader {
@@ -140,7 +140,7 @@ impl Fetcher {
                 },
                 upcoming,
             );
-            shared.pump(&mut scheduler, None);
+            shared.pump(&mut scheduler);
         }
     }
 
@@ -199,12 +199,13 @@ impl FetchState {
     /// Returns the chunks that are not on this device. If the lookup fails, returns an empty list,
     /// because the chunks are only read-ahead hints.
     fn filter_missing(&self, mut chunks: Chunks) -> Chunks {
+        if chunks.is_empty() {
+            return chunks;
+        }
         let ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
-        let missing = if ids.is_empty() {
-            ids
-        } else {
-            self.chunks.missing(&ids).unwrap_or_default()
-        };
+        let missing = self.chunks.missing(&ids).unwrap_or_default();
+
+        // `missing` keeps the order of `ids`, so one pass over both lists matches them up.
         let mut missing = missing.into_iter().peekable();
         chunks.retain(|(id, _)| missing.next_if_eq(id).is_some());
         chunks
@@ -224,7 +225,7 @@ impl FetchState {
         if scheduler.is_shut_down {
             return Err(shutdown_error());
         }
-        if let Some(rejection) = scheduler.network_mode.rejection(false) {
+        if let Some(rejection) = scheduler.read_rejection() {
             return Err(rejection);
         }
         let process = process?;
@@ -236,6 +237,7 @@ impl FetchState {
             ReadWait::Full => self.read_deadline(),
             ReadWait::Until(at) => at,
             ReadWait::ResendAndWait(at) => {
+                // Going offline and back makes the planner resend its requests.
                 scheduler.dispatch(now, PlannerEvent::Offline);
                 scheduler.dispatch(now, PlannerEvent::Online);
                 at
@@ -255,7 +257,7 @@ impl FetchState {
         } = read;
         let now = self.now();
 
-        // Some chunks may have arrived since the caller checked.
+        // Some chunks may have arrived since the caller checked. None of their bytes is read yet.
         let mut bodies = ChunkBodies::new();
         for (id, _) in &chunks {
             if let Some(body) = self.take_fetched(id, 0) {

@@ -205,7 +205,7 @@ impl Fetcher {
             &shared,
             FetchState::run_feed,
         )?);
-        if shared.server.is_some() {
+        if shared.is_device() {
             workers.push(Worker::spawn(
                 "larder-prefetch",
                 &shared,
@@ -235,7 +235,7 @@ impl Stoppable for FetchState {
         let mut scheduler = self.scheduler.lock();
         scheduler.is_shut_down = true;
         scheduler.fail_reads(self.now(), Some(&shutdown_error()), |_| true);
-        self.callback(&mut scheduler);
+        self.run_callbacks(&mut scheduler);
         drop(scheduler);
         self.source.shut_down();
         self.shutdown.set();
@@ -248,6 +248,11 @@ impl Stoppable for FetchState {
 }
 
 impl FetchState {
+    /// Returns true on a device, which fetches from its server. A server fetches from host devices.
+    fn is_device(&self) -> bool {
+        self.server.is_some()
+    }
+
     /// Returns the time in the planner's unit.
     fn now(&self) -> Tick {
         Tick(u64::try_from(self.started.elapsed().as_nanos()).unwrap_or(u64::MAX))
@@ -260,7 +265,7 @@ impl FetchState {
 
     /// Returns true if a file of this size may be fetched in one call with other files.
     fn may_share_call(&self, file_bytes: u64) -> bool {
-        file_bytes < SHARED_FILE_BYTES && self.server.is_some()
+        file_bytes < SHARED_FILE_BYTES && self.is_device()
     }
 
     fn instant(&self, tick: Tick) -> Instant {

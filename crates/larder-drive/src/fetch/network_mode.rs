@@ -16,24 +16,25 @@ impl Fetcher {
     pub fn set_network_mode(&self, mode: NetworkMode) {
         let shared = &*self.shared;
         let mut scheduler = shared.scheduler.lock();
-        let previous = std::mem::replace(&mut scheduler.network_mode, mode);
+        let was_offline = scheduler.network_mode == NetworkMode::Offline;
+        scheduler.network_mode = mode;
         let now = shared.now();
 
-        match (previous == NetworkMode::Offline, mode.rejection(false)) {
-            (false, Some(rejection)) => {
+        match scheduler.read_rejection() {
+            Some(rejection) if !was_offline => {
                 scheduler.dispatch(now, PlannerEvent::Offline);
                 scheduler.fail_reads(now, Some(&rejection), |_| true);
                 for event in scheduler.readers.cancel(|_| true) {
                     scheduler.dispatch(now, event);
                 }
             }
-            (true, None) => scheduler.dispatch(now, PlannerEvent::Online),
+            None if was_offline => scheduler.dispatch(now, PlannerEvent::Online),
             _ => {}
         }
 
         scheduler.apply_settings(now);
         scheduler.update_pause(now);
-        shared.pump(&mut scheduler, None);
+        shared.pump(&mut scheduler);
         shared.feed_cv.notify_one();
     }
 
@@ -70,6 +71,6 @@ impl Fetcher {
                 scheduler.dispatch(now, event);
             }
         }
-        shared.pump(&mut scheduler, None);
+        shared.pump(&mut scheduler);
     }
 }

@@ -41,10 +41,8 @@ impl Fetcher {
         if requested.get(id).is_some() {
             return Ok(PinOutcome::Fetching);
         }
-        let is_queue_full = requested
-            .waiting_with_priority(PRIORITY)
-            .nth(MAX_QUEUED - 1)
-            .is_some();
+        let queued = requested.waiting_with_priority(PRIORITY);
+        let is_queue_full = queued.take(MAX_QUEUED).count() == MAX_QUEUED;
         if is_queue_full || requested.unfinished_count() >= MAX_REQUESTED_FILES {
             return Ok(PinOutcome::QueueFull);
         }
@@ -54,7 +52,7 @@ impl Fetcher {
             ..FetchRecord::new(PRIORITY, None, None)
         };
         requested.add(id, request, Some((scan.total, scan.local)), now);
-        shared.pump(&mut scheduler, None);
+        shared.pump(&mut scheduler);
         shared.feed_cv.notify_one();
         Ok(PinOutcome::Fetching)
     }
@@ -64,7 +62,7 @@ impl Fetcher {
     pub fn retain(&self, should_keep: impl Fn(NodeId, bool) -> bool) -> Result<()> {
         let shared = &*self.shared;
         let _guard = shared.records.lock();
-        let mut unfinished: Vec<(NodeId, bool)> = {
+        let unfinished: Vec<(NodeId, bool)> = {
             let scheduler = shared.scheduler.lock();
             let files = scheduler
                 .requested
@@ -75,12 +73,15 @@ impl Fetcher {
                 .map(|(id, file)| (*id, file.request.priority == PRIORITY))
                 .collect()
         };
-        unfinished.retain(|(id, is_pinned)| !should_keep(*id, *is_pinned));
-        self.apply_to_files(
-            FetchCommand::Cancel,
-            unfinished.into_iter().map(|(id, _)| id),
-        )
-        .map(drop)
+
+        let mut unwanted = Vec::new();
+        for (id, is_pinned) in unfinished {
+            if !should_keep(id, is_pinned) {
+                unwanted.push(id);
+            }
+        }
+        self.apply_to_files(FetchCommand::Cancel, unwanted.into_iter())?;
+        Ok(())
     }
 
     /// Returns the locally stored chunks of a file, with their lengths in bytes.

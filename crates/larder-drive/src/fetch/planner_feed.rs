@@ -45,15 +45,12 @@ impl FetchState {
         let finished = {
             let requested = &mut self.scheduler.lock().requested;
             let mut finished = std::mem::take(&mut requested.stale_records);
+            // A file that has been requested again still needs its record.
             finished.retain(|id| requested.get(*id).is_none());
             finished
         };
-        if let Err(error) = self.records.store(
-            finished
-                .iter()
-                .map(|id| records::file_op(*id, None))
-                .collect(),
-        ) {
+        let delete_ops = finished.iter().map(|id| records::file_op(*id, None));
+        if let Err(error) = self.records.store(delete_ops.collect()) {
             tracing::warn!(%error, "failed to delete the records of finished fetches");
         }
     }
@@ -143,6 +140,6 @@ impl FetchState {
             scheduler.dispatch(now, PlannerEvent::Group(job));
         }
         scheduler.requested.set_phase(id, phase, now);
-        self.pump(scheduler, None);
+        self.pump(scheduler);
     }
 }

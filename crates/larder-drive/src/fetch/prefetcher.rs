@@ -78,7 +78,7 @@ impl Fetcher {
     /// Reports that a program has read a remote file, which may start prefetching its neighbors.
     pub(crate) fn record_file_read(&self, file: NodeId, context: ReadContext) {
         let shared = &*self.shared;
-        if shared.server.is_none() {
+        if !shared.is_device() {
             return;
         }
         let Ok(process) = shared.permitted_reader(context) else {
@@ -106,12 +106,17 @@ impl FetchState {
         let mut policy = TreePrefetch::default();
         loop {
             let reads = self.prefetch_queue.wait();
+            // Read the flag before storing, so that every chunk used before shutdown is stored.
             let is_shut_down = self.scheduler.lock().is_shut_down;
             self.store_used_prefetches();
+            if is_shut_down {
+                return;
+            }
+
             match reads {
-                _ if is_shut_down => return,
                 Some(reads) if self.may_prefetch() => self.prefetch_neighbors(&mut policy, reads),
                 Some(_) => {}
+                // Nothing was read for `MAX_IDLE`.
                 None => self.fetch_buffer.drop_prefetches(),
             }
         }
@@ -119,12 +124,11 @@ impl FetchState {
 
     fn may_prefetch(&self) -> bool {
         let mut scheduler = self.scheduler.lock();
-        scheduler.network_mode == NetworkMode::Online
-            && !scheduler.should_pause_fetches()
-            && !scheduler
-                .outage
-                .update(self.now(), self.received())
-                .is_active()
+        if scheduler.network_mode != NetworkMode::Online || scheduler.should_pause_fetches() {
+            return false;
+        }
+        let outage = scheduler.outage.update(self.now(), self.received());
+        !outage.is_active()
     }
 
     fn store_used_prefetches(&self) {
@@ -142,7 +146,8 @@ impl FetchState {
 
     fn prefetch_neighbors(&self, policy: &mut TreePrefetch, reads: Vec<(Tick, Reader)>) {
         // After a pause, an outage or on a very slow connection, start over with a small window.
-        if std::mem::take(&mut self.scheduler.lock().has_lost_prefetches) {
+        let has_lost_prefetches = std::mem::take(&mut self.scheduler.lock().has_lost_prefetches);
+        if has_lost_prefetches {
             *policy = TreePrefetch::default();
         }
         let mut last_readers = BTreeMap::new();
@@ -168,7 +173,9 @@ impl FetchState {
         let node = self.catalog.node(file)?;
         let size_bytes = node.size_bytes();
         let mut path = NodePath::folders(&*self.catalog, node.parent)?;
-        path.extend(node.name.map(|name| (file, name)));
+        if let Some(name) = node.name {
+            path.push((file, name));
+        }
         Ok(FileRead { path, size_bytes })
     }
 
@@ -207,13 +214,13 @@ impl FetchState {
             };
             scheduler.prefetches.add(job, reader, ids, None);
         }
-        self.pump(&mut scheduler, None);
+        self.pump(&mut scheduler);
     }
 
     /// Returns the chunks at the start of a file that are neither on this device nor being fetched.
     fn chunks_to_prefetch(&self, file: &Node) -> Chunks {
-        // A file with manifest pages has 16 MiB or so, and takes far longer than the round trips to
-        // be saved.
+        // A file with manifest pages has about 16 MiB or more. Downloading it takes far longer than
+        // the round trips that prefetching would save.
         let Some(root) = file.manifest_root().filter(|root| root.depth == 0) else {
             return Chunks::new();
         };
@@ -258,7 +265,11 @@ impl Tree for FetchState {
         let mut entries = Vec::new();
         let page = self.catalog.list_local(folder, after, PAGE_SIZE);
         for entry in page.unwrap_or_default() {
-            let size_bytes = (!entry.node.is_folder()).then(|| entry.node.size_bytes());
+            let size_bytes = if entry.node.is_folder() {
+                None
+            } else {
+                Some(entry.node.size_bytes())
+            };
             entries.push(Entry {
                 name: entry.name,
                 node: entry.node.id,

@@ -92,8 +92,8 @@ impl Readers {
     }
 
     /// Finishes a read. The next [`Readers::take_completed`] returns it.
-    pub(super) fn complete(&mut self, response: ReadCallback, outcome: Result<ChunkBodies>) {
-        self.completed.push((response, outcome));
+    pub(super) fn complete(&mut self, callback: ReadCallback, outcome: Result<ChunkBodies>) {
+        self.completed.push((callback, outcome));
     }
 
     /// Takes the reads that have finished since the last call, with their outcomes.
@@ -246,10 +246,12 @@ impl Readers {
         for (id, job) in self.jobs.iter_mut().filter(|(id, _)| is_selected(**id)) {
             if let Some(waiting) = job.waiting.take() {
                 job.reader.process = None;
-                job.gave_up_at = error.is_none().then_some(waiting.deadline);
-                let error = error.map(|error| Error::new(error.kind(), error.to_string()));
-                let error =
-                    error.unwrap_or_else(|| timeout_error(ErrorKind::Unavailable, &job.missing));
+                let is_timeout = error.is_none();
+                job.gave_up_at = is_timeout.then_some(waiting.deadline);
+                let error = match error {
+                    Some(error) => Error::new(error.kind(), error.to_string()),
+                    None => timeout_error(ErrorKind::Unavailable, &job.missing),
+                };
                 self.completed.push((waiting.callback, Err(error)));
                 events.push(PlannerEvent::Reprioritize(*id, Urgency::ReadAhead));
             }

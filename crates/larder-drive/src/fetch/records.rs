@@ -94,6 +94,7 @@ pub(super) struct FetchRecords {
     pub(super) pause_flags: PauseFlags,
 }
 
+/// Returns the operation that stores the request for a file, or deletes it if `request` is `None`.
 pub(super) fn file_op(id: NodeId, request: Option<&FetchRecord>) -> Op {
     let value =
         request.map(|request| postcard::to_stdvec(request).expect("plain values always encode"));
@@ -129,6 +130,7 @@ pub(super) fn load(catalog: &dyn Catalog) -> Result<FetchRecords> {
                     .files
                     .push((NodeId(u64::from_be_bytes(id)), request));
             }
+            // The only other key is `PAUSED_KEY`.
             Err(_) => recorded.pause_flags = postcard::from_bytes(&value).map_err(corrupt)?,
         }
     }

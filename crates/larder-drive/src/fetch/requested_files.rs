@@ -15,6 +15,8 @@ use std::time::Duration;
 /// [`super::residency::MAX_CHUNKS_PER_SCAN`], and the total still stays well within the planner's
 /// limit.
 const MAX_CHUNKS_IN_PLANNER: usize = 8192;
+/// The most urgent priority.
+const MAX_PRIORITY: u8 = 10;
 /// Number of finished files retained for progress reports.
 const MAX_FINISHED_FILES: usize = 1000;
 /// Maximum number of repeated scans when the server no longer has a file's chunks. The file has
@@ -71,18 +73,29 @@ pub(super) struct RequestedFile {
     timer: Option<Tick>,
 }
 
+/// What the planner must do after the request for an unfinished file was replaced.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum JobUpdate {
+    /// The file has no job in the planner.
+    Nothing,
+    Cancel(JobId),
+    Reprioritize(JobId),
+}
+
 /// All requested files.
 #[derive(Default)]
 pub(super) struct RequestedFiles {
     pub(super) files: BTreeMap<NodeId, RequestedFile>,
     transferring: HashMap<JobId, NodeId>,
+    /// The files that wait for a scan, by descending priority and then by request order.
     waiting: BTreeSet<(Reverse<u8>, u64, NodeId)>,
     timers: BTreeSet<(Tick, NodeId)>,
     /// Finished files, oldest first.
     finished: VecDeque<NodeId>,
     /// Finished files whose records still have to be deleted from the catalog.
     pub(super) stale_records: Vec<NodeId>,
-    chunks_in_planner: [usize; 11],
+    /// Indexed by priority.
+    chunks_in_planner: [usize; MAX_PRIORITY as usize + 1],
     pub(super) next_order: u64,
     pub(super) pause_flags: PauseFlags,
 }
@@ -140,6 +153,7 @@ impl RequestedFiles {
 
         let file = RequestedFile {
             request,
+            // A placeholder until `set_phase` below.
             phase: Phase::Paused,
             total_and_local,
             scanned_prefix: None,
@@ -157,28 +171,22 @@ impl RequestedFiles {
         self.set_phase(id, phase, now);
     }
 
-    pub(super) fn is_waiting(&self, id: NodeId) -> bool {
-        self.files
-            .get(&id)
-            .is_some_and(|file| file.phase == Phase::Waiting)
-    }
-
-    /// Replaces the request of an unfinished file and returns its planner job, if any. Returns
-    /// `None` if the file is unknown or finished.
+    /// Replaces the request of a file. Returns `None` if the file is unknown or finished.
     pub(super) fn replace_request(
         &mut self,
         id: NodeId,
         request: FetchRecord,
         now: Tick,
-    ) -> Option<Option<JobId>> {
+    ) -> Option<JobUpdate> {
         let file = self.get(id)?;
-        let job = if let Phase::Transferring { job, .. } = file.phase {
-            Some(job)
-        } else {
-            None
-        };
         // The TTL of a job in the planner cannot be changed, so a new TTL requires a new job.
-        let needs_new_job = job.is_some() && file.request.ttl_ms != request.ttl_ms;
+        let has_new_ttl = file.request.ttl_ms != request.ttl_ms;
+        let update = match file.phase {
+            Phase::Transferring { job, .. } if has_new_ttl => JobUpdate::Cancel(job),
+            Phase::Transferring { job, .. } => JobUpdate::Reprioritize(job),
+            _ => JobUpdate::Nothing,
+        };
+        let needs_new_job = matches!(update, JobUpdate::Cancel(_));
         let phase = if needs_new_job {
             Phase::Waiting
         } else {
@@ -195,7 +203,7 @@ impl RequestedFiles {
             file.scanned_prefix = None;
         }
         self.set_phase(id, phase, now);
-        Some(job)
+        Some(update)
     }
 
     /// Moves a file to another phase, and updates the queues, timers and counters accordingly.
@@ -267,6 +275,7 @@ impl RequestedFiles {
 
         let phase = match outcome {
             JobOutcome::Done => {
+                // A job may cover only part of the file, so scan for more missing chunks.
                 file.rescans = 0;
                 Phase::Waiting
             }
@@ -308,7 +317,7 @@ impl RequestedFiles {
     /// Returns the next file to scan whose priority has room in the planner, and the prefix that
     /// has already been scanned.
     pub(super) fn next(&mut self, now: Tick) -> Option<(NodeId, Option<ScannedPrefix>)> {
-        let (id, scanned_prefix) = (0..=10).rev().find_map(|priority: u8| {
+        let (id, scanned_prefix) = (0..=MAX_PRIORITY).rev().find_map(|priority: u8| {
             let id = self.waiting_with_priority(priority).next()?;
             let has_room = self.chunks_in_planner[usize::from(priority)] < MAX_CHUNKS_IN_PLANNER;
             has_room.then(|| (id, self.files[&id].scanned_prefix))
@@ -325,15 +334,12 @@ impl RequestedFiles {
             .files
             .get(&id)
             .is_some_and(|file| file.is_requested_again);
-        self.set_phase(
-            id,
-            if is_requested_again {
-                Phase::Waiting
-            } else {
-                Phase::COMPLETED
-            },
-            now,
-        );
+        let phase = if is_requested_again {
+            Phase::Waiting
+        } else {
+            Phase::COMPLETED
+        };
+        self.set_phase(id, phase, now);
     }
 }
 
@@ -434,11 +440,12 @@ mod tests {
             if is_requested_again {
                 assert_eq!(
                     requested.replace_request(NodeId(1), request(5, 1), Tick(0)),
-                    Some(None)
+                    Some(JobUpdate::Nothing)
                 );
             }
             requested.finish_scan(NodeId(1), Tick(0));
-            assert_eq!(requested.is_waiting(NodeId(1)), is_requested_again);
+            let is_waiting = requested.files[&NodeId(1)].phase == Phase::Waiting;
+            assert_eq!(is_waiting, is_requested_again);
         }
         assert_eq!(requested.unfinished_count(), 0);
     }

@@ -184,7 +184,8 @@ pub(super) fn resident_chunks(
                 .filter(|extent| !extent.id.is_hole() && !missing.contains(&extent.id));
             resident.extend(local.map(|extent| (extent.id, extent.len_bytes)));
         }
-        Ok(true)
+        let should_continue = true;
+        Ok(should_continue)
     })?;
     Ok(resident)
 }
@@ -248,14 +249,18 @@ impl RangeResidency {
     }
 
     fn followed_by(self, next: Self) -> Self {
-        let joined = u64::from(self.is_end_local && next.is_start_local);
         let [first, second] = [self.residency, next.residency];
+        let mut ranges = first.ranges + second.ranges;
+        if self.is_end_local && next.is_start_local {
+            // The two runs that meet at the boundary become one.
+            ranges -= 1;
+        }
         Self {
             total: self.total.plus(next.total),
             local: self.local.plus(next.local),
             residency: FileResidency {
                 bytes: first.bytes + second.bytes,
-                ranges: first.ranges + second.ranges - joined,
+                ranges,
             },
             is_start_local: self.is_start_local,
             is_end_local: next.is_end_local,
@@ -317,8 +322,10 @@ impl<'a> Scanner<'a> {
         for extent in extents {
             let start = end;
             end += extent.len_bytes;
+            // Only a resumed scan may skip extents, because the first scan computes the totals.
+            let is_full = self.end.is_some();
             if let Some(from) = self.resume_from
-                && (end <= from || self.end.is_some())
+                && (end <= from || is_full)
             {
                 continue;
             }

@@ -98,6 +98,12 @@ impl Scheduler {
         self.dispatch(now, PlannerEvent::SetSettings(settings));
     }
 
+    /// Returns an error if the network mode forbids fetching even for a waiting read.
+    pub(super) fn read_rejection(&self) -> Option<Error> {
+        let can_wait = false;
+        self.network_mode.rejection(can_wait)
+    }
+
     /// Returns true if reads of file `file` have to wait because its fetch is paused.
     pub(super) fn blocks_readers(&self, file: NodeId) -> bool {
         self.settings.pause_blocks_readers && self.requested.is_paused(file)
@@ -111,15 +117,12 @@ impl Scheduler {
 
     /// Pauses all fetches if the user or a metered network requires it, and resumes them otherwise.
     pub(super) fn update_pause(&mut self, now: Tick) {
-        let all = TransferScope::All;
-        self.dispatch(
-            now,
-            if self.should_pause_fetches() {
-                PlannerEvent::Pause(all)
-            } else {
-                PlannerEvent::Resume(all)
-            },
-        );
+        let event = if self.should_pause_fetches() {
+            PlannerEvent::Pause(TransferScope::All)
+        } else {
+            PlannerEvent::Resume(TransferScope::All)
+        };
+        self.dispatch(now, event);
     }
 
     /// Passes an event to the planner. Chunk requests must use `transfer` instead.
@@ -252,13 +255,23 @@ impl Scheduler {
 
 impl FetchState {
     /// Executes the planner's pending actions, then runs the callbacks of finished reads with the
-    /// lock released. `cause` is the error of the most recently reported chunk failure.
-    pub(super) fn pump(&self, scheduler: &mut SchedulerGuard<'_>, cause: Option<&Error>) {
+    /// lock released.
+    pub(super) fn pump(&self, scheduler: &mut SchedulerGuard<'_>) {
+        self.pump_with_cause(scheduler, None);
+    }
+
+    /// Like [`Self::pump`]. `cause` is the error of the most recently reported chunk failure.
+    pub(super) fn pump_with_cause(
+        &self,
+        scheduler: &mut SchedulerGuard<'_>,
+        cause: Option<&Error>,
+    ) {
         let now = self.now();
         let mut started_calls = 0;
         while let Some(action) = scheduler.planner.poll(now) {
             match action {
                 PlannerAction::Start(request) => {
+                    // A call has the id of its first request.
                     if request.call_id == request.id {
                         started_calls += 1;
                     }
@@ -270,6 +283,7 @@ impl FetchState {
                 PlannerAction::Reprioritize(..) => {}
                 PlannerAction::Abandon(request) => _ = scheduler.close_request(request),
                 PlannerAction::Finished(job, outcome) => {
+                    // Each `finish_job` returns true if the job was its own.
                     if scheduler.prefetches.finish_job(job, outcome, cause) {
                         scheduler.has_lost_prefetches |= outcome == JobOutcome::TimedOut;
                     } else if scheduler.readers.finish_job(job, outcome, cause) {
@@ -289,11 +303,11 @@ impl FetchState {
         for _ in 0..started_calls.min(scheduler.ready_calls.len()) {
             self.idle_workers.notify_one();
         }
-        self.callback(scheduler);
+        self.run_callbacks(scheduler);
     }
 
     /// Runs the callbacks of finished reads, releasing the lock while they run.
-    pub(super) fn callback(&self, scheduler: &mut SchedulerGuard<'_>) {
+    pub(super) fn run_callbacks(&self, scheduler: &mut SchedulerGuard<'_>) {
         let completed = scheduler.readers.take_completed();
         if completed.is_empty() {
             return;
@@ -325,7 +339,8 @@ impl FetchState {
         while !scheduler.is_shut_down {
             self.fail_overdue_reads(&mut scheduler);
             self.cancel_exited_readers(&mut scheduler);
-            self.pump(&mut scheduler, None);
+            self.pump(&mut scheduler);
+            // The calls above may have released the lock.
             if scheduler.is_shut_down {
                 break;
             }
@@ -349,7 +364,7 @@ impl FetchState {
                 .progress(*job, now)
                 .is_some_and(|progress| progress.state != TransferState::Paused)
         };
-        if self.server.is_some() && overdue.iter().any(is_active) {
+        if self.is_device() && overdue.iter().any(is_active) {
             scheduler.outage.record_timeout(now, self.deadline / 2);
         }
         scheduler.fail_reads(now, None, |job| overdue.contains(&job));

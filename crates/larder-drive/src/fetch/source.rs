@@ -102,10 +102,11 @@ impl ChunkSource for ServerChunks {
         {
             return Err(error);
         }
-        if !has_arrived.contains(&false) {
+        if has_arrived.iter().all(|arrived| *arrived) {
             return Ok(());
         }
 
+        // Some chunks are still absent, so report the result of the first attempt.
         outcome?;
         for index in absent {
             if !has_arrived[index] {
