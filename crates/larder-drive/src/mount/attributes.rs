@@ -156,7 +156,8 @@ impl Mount {
             .table
             .handle(handle)
             .and_then(|open| open.file.resize(size));
-        result.and(self.release(handle))
+        let released = self.release(handle);
+        result.and(released)
     }
 
     /// Returns the value of an extended attribute.
@@ -218,13 +219,12 @@ impl Mount {
     /// Returns the open file of a node whose last name was removed through this mount. `None` if
     /// the file is not open, or if another frontend has restored it.
     fn unlinked_file(&self, id: NodeId) -> Result<Option<Arc<WorkingFile>>> {
-        match self
-            .table
-            .find(id)
-            .filter(|file| file.unlinked_locally.load(Ordering::Acquire))
+        if let Some(file) = self.table.find(id)
+            && file.unlinked_locally.load(Ordering::Acquire)
+            && file.is_removed()?
         {
-            Some(file) if file.is_removed()? => Ok(Some(file)),
-            _ => Ok(None),
+            return Ok(Some(file));
         }
+        Ok(None)
     }
 }

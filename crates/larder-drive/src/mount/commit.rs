@@ -142,7 +142,7 @@ impl WorkingFile {
     }
 
     fn commit_locked(&self, durability: Durability, remote: RemoteContent) -> Result<bool> {
-        if self.is_published(durability) {
+        if self.finish_if_clean(durability) {
             return Ok(false);
         }
 
@@ -157,32 +157,33 @@ impl WorkingFile {
         let published = self.store_chunks(&snapshot, remote).and_then(|manifest| {
             let root = self.store_manifest(&snapshot, &manifest)?;
             let exists = self.publish(&snapshot, &root, durability)?;
-            Ok((manifest, exists.then_some(root)))
+            Ok((manifest, root, exists))
         });
         if published.is_err() {
             self.unfreeze();
         }
-        let (manifest, root) = published?;
-        let Some(root) = root else {
+        let (manifest, root, exists) = published?;
+        if !exists {
             // The file was removed, so the catalog does not refer to the new chunks. The changes
             // stay uncommitted, and the lease protects their chunks.
             self.set_base(&snapshot, manifest);
             return Ok(false);
-        };
+        }
 
         *self.pin.lock() = pin;
         self.finish_commit(snapshot, manifest, root);
-        self.data.lock().interim_since =
-            (durability == Durability::Power).then(|| self.shared.drive.now());
+        let is_fsync = durability == Durability::Power;
+        self.data.lock().interim_since = is_fsync.then(|| self.shared.drive.now());
         Ok(true)
     }
 
     /// Returns true if there is nothing to publish. On close, also marks a version published by an
     /// earlier fsync as final rather than interim.
-    fn is_published(&self, durability: Durability) -> bool {
+    fn finish_if_clean(&self, durability: Durability) -> bool {
         let mut data = self.data.lock();
         let is_clean = data.is_clean();
-        if is_clean && durability == Durability::Process {
+        let is_close = durability == Durability::Process;
+        if is_clean && is_close {
             data.interim_since = None;
         }
         is_clean
@@ -265,6 +266,7 @@ impl WorkingFile {
         )))
     }
 
+    /// Freezes the changes so far. Follow this with `set_base` or `unfreeze`.
     fn snapshot(&self) -> Result<Snapshot> {
         let mut data = self.lock_all()?;
         self.flush_stream(&mut data)?;
@@ -272,9 +274,10 @@ impl WorkingFile {
         data.frozen = Some(layer.clone());
         data.min_size = data.size;
         let start = data.stream_start();
-        let bytes = data.stream.as_ref().map_or(Vec::new(), |stream| {
-            stream.slices(start, data.size).concat()
-        });
+        let bytes = match &data.stream {
+            Some(stream) => stream.slices(start, data.size).concat(),
+            None => Vec::new(),
+        };
         Ok(Snapshot {
             size: data.size,
             generation: data.generation,
@@ -303,6 +306,7 @@ impl WorkingFile {
             &snapshot.base,
             0..*tail_at,
             &mut |fragment| {
+                // With a boundary on each side, a chunk is reused without being read.
                 let keep_as_is = remote != RemoteContent::Fetch && fragment.is_whole_chunk();
                 let result = if keep_as_is {
                     rechunker
@@ -449,6 +453,7 @@ impl WorkingFile {
 
         if let Some(stream) = &mut data.stream {
             stream.dirty = false;
+            // Keep a short last chunk in memory, so that the next append need not read it again.
             let last = manifest.extents().last();
             let start = snapshot.size - last.map_or(0, |extent| extent.len_bytes);
             if start >= stream.start() && snapshot.size - start <= MAX_RETAINED_TAIL_BYTES {

@@ -221,7 +221,8 @@ impl Mount {
     /// Same as [`Mount::flush`]; errors of fdatasync(2).
     pub fn fsync(&self, handle: Handle) -> Result<()> {
         let open = self.table.handle(handle)?;
-        if open.file.commit(Durability::Power)? {
+        let has_committed = open.file.commit(Durability::Power)?;
+        if has_committed {
             return Ok(());
         }
         // An earlier close or rename may have been committed without waiting for the disk.
@@ -295,8 +296,7 @@ impl Mount {
     }
 
     /// Makes changes of names in a folder, and all other earlier commits, durable.
-    pub fn fsync_folder(&self, id: NodeId) -> Result<()> {
-        let _ = id;
+    pub fn fsync_folder(&self, _id: NodeId) -> Result<()> {
         self.drive.chunks().sync()
     }
 
@@ -312,18 +312,24 @@ impl Mount {
     pub(super) fn publish_all(&self, rescue: fn(&WorkingFile, Error) -> Result<()>) -> Result<()> {
         let mut result = Ok(());
         for file in self.table.all() {
-            let saved = file
-                .commit(Durability::Process)
-                .map(|_| self.table.drop_saved(file.id));
-            let Err(error) = saved.or_else(|error| rescue(&file, error)) else {
+            let Err(cause) = file.commit(Durability::Process) else {
+                self.table.drop_saved(file.id);
                 continue;
             };
-            result = result.and(Err(match self.drive.path_of(file.id) {
+            let Err(error) = rescue(&file, cause) else {
+                continue;
+            };
+            let error = match self.drive.path_of(file.id) {
                 Ok(path) => error.context(path),
                 Err(_) => error,
-            }));
+            };
+            if result.is_ok() {
+                result = Err(error);
+            }
         }
-        result.and(self.drive.chunks().sync())
+
+        let synced = self.drive.chunks().sync();
+        result.and(synced)
     }
 
     /// Publishes a draft that is about to get another name, so that other frontends see a file

@@ -36,7 +36,7 @@ fn save_separately(file: &WorkingFile, cause: Error) -> Result<()> {
     let name = match file.create_separate_file(&salvaged.root, salvaged.mtime, Durability::Process)
     {
         Err(error) if error.kind() == ErrorKind::Exists => return Err(cause),
-        name => name?.name,
+        created => created?.name,
     };
     let message =
         format!("changes were saved in \"{name}\", with zeros for content that could not be read");

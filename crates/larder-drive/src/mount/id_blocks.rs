@@ -77,9 +77,13 @@ impl IdBlocks {
             return id.0;
         }
         let block_number = self.map.read().numbers.get(&block).copied();
-        block_number
-            .or_else(|| self.add(block))
-            .map_or(id.0, |number| rebase(number, id.0))
+        if let Some(number) = block_number {
+            return rebase(number, id.0);
+        }
+        match self.add(block) {
+            Some(number) => rebase(number, id.0),
+            None => id.0,
+        }
     }
 
     /// Returns the node with this inode number.
@@ -110,13 +114,14 @@ impl IdBlocks {
     }
 
     fn store(&self, blocks: &[u64]) -> Result<()> {
-        let Some(drive) = self
-            .drive
-            .upgrade()
-            .filter(|drive| drive.past_time().is_none())
-        else {
+        let Some(drive) = self.drive.upgrade() else {
             return Ok(());
         };
+        // A view of the past is read-only.
+        if drive.past_time().is_some() {
+            return Ok(());
+        }
+
         let value = Some(
             blocks
                 .iter()
@@ -128,6 +133,7 @@ impl IdBlocks {
             key: INODE_BLOCKS.to_vec(),
             value,
         }];
+        // No user makes this change, so it is committed as root.
         let actor = Actor::new(Frontend::Mount, 0, 0, "");
         drive
             .commits()
@@ -138,7 +144,8 @@ impl IdBlocks {
 
 /// Returns the id or number in `block` at the position that `other` has in its own block.
 fn rebase(block: u64, other: u64) -> u64 {
-    block << BLOCK_BITS | other & ((1 << BLOCK_BITS) - 1)
+    let position = other & ((1 << BLOCK_BITS) - 1);
+    (block << BLOCK_BITS) | position
 }
 
 #[cfg(test)]

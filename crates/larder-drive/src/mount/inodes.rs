@@ -220,13 +220,13 @@ impl InodeMaps {
     fn sweep(&mut self, inode: Inode) {
         let is_unused =
             |replaced: &ReplacedContent| replaced.forgotten && replaced.file.strong_count() == 0;
-        if !self.replaced.get(&inode).is_some_and(is_unused) {
-            return;
-        }
-        let id = self.replaced.remove(&inode).map(|replaced| replaced.id);
-        if let Some((id, inodes)) =
-            id.and_then(|id| Some((id, self.replaced_by_node.get_mut(&id)?)))
-        {
+        let id = match self.replaced.get(&inode) {
+            Some(replaced) if is_unused(replaced) => replaced.id,
+            _ => return,
+        };
+
+        self.replaced.remove(&inode);
+        if let Some(inodes) = self.replaced_by_node.get_mut(&id) {
             inodes.retain(|old| *old != inode);
             if inodes.is_empty() {
                 self.replaced_by_node.remove(&id);
@@ -241,12 +241,7 @@ impl InodeMaps {
         while self.current.len() > MAX_RENUMBERED {
             let can_revert =
                 |(_, id): &(&Inode, &NodeId)| !self.replaced.contains_key(&original(**id));
-            let Some((inode, id)) = self
-                .nodes
-                .iter()
-                .find(can_revert)
-                .map(|(inode, id)| (*inode, *id))
-            else {
+            let Some((&inode, &id)) = self.nodes.iter().find(can_revert) else {
                 return;
             };
             self.nodes.remove(&inode);

@@ -133,6 +133,7 @@ impl LiveAttrs {
     /// Same as [`UnlinkedXattrs::set`].
     pub fn set_xattr(&mut self, xattr: Xattr<'_>, now: Timestamp) -> Result<()> {
         self.xattrs.set(xattr)?;
+        // This updates only the ctime.
         self.set_unlinked_attrs(&Attrs::default(), now);
         Ok(())
     }
@@ -200,6 +201,7 @@ impl LiveAttrs {
             depth: 0,
             extents: Vec::new(),
         });
+        // Keep an mtime that another frontend has set since the last local write.
         if self.external_mtime != Some(node.mtime) {
             node.mtime = self.mtime;
         }
@@ -271,7 +273,10 @@ impl UnlinkedXattrs {
     /// [`MAX_UNLINKED_XATTR_BYTES`].
     pub fn set(&mut self, Xattr { name, value, mode }: Xattr<'_>) -> Result<()> {
         let Some(value) = value else {
-            return self.0.remove(name).map(drop).ok_or_else(|| not_found(name));
+            return match self.0.remove(name) {
+                Some(_) => Ok(()),
+                None => Err(not_found(name)),
+            };
         };
 
         let exists = self.0.contains_key(name);

@@ -33,6 +33,7 @@ impl Mount {
         let close_count = self.table.close_count();
         let node = self.drive.catalog().lookup(parent, name)?;
         let live = match self.table.live_node(node.id) {
+            // The file was closed during the lookup, so `node` may lack its last changes.
             Ok(None) if self.table.was_closed(node.id, close_count) => self.node(node.id).map(Some),
             live => live,
         };
@@ -54,7 +55,7 @@ impl Mount {
         let node = self.drive.catalog().lookup_local(parent, name).ok()?;
         let was_open =
             self.table.find(node.id).is_some() || self.table.was_closed(node.id, close_count);
-        (!was_open).then_some(node)
+        if was_open { None } else { Some(node) }
     }
 
     /// Returns up to `limit` entries after the name `after`, in byte order of their names,
@@ -203,7 +204,8 @@ impl Mount {
         to: Location,
     ) -> Result<Vec<(Location, Node)>> {
         let info = desktop_trash::info_location(self.drive.catalog(), &to)?;
-        let mut removed = vec![(to, self.remove(actor, from.0, &from.1, Unlink::Tree)?)];
+        let trashed = self.remove(actor, from.0, &from.1, Unlink::Tree)?;
+        let mut removed = vec![(to, trashed)];
         // Desktops ignore a record without a file, so a failure does not matter.
         if let Some(info) = info
             && let Ok(node) = self.unlink(actor, info.0, &info.1)
@@ -335,7 +337,10 @@ impl Mount {
             }
         };
 
-        let replaced = target.filter(|target| flags.replace() && target.id != node.id);
+        let replaced = match target {
+            Some(target) if flags.replace() && target.id != node.id => Some(target),
+            _ => None,
+        };
         self.commit_removal(actor, replaced.as_ref(), expect, ops)?;
         Ok((node.id, target_id))
     }

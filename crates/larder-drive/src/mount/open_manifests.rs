@@ -38,7 +38,7 @@ impl OpenFileData {
         self.update_reservation();
     }
 
-    /// Drops the pages of the committed manifest.
+    /// Resets the manifest to the committed root, with no pages loaded. Creates it if necessary.
     fn unload_pages(&mut self) -> Result<()> {
         self.set_manifest(LazyManifest::new(&self.root)?);
         Ok(())
@@ -75,12 +75,15 @@ impl WorkingFile {
         Ok(is_loaded.then_some(data))
     }
 
+    /// Locks the data. A clean file first catches up with the commits of other frontends.
     fn lock_current(&self) -> Result<OpenFileGuard<'_>> {
         let mut data = self.data.lock();
         if self.stale.load(Ordering::Acquire) && data.is_clean() {
             self.stale.store(false, Ordering::Release);
-            self.sync_with_catalog(&mut data)
-                .inspect_err(|_| self.stale.store(true, Ordering::Release))?;
+            if let Err(error) = self.sync_with_catalog(&mut data) {
+                self.stale.store(true, Ordering::Release);
+                return Err(error);
+            }
         }
         Ok(data)
     }
@@ -116,7 +119,8 @@ impl WorkingFile {
             }
 
             let bytes = charged_bytes(manifest.entry_count_after_expanding(range));
-            if !self.reserve_memory(&mut data, bytes, range, &mut has_unloaded)? {
+            let is_reserved = self.reserve_memory(&mut data, bytes, range, &mut has_unloaded)?;
+            if !is_reserved {
                 continue;
             }
 
@@ -157,6 +161,7 @@ impl WorkingFile {
             return Ok(true);
         }
 
+        // Writers always load the whole manifest.
         if *range == WHOLE_FILE {
             unlocked(data, || (self.shared.evict_manifests)());
             if data.manifest_memory.grow_to(bytes) {

@@ -136,6 +136,7 @@ impl PartialRead {
                 let id = fragment.chunk().expect("only chunks are missing");
                 let body = bodies.get(&id).expect("a read gets all of its chunks");
                 if let Some(fetcher) = drive.contents().fetcher() {
+                    // Mark the bytes as read, so that the fetch buffer can release the chunk.
                     fetcher.take_fetched(&id, fragment.len as usize);
                 }
                 slice_chunk(body, &fragment)
@@ -241,7 +242,7 @@ impl WorkingFile {
             file: self.clone(),
             node: self.source_node(),
             file_bytes,
-            parts: Vec::with_capacity(fragments.len() + 2),
+            parts: Vec::with_capacity(fragments.len() + tail.len()),
             missing: Chunks::new(),
             upcoming,
             _lease: lease,
@@ -347,14 +348,8 @@ fn add_chunk(chunks: &mut Chunks, fragment: &Fragment) {
     if chunks.iter().all(|(other, _)| *other != id) {
         // A fragment that stands for an unloaded manifest page does not have the length of the
         // page, so assume the maximum.
-        chunks.push((
-            id,
-            if chunk_len == u32::MAX {
-                PAGE_BYTES
-            } else {
-                chunk_len
-            },
-        ));
+        let is_page = chunk_len == u32::MAX;
+        chunks.push((id, if is_page { PAGE_BYTES } else { chunk_len }));
     }
 }
 

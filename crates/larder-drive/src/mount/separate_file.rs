@@ -55,10 +55,11 @@ impl WorkingFile {
     /// open content or the file was purged. A device may purge a file that was opened after the
     /// server removed its folder.
     pub(super) fn is_separate(&self) -> Result<bool> {
-        let is_gone =
-            || Ok::<_, Error>(existing(self.shared.drive.catalog().node(self.id))?.is_none());
-        if !self.replaced.load(Ordering::Acquire) && self.was_purged() && is_gone()? {
-            self.replaced.store(true, Ordering::Release);
+        if !self.replaced.load(Ordering::Acquire) && self.was_purged() {
+            let is_gone = existing(self.shared.drive.catalog().node(self.id))?.is_none();
+            if is_gone {
+                self.replaced.store(true, Ordering::Release);
+            }
         }
         Ok(self.replaced.load(Ordering::Acquire))
     }
@@ -168,7 +169,8 @@ impl WorkingFile {
             None => {
                 let mut copies = Vec::new();
                 for record in records(catalog, RawTable::Conflicts) {
-                    if let Ok(conflict) = Conflict::decode(&record?.1)
+                    let (_, value) = record?;
+                    if let Ok(conflict) = Conflict::decode(&value)
                         && conflict.theirs() == self.id
                     {
                         copies.push(conflict.ours);
@@ -177,11 +179,9 @@ impl WorkingFile {
                 copies
             }
         };
-        let copies = copies
-            .into_iter()
-            .filter_map(|copy| catalog.node(copy).ok());
         Ok(copies
             .into_iter()
+            .filter_map(|copy| catalog.node(copy).ok())
             .find(|copy| copy.nlink > 0 && copy.manifest_root() == Some(base)))
     }
 

@@ -25,12 +25,11 @@ impl Mount {
         if len == 0 {
             return Err(Error::invalid("fallocate: the range is empty"));
         }
-        let end = offset.checked_add(len).filter(|end| *end <= MAX_FILE_BYTES);
-        open.file.allocate(
-            offset,
-            end.ok_or_else(|| too_large_error("fallocate"))?,
-            mode,
-        )
+        let end = offset
+            .checked_add(len)
+            .filter(|end| *end <= MAX_FILE_BYTES)
+            .ok_or_else(|| too_large_error("fallocate"))?;
+        open.file.allocate(offset, end, mode)
     }
 
     /// Returns the start of the next data or hole, at or after `offset`. There is a hole at the end
@@ -155,7 +154,8 @@ impl Mount {
 
         for ids in remote.chunks(MAX_MISSING_QUERY_IDS) {
             // If the server is unreachable, the read that replaces the copy reports the error.
-            if !server.missing(ids).is_ok_and(|missing| missing.is_empty()) {
+            let has_all = server.missing(ids).is_ok_and(|missing| missing.is_empty());
+            if !has_all {
                 return Ok(HashSet::new());
             }
             confirmed.extend(ids);
@@ -190,7 +190,8 @@ impl WorkingFile {
     fn allocate(&self, offset: u64, end: u64, mode: Allocate) -> Result<()> {
         if mode != Allocate::PunchHole {
             let data = self.lock_all()?;
-            let needed = data.holes_in(offset, end) + end.saturating_sub(offset.max(data.size));
+            let bytes_past_end = end.saturating_sub(offset.max(data.size));
+            let needed = data.holes_in(offset, end) + bytes_past_end;
             drop(data);
             // Check without holding the file's lock, because the check may wait for garbage
             // collection.
@@ -265,7 +266,10 @@ impl WorkingFile {
 
         let stream_start = data.stream_start();
         let found = data.walk(offset..stream_start, |fragment| {
-            let is_match = (fragment.backing == BackingStore::Hole) == (target == Seek::Hole);
+            let is_match = match target {
+                Seek::Hole => fragment.backing == BackingStore::Hole,
+                Seek::Data => fragment.backing != BackingStore::Hole,
+            };
             if is_match {
                 ControlFlow::Break(fragment.offset)
             } else {

@@ -56,6 +56,8 @@ impl Staging {
                 buffer[at as usize..end].copy_from_slice(bytes);
                 return Ok(());
             }
+
+            // The write does not fit in memory, so move the staged bytes to a file.
             let file = temp_file::create(&self.dir)?;
             file.write_all_at(buffer, 0).map_err(staging_error)?;
             self.bytes = Storage::File(Arc::new(file));
@@ -86,7 +88,11 @@ impl Staging {
                 read_memory(buffer, at, &mut bytes)?;
                 Ok(StagedSlice::Read(bytes))
             }
-            Storage::File(file) => Ok(StagedSlice::Deferred(file.clone(), at, len)),
+            Storage::File(file) => Ok(StagedSlice::Deferred {
+                file: file.clone(),
+                at,
+                len,
+            }),
         }
     }
 
@@ -97,7 +103,8 @@ impl Staging {
 
     /// Drops all bytes and releases their space.
     pub fn clear(&mut self) {
-        if !matches!(&self.bytes, Storage::Memory(buffer, _) if buffer.is_empty()) {
+        let is_empty = matches!(&self.bytes, Storage::Memory(buffer, _) if buffer.is_empty());
+        if !is_empty {
             *self = Staging::new(self.dir.clone(), self.budget.clone());
         }
     }
@@ -106,7 +113,7 @@ impl Staging {
 /// Staged bytes, in memory or still to be read.
 pub(super) enum StagedSlice {
     Read(Vec<u8>),
-    Deferred(Arc<File>, u64, u64),
+    Deferred { file: Arc<File>, at: u64, len: u64 },
 }
 
 impl StagedSlice {
@@ -114,7 +121,7 @@ impl StagedSlice {
     pub fn bytes(self) -> Result<bytes::Bytes> {
         match self {
             StagedSlice::Read(bytes) => Ok(bytes.into()),
-            StagedSlice::Deferred(file, at, len) => {
+            StagedSlice::Deferred { file, at, len } => {
                 let mut bytes = vec![0; len as usize];
                 file.read_exact_at(&mut bytes, at).map_err(staging_error)?;
                 Ok(bytes.into())

@@ -48,6 +48,7 @@ impl Block {
     fn append(&mut self, bytes: &[u8]) -> bool {
         let end = self.to + bytes.len();
         if end > self.bytes.len() {
+            // Grow by doubling, but exceed the usual capacity only as far as necessary.
             let len = end.next_power_of_two().min(BLOCK_CAPACITY.max(end));
             if !self.reserved.grow_to(len) {
                 return false;
@@ -130,6 +131,7 @@ impl AppendStream {
     /// Starts a stream at `start`, a chunk boundary, with `tail`, the bytes that follow it in the
     /// file. Returns `None` if there is no memory.
     pub fn new(budget: &MemoryBudget, start: u64, tail: &[u8]) -> Option<Self> {
+        // The first block starts empty and grows on demand. It needs no headroom.
         let mut filling = Block::new(budget, 0, 0)?;
         if !filling.append(tail) {
             return None;
@@ -156,6 +158,7 @@ impl AppendStream {
         self.start + self.chunking.block().map_or(0, |block| block.len() as u64)
     }
 
+    /// Returns true if a full block is being chunked, or is waiting for a retry.
     pub fn is_chunking(&self) -> bool {
         self.chunking.block().is_some()
     }

@@ -41,7 +41,7 @@ struct Slot {
 impl Slot {
     /// Releases the write guard if the file has no writers and is saved. Returns true if the slot
     /// can be dropped.
-    fn drop_saved(&mut self) -> bool {
+    fn release_if_saved(&mut self) -> bool {
         let saved = self.writers == 0 && self.file.is_saved();
         if saved {
             self.write_guard = None;
@@ -110,6 +110,7 @@ pub(super) struct OpenFileTable {
     count: AtomicUsize,
     handles: [RwLock<HashMap<u64, Arc<OpenHandle>>>; SHARDS],
     next_handle: AtomicU64,
+    /// The number of slots without a handle, which exist only because their file is not saved yet.
     unsaved: AtomicUsize,
     closed: Mutex<ClosedFiles>,
     /// The inode numbers of files whose content was replaced while they were open.
@@ -192,9 +193,10 @@ impl OpenFileTable {
     }
 
     fn detach_replaced(&self, files: &mut Shard, id: NodeId) {
-        if files.current.get(&id).is_some_and(|slot| {
-            slot.file.keeps_replaced_content(slot.writers) && slot.file.is_replaced()
-        }) {
+        if let Some(slot) = files.current.get(&id)
+            && slot.file.keeps_replaced_content(slot.writers)
+            && slot.file.is_replaced()
+        {
             self.detach(files, id);
         }
     }
@@ -245,8 +247,9 @@ impl OpenFileTable {
 
         // A read-only open is allowed to get the old content until the other frontend's commit
         // returns, so the cheap check in `may_be_replaced` is enough for it.
+        let is_writer = files_in_use.is_some();
         if let Some(slot) = files.current.get(&id)
-            && (files_in_use.is_some() || slot.file.may_be_replaced())
+            && (is_writer || slot.file.may_be_replaced())
         {
             self.detach_replaced(&mut files, id);
         }
@@ -306,9 +309,13 @@ impl OpenFileTable {
             return;
         };
         slot.handles = slot.handles.saturating_sub(1);
-        if !slot.drop_saved() {
-            if slot.handles > 0 || self.unsaved.fetch_add(1, Ordering::Relaxed) < MAX_UNSAVED_FILES
-            {
+        let can_drop = slot.release_if_saved();
+        if !can_drop {
+            if slot.handles > 0 {
+                return;
+            }
+            let other_unsaved = self.unsaved.fetch_add(1, Ordering::Relaxed);
+            if other_unsaved < MAX_UNSAVED_FILES {
                 return;
             }
             self.unsaved.fetch_sub(1, Ordering::Relaxed);
@@ -321,11 +328,13 @@ impl OpenFileTable {
     }
 
     fn remove_file(&self, files: &mut Shard, file: &Arc<WorkingFile>) {
-        if file.data.lock().committed_generation > 0 {
+        let was_modified = file.data.lock().committed_generation > 0;
+        if was_modified {
             // Record this first, so that callers that no longer find the file see it as closed.
             self.closed.lock().add(file.id);
         }
-        if files.remove(file) {
+        let was_current = files.remove(file);
+        if was_current {
             self.count.fetch_sub(1, Ordering::AcqRel);
         }
     }
@@ -341,7 +350,8 @@ impl OpenFileTable {
             .chain(detached.iter_mut().filter(|slot| slot.file.id == id));
         let mut saved = Vec::new();
         for slot in slots {
-            if slot.drop_saved() {
+            let can_drop = slot.release_if_saved();
+            if can_drop {
                 saved.push(slot.file.clone());
             }
         }
@@ -437,9 +447,11 @@ impl OpenFileTable {
 
     /// Returns the open file behind a handle that is open for writing.
     pub fn writer(&self, handle: Handle) -> Result<Arc<OpenHandle>> {
-        Some(self.handle(handle)?)
-            .filter(|open| open.flags.write)
-            .ok_or_else(|| bad_handle_error(handle))
+        let open = self.handle(handle)?;
+        if !open.flags.write {
+            return Err(bad_handle_error(handle));
+        }
+        Ok(open)
     }
 
     /// Removes a handle.

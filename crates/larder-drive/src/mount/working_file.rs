@@ -145,11 +145,9 @@ impl WorkingFile {
 
     /// Returns the actor of the commits that publish content.
     pub fn commit_actor(&self) -> Actor {
-        Actor::for_mount(
-            self.shared.mount,
-            self.writer_uid.load(Ordering::Relaxed),
-            0,
-        )
+        let uid = self.writer_uid.load(Ordering::Relaxed);
+        let gid = 0;
+        Actor::for_mount(self.shared.mount, uid, gid)
     }
 
     /// Locks the data, brings it up to date, and loads the whole manifest.
@@ -164,26 +162,30 @@ impl WorkingFile {
     /// Returns true if a write may have to fetch something or wait for the lock. `at` is the offset
     /// of the write, or `None` for an append.
     pub fn may_wait(&self, at: Option<u64>) -> bool {
-        self.data.try_lock().is_none_or(|data| {
-            let lacks_pages = match &data.manifest {
-                Some(manifest) => !manifest.unread_pages(&WHOLE_FILE, 1).is_empty(),
-                None => data.root.depth > 0,
-            };
-            // A new append stream begins with the file's last chunk, which may have to be fetched.
-            let starts_stream =
-                data.stream.is_none() && data.size > 0 && at.is_none_or(|at| at == data.size);
-            let consolidates = data.live.len() > MAX_CHANGED_RANGES
-                || data.staged_since_recount > MAX_STAGED_BYTES;
-            lacks_pages || starts_stream || consolidates
-        })
+        let Some(data) = self.data.try_lock() else {
+            return true;
+        };
+
+        let lacks_pages = match &data.manifest {
+            Some(manifest) => !manifest.unread_pages(&WHOLE_FILE, 1).is_empty(),
+            None => data.root.depth > 0,
+        };
+        // A new append stream begins with the file's last chunk, which may have to be fetched.
+        let starts_stream =
+            data.stream.is_none() && data.size > 0 && at.is_none_or(|at| at == data.size);
+        let consolidates =
+            data.live.len() > MAX_CHANGED_RANGES || data.staged_since_recount > MAX_STAGED_BYTES;
+        lacks_pages || starts_stream || consolidates
     }
 
     /// Records whether saving this file succeeded, so that tools can report it.
     pub fn record_outcome(&self, failure: Option<&Error>) {
+        // The address tells apart the open files of one node.
+        let open_file_id = std::ptr::from_ref(self).addr();
         self.shared
             .drive
             .unsaved()
-            .record(self.id, std::ptr::from_ref(self).addr(), failure);
+            .record(self.id, open_file_id, failure);
     }
 
     /// Switches to the version that another frontend published. If local handles must keep their
@@ -402,7 +404,11 @@ impl WorkingFile {
         let body = unlocked(data, || {
             self.with_source_node(|node| self.shared.drive.contents().chunk(node, &id))
         });
-        if data.stream.is_none() && data.size == size && data.last_chunk() == Some(last) {
+
+        // If the file changed while the lock was released, the caller starts over.
+        let is_unchanged =
+            data.stream.is_none() && data.size == size && data.last_chunk() == Some(last);
+        if is_unchanged {
             data.stream = match body {
                 Err(error) if is_unreadable_content(&error) => {
                     AppendStream::new(&budget, size, &[])

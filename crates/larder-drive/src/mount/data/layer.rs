@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 /// The changed ranges. They do not overlap.
 #[derive(Clone, Debug, Default)]
 pub(in crate::mount) struct Layer {
+    /// The length and backing of each range, by its offset.
     runs: BTreeMap<u64, (u64, BackingStore)>,
 }
 
@@ -60,6 +61,7 @@ impl Layer {
         }
     }
 
+    /// Inserts the part of `run` that starts at `from`, if the run reaches that far.
     fn keep_tail(&mut self, run: Fragment, from: u64) {
         if run.end() > from {
             let rest = run.slice(from, run.end());

@@ -123,6 +123,7 @@ pub(super) struct OpenFileData {
     pub manifest_memory: Reservation,
     /// Number of operations that have temporarily released the lock and still need `manifest`.
     pub manifest_users: usize,
+    /// The offset from which the base version has been cut off by truncation.
     pub limit: u64,
     /// Changes that a commit is storing.
     pub frozen: Option<Arc<Layer>>,
@@ -158,6 +159,7 @@ impl OpenFileData {
             size: root.size_bytes,
             hole_bytes: root.size_bytes.saturating_sub(root.allocated_bytes),
             limit: root.size_bytes,
+            // An empty file has no manifest to load.
             manifest: (root.size_bytes == 0).then(Arc::default),
             manifest_memory,
             manifest_users: 0,
@@ -226,10 +228,8 @@ impl OpenFileData {
     pub fn holes_in(&self, from: u64, to: u64) -> u64 {
         let mut bytes = 0;
         self.for_each_fragment(from..to, |fragment| {
-            bytes += if fragment.backing == BackingStore::Hole {
-                fragment.len
-            } else {
-                0
+            if fragment.backing == BackingStore::Hole {
+                bytes += fragment.len;
             }
         });
         bytes
@@ -301,10 +301,12 @@ impl OpenFileData {
         } else {
             self.stage(at, before_stream)
         };
+        // Borrow the stream again, because `stage` needed all of `self`.
         let Some(stream) = &mut self.stream else {
             return Ok(false);
         };
         if let Err(error) = staged {
+            // Undo the append above.
             stream.truncate(end);
             return Err(error);
         }
@@ -360,19 +362,21 @@ impl OpenFileData {
     /// Returns the chunk at the end of the file, if a new append stream can begin at the start of
     /// that chunk and extend it.
     pub fn last_chunk(&self) -> Option<Fragment> {
-        let last = self.walk(self.size.checked_sub(1)?..self.size, ControlFlow::Break)?;
+        let last_byte = self.walk(self.size.checked_sub(1)?..self.size, ControlFlow::Break)?;
         let BackingStore::Chunk {
             skip, chunk_len, ..
-        } = last.backing
+        } = last_byte.backing
         else {
             return None;
         };
-        let start = last.offset.checked_sub(u64::from(skip))?;
-        if u64::from(skip) + 1 != u64::from(chunk_len)
-            || chunk_len as usize >= larder_core::chunker::MAX_BYTES
-        {
+        let start = last_byte.offset.checked_sub(u64::from(skip))?;
+        let ends_with_chunk = u64::from(skip) + 1 == u64::from(chunk_len);
+        let can_grow = (chunk_len as usize) < larder_core::chunker::MAX_BYTES;
+        if !ends_with_chunk || !can_grow {
             return None;
         }
+
+        // No part of the chunk may have been overwritten.
         let first = self.walk(start..self.size, ControlFlow::Break)?;
         (first.is_whole_chunk() && first.end() == self.size).then_some(first)
     }
