@@ -87,14 +87,26 @@ impl Acl {
     fn is_valid(&self) -> bool {
         let count = |tag| self.0.iter().filter(|entry| entry.tag == tag).count();
         let has_named = count(USER) + count(GROUP) > 0;
+        let is_mask_valid = if has_named {
+            count(MASK) == 1
+        } else {
+            count(MASK) <= 1
+        };
+        let has_required = [OWNER, OWNING_GROUP, OTHERS]
+            .into_iter()
+            .all(|tag| count(tag) == 1);
+        let is_well_formed = |entry: &Entry| {
+            let is_known_tag = matches!(
+                entry.tag,
+                OWNER | USER | OWNING_GROUP | GROUP | MASK | OTHERS
+            );
+            is_known_tag && entry.permissions <= 0o7
+        };
+
         self.0.is_sorted_by_key(|entry| entry.tag)
-            && self.0.iter().all(|entry| {
-                entry.permissions <= 7 && entry.tag.is_power_of_two() && entry.tag <= OTHERS
-            })
-            && [OWNER, OWNING_GROUP, OTHERS]
-                .into_iter()
-                .all(|tag| count(tag) == 1)
-            && (usize::from(has_named)..=1).contains(&count(MASK))
+            && self.0.iter().all(is_well_formed)
+            && has_required
+            && is_mask_valid
     }
 
     /// Returns the mode permission bits that correspond to this ACL.
@@ -127,7 +139,8 @@ impl Acl {
             .iter()
             .find(|entry| entry.tag == OWNING_GROUP)
             .map_or(0, |entry| entry.permissions);
-        mode & !0o070 | mode & group << 3
+        let group_bits = mode & (group << 3);
+        (mode & !0o070) | group_bits
     }
 
     /// Returns the ACL with its owner, mask (or group) and others entries taken from `mode`.
@@ -169,6 +182,8 @@ pub(crate) fn create_ops_without_mode(
     to: Location,
     mut node: NewNode,
 ) -> Result<Vec<Op>> {
+    // Request all permissions, and use a umask that reduces them to the original mode. A default
+    // ACL takes the place of that umask.
     let umask = !node.mode;
     node.mode |= if node.kind == NodeKind::Folder {
         0o777
@@ -198,7 +213,8 @@ pub(crate) fn create_ops_for_copy(
         node.mode = Acl::decode(value)?.mode_for_copy(node.mode);
     }
     xattrs.retain(|(name, _)| name != ACCESS && name != DEFAULT);
-    let acls = inherit(default, &mut node, 0)?;
+    let umask = 0;
+    let acls = inherit(default, &mut node, umask)?;
     Ok(create_ops_with_acls(to, node, acls))
 }
 

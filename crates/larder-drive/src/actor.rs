@@ -129,12 +129,14 @@ impl Authors {
 
     fn user_name(&self, uid: u32) -> String {
         let mut last_resolved = self.last_resolved.lock();
-        match &*last_resolved {
-            Some((user, name)) if *user == uid => name.clone(),
-            _ => last_resolved
-                .insert((uid, (self.local_name)(uid)))
-                .1
-                .clone(),
+        if let Some((last_uid, name)) = &*last_resolved
+            && *last_uid == uid
+        {
+            return name.clone();
         }
+
+        let name = (self.local_name)(uid);
+        *last_resolved = Some((uid, name.clone()));
+        name
     }
 }

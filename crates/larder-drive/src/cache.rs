@@ -10,13 +10,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// However much memory the cache lends, it keeps its configured size divided by this.
 const MIN_CAPACITY_DIVISOR: usize = 4;
+/// Estimated memory use of a cache entry, in addition to its chunk.
+const ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 #[derive(Clone)]
 pub(crate) struct ChunkWeighter;
 
 impl Weighter<ChunkId, Bytes> for ChunkWeighter {
     fn weight(&self, _id: &ChunkId, chunk: &Bytes) -> u64 {
-        chunk.len() as u64 + 64
+        chunk.len() as u64 + ENTRY_OVERHEAD_BYTES
     }
 }
 
@@ -39,7 +41,7 @@ pub(crate) struct Caches {
     min_capacity_bytes: usize,
 }
 
-/// Memory that the cache does without until this is dropped.
+/// Memory borrowed from the cache. The cache grows back when the loan is dropped.
 pub(crate) struct CacheLoan {
     caches: Arc<Caches>,
     reservation: Reservation,
@@ -47,6 +49,7 @@ pub(crate) struct CacheLoan {
 
 impl Drop for CacheLoan {
     fn drop(&mut self) {
+        // Release the whole reservation first, so that the new capacity includes it.
         self.reservation.shrink(0);
         self.caches.update_capacity();
     }

@@ -62,7 +62,8 @@ fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location
 
     let path = drive.path_of(to.0)?;
     let names: Vec<&[u8]> = path.names().iter().map(Name::as_bytes).collect();
-    let (volume, uid, needs_info) = match names.as_slice() {
+    // Linux desktops write an info file before they move a file to the trash. macOS does not.
+    let (volume, uid, is_linux_trash) = match names.as_slice() {
         [volume @ .., b".Trash", uid, b"files"] => (volume, *uid, true),
         [volume @ .., trash, b"files"] => {
             let uid = trash.strip_prefix(b".Trash-").unwrap_or_default();
@@ -74,8 +75,12 @@ fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location
 
     // A WebDAV client can mount any folder, and its uid is unknown.
     let is_own_trash = actor.frontend != Frontend::Mount
-        || (needs_info && volume.is_empty() && uid == actor.uid.to_string().as_bytes());
-    if !is_uid(uid) || !is_own_trash || existing(catalog.lookup(to.0, &to.1))?.is_some() {
+        || (is_linux_trash && volume.is_empty() && uid == actor.uid.to_string().as_bytes());
+    if !is_uid(uid) || !is_own_trash {
+        return Ok(false);
+    }
+    let is_name_taken = existing(catalog.lookup(to.0, &to.1))?.is_some();
+    if is_name_taken {
         return Ok(false);
     }
 
@@ -88,7 +93,7 @@ fn is_move_to_trash(drive: &Drive, actor: &Actor, from: &Location, to: &Location
         return Ok(false);
     }
 
-    if !needs_info {
+    if !is_linux_trash {
         return Ok(true);
     }
     let info = info_location(catalog, to)?;
@@ -103,6 +108,7 @@ fn is_safe_to_delete(
     from: &Location,
     may_empty: impl Fn(&Node) -> bool,
 ) -> Result<bool> {
+    // Only a device has an outbox.
     let outbox = drive.catalog().outbox();
     let keeps_history = match outbox {
         Some(outbox) => outbox.server_keeps_history()?,

@@ -39,7 +39,10 @@ struct Subscriber {
 
 /// The registry of commit subscribers. Also counts commits whose notification is pending.
 #[derive(Clone, Default)]
-pub struct Subscribers(Arc<RwLock<SubscriberList>>, Arc<AtomicUsize>);
+pub struct Subscribers {
+    list: Arc<RwLock<SubscriberList>>,
+    pending_count: Arc<AtomicUsize>,
+}
 
 /// Guard for a commit that may already be visible but has not been announced yet.
 pub(crate) struct PendingNotification<'a>(&'a AtomicUsize);
@@ -72,7 +75,7 @@ impl Subscribers {
         settle: Option<SettleFn>,
         expect_attrs: Option<ExpectAttrsFn>,
     ) -> Subscription {
-        let mut list = self.0.write();
+        let mut list = self.list.write();
         list.last_number += 1;
         let number = list.last_number;
         list.subscribers.push(Subscriber {
@@ -83,14 +86,14 @@ impl Subscribers {
         });
         Subscription {
             number,
-            subscribers: Arc::downgrade(&self.0),
+            subscribers: Arc::downgrade(&self.list),
         }
     }
 
     /// Tells all mounts except `mount` about the attributes that `ops` are about to set. Otherwise,
     /// a mount that later commits writes it had buffered before would overwrite those attributes.
     pub(crate) fn expect_attrs(&self, mount: u64, ops: &[Op]) {
-        let list = self.0.read();
+        let list = self.list.read();
         let others = list
             .subscribers
             .iter()
@@ -106,14 +109,14 @@ impl Subscribers {
 
     /// Marks a notification as pending until the guard is dropped.
     pub(crate) fn pending_notification(&self) -> PendingNotification<'_> {
-        self.1.fetch_add(1, Ordering::SeqCst);
-        PendingNotification(&self.1)
+        self.pending_count.fetch_add(1, Ordering::SeqCst);
+        PendingNotification(&self.pending_count)
     }
 
     /// Returns true while a commit from outside a mount may be visible but has not been announced
     /// yet.
     pub fn has_pending_notification(&self) -> bool {
-        self.1.load(Ordering::SeqCst) > 0
+        self.pending_count.load(Ordering::SeqCst) > 0
     }
 
     /// Notifies all subscribers of a commit, unless it changed nothing in the tree.
@@ -143,7 +146,7 @@ impl Subscribers {
     }
 
     fn broadcast(&self, event: CommitEvent<'_>) {
-        for subscriber in &self.0.read().subscribers {
+        for subscriber in &self.list.read().subscribers {
             (subscriber.callback)(&event);
         }
     }
@@ -151,7 +154,7 @@ impl Subscribers {
     /// Returns once all earlier notifications have taken effect.
     pub(crate) fn flush(&self) {
         let callbacks: Vec<SettleFn> = self
-            .0
+            .list
             .read()
             .subscribers
             .iter()

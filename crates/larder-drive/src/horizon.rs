@@ -43,11 +43,8 @@ impl HorizonState {
     /// Moves pins back so that they protect the versions replaced by a commit at `at`. A commit can
     /// be earlier than a pin if the clock was set back.
     fn cover(&mut self, at: Timestamp) {
-        while let Some((_, id)) = self
-            .pins_by_time
-            .last()
-            .copied()
-            .filter(|(time, _)| *time > at)
+        while let Some(&(time, id)) = self.pins_by_time.last()
+            && time > at
         {
             self.unpin(id);
             self.pin(id, at);
@@ -97,8 +94,9 @@ impl Horizon {
     /// Assigns a commit its timestamp, and registers it as in progress until the guard is dropped.
     pub(crate) fn begin(&self, now: impl FnOnce() -> Timestamp) -> PendingCommit<'_> {
         let mut state = self.0.lock();
-        let key = (now(), state.next_id());
-        state.cover(key.0);
+        let at = now();
+        let key = (at, state.next_id());
+        state.cover(at);
         state.pending.insert(key);
         PendingCommit { horizon: self, key }
     }

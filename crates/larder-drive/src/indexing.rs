@@ -75,16 +75,19 @@ impl<I: EvictableIndex> IndexMemory<I> {
         others.retain(|index| index.size_bytes() > 0 && !Arc::ptr_eq(index, current));
         let mut size_bytes =
             current.size_bytes() + others.iter().map(|index| index.size_bytes()).sum::<usize>();
-        others.retain(|index| {
-            let freed_bytes = if size_bytes > self.max_bytes {
-                index.evict()
-            } else {
-                None
-            };
-            size_bytes = size_bytes.saturating_sub(freed_bytes.unwrap_or_default());
-            freed_bytes.is_none()
-        });
-        *lru = others.iter().chain([current]).map(Arc::downgrade).collect();
+
+        let mut kept = Vec::new();
+        for index in others {
+            if size_bytes <= self.max_bytes {
+                kept.push(index);
+                continue;
+            }
+            match index.evict() {
+                Some(freed_bytes) => size_bytes = size_bytes.saturating_sub(freed_bytes),
+                None => kept.push(index),
+            }
+        }
+        *lru = kept.iter().chain([current]).map(Arc::downgrade).collect();
         if size_bytes <= self.max_bytes {
             Ok(())
         } else if current.size_bytes() > self.max_bytes {

@@ -29,10 +29,11 @@ impl KeyedLocks {
     /// `Unavailable` if the request is canceled while waiting.
     pub fn lock(&self, name: &str) -> Result<KeyedLock<'_>> {
         let mut locked = self.locked.lock();
-        while !locked.insert(name.to_owned()) {
+        while locked.contains(name) {
             stop::check()?;
             self.released.wait_for(&mut locked, CANCEL_CHECK_INTERVAL);
         }
+        locked.insert(name.to_owned());
         Ok(KeyedLock {
             locks: self,
             name: name.to_owned(),

@@ -145,9 +145,8 @@ impl PacedJob<'_> {
         }
         if let Some(rate) = self.rate {
             let due = Duration::from_secs_f64(self.done_bytes as f64 / rate.bytes_per_s() as f64);
-            self.maintenance
-                .lock
-                .pause(due.saturating_sub(self.maintenance.now().saturating_sub(self.started)));
+            let elapsed = self.maintenance.now().saturating_sub(self.started);
+            self.maintenance.lock.pause(due.saturating_sub(elapsed));
         }
     }
 }
@@ -350,10 +349,10 @@ impl Maintenance {
         let _guard = self.lock.acquire();
         let started = self.now();
         if accept_loss {
-            self.store.rebuild_accepting_loss()
+            self.store.rebuild_accepting_loss()?;
         } else {
-            self.store.rebuild()
-        }?;
+            self.store.rebuild()?;
+        }
         stop::start_phase("Counting files", 0);
         let recounted = self.recount()?;
         let elapsed = self.now().saturating_sub(started);
@@ -439,7 +438,9 @@ fn newest_path(catalog: &dyn Catalog, id: NodeId) -> Result<DrivePath> {
     let mut names = Vec::new();
     let mut node = catalog.node(id)?;
     while node.id != NodeId::ROOT && names.len() < name::MAX_PATH_DEPTH {
-        names.extend(node.name);
+        if let Some(name) = node.name {
+            names.push(name);
+        }
         node = catalog.node(node.parent)?;
     }
     names.reverse();

@@ -61,7 +61,7 @@ fn set_id_bits(mode: u16) -> u16 {
     } else {
         mode & SET_GID
     };
-    mode & SET_UID | set_gid
+    (mode & SET_UID) | set_gid
 }
 
 /// Returns the node's mode without the set-id bits that a change of owner or content clears in a
@@ -171,7 +171,7 @@ fn check_name(op: &Op) -> Result<()> {
         .iter()
         .any(|namespace| name.len() > namespace.len() && name.starts_with(namespace))
         && !name.starts_with(VIRTUAL_PREFIX);
-    let is_acl = [acl::ACCESS, acl::DEFAULT].contains(&&name[..]) && Acl::decode(value).is_ok();
+    let is_acl = (name == acl::ACCESS || name == acl::DEFAULT) && Acl::decode(value).is_ok();
     if is_plain || is_acl || is_dead_property(name, value) {
         return Ok(());
     }
@@ -259,6 +259,7 @@ impl AllowedOps<'_> {
                 self.ops.push(op);
                 self.strip_privileges(node)?;
             }
+            // Changes to other privileged attributes are ignored.
             Op::SetXattr { ref name, .. }
                 if PRIVILEGED_PREFIXES.iter().any(|s| name.starts_with(s)) => {}
             Op::Undelete { node, .. } | Op::Revive { node, .. } => {
@@ -294,10 +295,8 @@ impl AllowedOps<'_> {
             return Ok(());
         };
 
-        let owner = (
-            attrs.uid.unwrap_or(file.owner.0),
-            attrs.gid.unwrap_or(file.owner.1),
-        );
+        let (uid, gid) = file.owner;
+        let owner = (attrs.uid.unwrap_or(uid), attrs.gid.unwrap_or(gid));
         let adds_execute = attrs
             .mode
             .is_some_and(|mode| mode & EXECUTE & !file.mode != 0);
@@ -374,10 +373,10 @@ impl AllowedOps<'_> {
 
     /// Removes the privileges of a restored node and of everything below it.
     fn strip_subtree(&mut self, root: NodeId) -> Result<()> {
-        self.restored
-            .take(root)?
-            .into_iter()
-            .try_for_each(|file| self.strip_privileges(file))
+        for file in self.restored.take(root)? {
+            self.strip_privileges(file)?;
+        }
+        Ok(())
     }
 
     /// Returns the state of a file after the operations so far; `None` if the node is missing or

@@ -33,7 +33,9 @@ pub(crate) fn is_reachable(
         let Some(node) = existing(catalog.node(current))?.filter(|node| node.nlink > 0) else {
             break;
         };
-        if node.name.is_none() || (!node.is_folder() && node.nlink > 1) {
+        // A linked node without a name has lost its newest hard link.
+        let has_other_links = node.name.is_none() || (!node.is_folder() && node.nlink > 1);
+        if has_other_links {
             return has_name_in_tree(catalog, &node);
         }
         current = node.parent;
@@ -79,15 +81,20 @@ pub fn is_purged(catalog: &dyn Catalog, node: &Node) -> Result<bool> {
             return Ok(true);
         }
     }
+
+    // A file with hard links is purged only if all of its names are.
     let names = catalog.names(node.id)?;
     // For some files, only the newest name is known.
     let knows_all_names = !names.is_empty() && names.len() as u64 >= u64::from(node.nlink);
-    let mut is_gone = |folder| is_below_purged(catalog, folder, &mut purged);
-    names
-        .iter()
-        .try_fold(knows_all_names, |all_gone, (folder, _)| {
-            Ok(all_gone && is_gone(*folder)?)
-        })
+    if !knows_all_names {
+        return Ok(false);
+    }
+    for (folder, _) in names {
+        if !is_below_purged(catalog, folder, &mut purged)? {
+            return Ok(false);
+        }
+    }
+    Ok(true)
 }
 
 /// Returns true if `folder` or one of its ancestors is in `purged`. If so, adds the folders in

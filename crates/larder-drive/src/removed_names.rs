@@ -112,7 +112,8 @@ impl RemovedNames {
                     .catalog
                     .removed_names_page(after.as_deref(), PAGE_SIZE)?;
                 let cursor = cursor.clone();
-                if self.add(index, page.names)? {
+                let fits = self.add(index, page.names)?;
+                if fits {
                     index.phase = match page.next {
                         None => Phase::Following { cursor },
                         after => Phase::Scanning { cursor, after },
@@ -128,7 +129,8 @@ impl RemovedNames {
                 if let Some((changes, cursor)) = changes_after(&*self.catalog, cursor, PAGE_SIZE)? {
                     let is_end = changes.len() < PAGE_SIZE;
                     let names = changes.into_iter().filter_map(removed_name).collect();
-                    if self.add(index, names)? {
+                    let fits = self.add(index, names)?;
+                    if fits {
                         index.phase = Phase::Following { cursor };
                         return Ok(is_end);
                     }
@@ -146,13 +148,15 @@ impl RemovedNames {
     /// memory limit.
     fn add(self: &Arc<Self>, index: &mut Index, names: Vec<(NodeId, Location)>) -> Result<bool> {
         let entry_bytes = |at: &Location| ENTRY_OVERHEAD_BYTES + at.1.as_bytes().len();
+        // Reserve memory for all names first, and then give back what was not needed.
         let mut unused_bytes = names.iter().map(|(_, at)| entry_bytes(at)).sum();
         self.size_bytes.fetch_add(unused_bytes, Ordering::Relaxed);
         let room = self.memory.make_room(self);
         if room.is_ok() {
             for (node, at) in names {
                 let bytes = entry_bytes(&at);
-                if index.names.insert((node, Some(at))) {
+                let is_new = index.names.insert((node, Some(at)));
+                if is_new {
                     unused_bytes -= bytes;
                 }
             }
@@ -180,9 +184,8 @@ impl EvictableIndex for RemovedNames {
     }
 
     fn evict(&self) -> Option<usize> {
-        self.index
-            .try_lock()
-            .map(|mut index| self.clear(&mut index))
+        let mut index = self.index.try_lock()?;
+        Some(self.clear(&mut index))
     }
 
     fn too_large_error() -> Error {

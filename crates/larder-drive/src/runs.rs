@@ -114,6 +114,7 @@ impl RunWriter {
         if let Some(run) = &mut self.run {
             run.drain(&mut store)?;
         }
+        // An upload that is alone again returns the run's memory to the cache.
         if !self.is_contended {
             self.run = None;
         }

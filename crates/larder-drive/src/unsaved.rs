@@ -52,6 +52,7 @@ impl UnsavedFiles {
     /// Tries again to store the files that no process has open.
     pub fn retry(&self) {
         if !self.is_empty() {
+            // Run each mount's retry, and forget the mounts that are gone.
             self.retries.lock().retain(|retry| retry());
         }
     }

@@ -6,7 +6,7 @@
 //! remain usable.
 
 use super::match_cache::MatchCache;
-use super::name_check::NameCheck;
+use super::name_check::{NameCheck, Phase};
 use super::{DeviceRules, Placements};
 use larder_core::{Error, Name, Node, NodeId, Result, Timestamp, stop};
 use larder_policy::selective_sync::FolderRules;
@@ -79,11 +79,11 @@ impl FilteredCatalog {
         }
     }
 
-    fn name_check(&self, device_rules: Arc<DeviceRules>, is_applying: bool) -> NameCheck<'_> {
+    fn name_check(&self, device_rules: Arc<DeviceRules>, phase: Phase) -> NameCheck<'_> {
         NameCheck {
             catalog: &*self.inner,
             match_cache: MatchCache::new(device_rules),
-            is_applying,
+            phase,
         }
     }
 
@@ -164,7 +164,7 @@ impl Catalog for FilteredCatalog {
             return Ok(());
         }
         // Scan folders before the commit, so that the scan does not block other commits.
-        let mut check = self.name_check(device_rules, false);
+        let mut check = self.name_check(device_rules, Phase::Prepare);
         check.check_all(ops)?;
         ops.iter().try_for_each(|op| match op {
             Op::Unlink {
@@ -184,7 +184,8 @@ impl Catalog for FilteredCatalog {
     fn commit(&self, commit: Commit) -> Result<Committed> {
         let device_rules = self.placements.current();
         if !device_rules.rules.is_empty() {
-            self.name_check(device_rules, true).check_all(&commit.ops)?;
+            self.name_check(device_rules, Phase::Apply)
+                .check_all(&commit.ops)?;
         }
         self.inner.commit(commit)
     }

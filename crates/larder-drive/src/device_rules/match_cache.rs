@@ -91,7 +91,8 @@ impl MatchCache {
                 depth: state.depth + 1,
                 rules: Arc::new(state.rules.enter(&name)),
             };
-            if uncached.is_empty() || state.depth.is_multiple_of(LANDMARK_INTERVAL) {
+            let is_requested_folder = uncached.is_empty();
+            if is_requested_folder || state.depth.is_multiple_of(LANDMARK_INTERVAL) {
                 self.insert(id, state.clone());
             }
         }
@@ -118,8 +119,8 @@ impl MatchCache {
         if folder == NodeId::ROOT {
             return Ok(None);
         }
-        if let Some(location_of) = self.pending_folders.get(&folder) {
-            return Ok(Some(location_of.clone()));
+        if let Some(location) = self.pending_folders.get(&folder) {
+            return Ok(Some(location.clone()));
         }
         Ok(existing(catalog.node(folder))?.and_then(|node| Some((node.parent, node.name?))))
     }

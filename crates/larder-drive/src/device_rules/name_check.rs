@@ -9,17 +9,23 @@ use larder_store::catalog::{Catalog, DirEntry, entries};
 pub(super) struct NameCheck<'a> {
     pub(super) catalog: &'a dyn Catalog,
     pub(super) match_cache: MatchCache,
-    /// True while the commit is being applied. Other commits are blocked then, so lookups stay
-    /// local. [`Catalog::prepare`] has already queried the server.
-    pub(super) is_applying: bool,
+    pub(super) phase: Phase,
+}
+
+/// The phase of a commit in which its names are checked.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// During [`Catalog::prepare`], when lookups may query the server.
+    Prepare,
+    /// While the commit is being applied. Other commits are blocked then, so lookups stay local.
+    Apply,
 }
 
 impl NameCheck<'_> {
     fn lookup(&self, parent: NodeId, name: &Name) -> Result<Node> {
-        if self.is_applying {
-            self.catalog.lookup_local(parent, name)
-        } else {
-            self.catalog.lookup(parent, name)
+        match self.phase {
+            Phase::Prepare => self.catalog.lookup(parent, name),
+            Phase::Apply => self.catalog.lookup_local(parent, name),
         }
     }
 
@@ -76,6 +82,7 @@ impl NameCheck<'_> {
                 stop::check()?;
                 let DirEntry { name, node } = entry?;
                 let decision = folder_rules.placement(&name, node.kind);
+                // A passage is an excluded folder that is shown only to reach something inside it.
                 if !decision.is_shown() || decision.is_passage {
                     let hidden_path = self.match_cache.path(self.catalog, folder, &name);
                     let message = format!(
@@ -138,7 +145,9 @@ impl NameCheck<'_> {
                 self.check(op)?;
                 continue;
             };
-            if !self.is_applying || !self.match_cache.is_pending(*parent) {
+            let is_already_checked =
+                self.phase == Phase::Apply && self.match_cache.is_pending(*parent);
+            if !is_already_checked {
                 self.check(op)?;
             }
             if node.kind == NodeKind::Folder {

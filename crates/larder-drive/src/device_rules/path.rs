@@ -41,7 +41,9 @@ impl NodePath {
             return Ok(Self(Vec::new()));
         }
         let mut path = Self::for_folder(catalog, node.parent)?;
-        path.0.extend(node.name.clone());
+        if let Some(name) = &node.name {
+            path.0.push(name.clone());
+        }
         Ok(path)
     }
 

@@ -51,6 +51,7 @@ pub(super) fn check(catalog: &dyn Catalog, actor: &Actor, ops: &[Op]) -> Result<
 
     for (node, changed) in changed {
         if !fits(catalog, node, &changed)? {
+            // Devices push their changes through the API.
             let kind = if actor.frontend == Frontend::Api {
                 ErrorKind::Invalid
             } else {
@@ -96,5 +97,8 @@ fn fits(catalog: &dyn Catalog, node: NodeId, changed: &AttributeChanges<'_>) -> 
             bytes += attribute_bytes;
         }
     }
-    Ok(count <= MAX_XATTRS.max(names.len()) && bytes <= MAX_BYTES_PER_NODE.max(before_bytes))
+
+    let count_fits = count <= MAX_XATTRS || count <= names.len();
+    let bytes_fit = bytes <= MAX_BYTES_PER_NODE || bytes <= before_bytes;
+    Ok(count_fits && bytes_fit)
 }

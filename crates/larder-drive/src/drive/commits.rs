@@ -121,7 +121,7 @@ impl Commits {
     }
 
     /// Returns true on a device, which queues its commits for the server.
-    pub(crate) fn has_outbox(&self) -> bool {
+    pub(crate) fn is_device(&self) -> bool {
         self.catalog.outbox().is_some()
     }
 
@@ -245,14 +245,14 @@ impl Commits {
         }
         expect.extend(permit.precondition(actor));
 
-        let (guard, ops) = self.privileges.filter_ops(actor, restored, ops)?;
+        let (privileges_guard, ops) = self.privileges.filter_ops(actor, restored, ops)?;
         let _pending = match actor.frontend {
             Frontend::Mount => None,
             Frontend::Dav | Frontend::Api => Some(self.subscribers.pending_notification()),
         };
         let ops = self.authors.append_author(actor, ops);
         let committed = self.apply(op_id, expect, ops, Durability::Process)?;
-        drop(guard);
+        drop(privileges_guard);
         drop(permit);
 
         // Notify at once: the commit is already visible.
@@ -398,11 +398,14 @@ impl Commits {
     /// Rolls back a copy or restore whose folder is still hidden from all frontends.
     pub(super) fn discard_hidden(&self, folder: NodeId) {
         let ops = vec![Op::Discard { node: folder }];
-        if let Err(error) = self.apply(None, Vec::new(), ops, Durability::Process)
-            // If the folder is already visible, the final commit succeeded and only a later step
-            // failed.
-            && !matches!(error.kind(), ErrorKind::Invalid | ErrorKind::NotFound)
-        {
+        let Err(error) = self.apply(None, Vec::new(), ops, Durability::Process) else {
+            return;
+        };
+
+        // If the folder is already visible, the final commit succeeded and only a later step
+        // failed.
+        let is_no_longer_hidden = matches!(error.kind(), ErrorKind::Invalid | ErrorKind::NotFound);
+        if !is_no_longer_hidden {
             tracing::warn!(
                 %error,
                 node = folder.0,

@@ -18,6 +18,8 @@ use std::sync::{Arc, LazyLock};
 const MAX_PAGES_PER_REQUEST: usize = 64;
 /// The errno of a failed disk read. See errno(3).
 const EIO: i32 = 5;
+/// A read length that covers a whole chunk of any size.
+const WHOLE_CHUNK: usize = usize::MAX;
 
 /// Zeros returned for holes. Allocated lazily, because a static array would add 1 MiB to the
 /// binary.
@@ -79,8 +81,11 @@ impl Contents {
         // The remote source may still have an intact copy of a chunk that is missing or damaged
         // locally.
         let is_recoverable = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt);
+        if !is_recoverable {
+            return None;
+        }
         self.fetcher()
-            .filter(|fetcher| is_recoverable && fetcher.source().may_have(file))
+            .filter(|fetcher| fetcher.source().may_have(file))
     }
 
     /// Reads a chunk or page of `file` from the store. On a server, tries to recover a lost chunk
@@ -161,7 +166,7 @@ impl Contents {
     /// Takes a just-fetched chunk from memory, for a caller that consumes or caches all of it.
     /// Reading it from the store would be slower, and it may not have been stored yet.
     fn take_fetched(&self, id: &ChunkId) -> Option<Bytes> {
-        self.fetcher()?.take_fetched(id, usize::MAX)
+        self.fetcher()?.take_fetched(id, WHOLE_CHUNK)
     }
 
     /// Returns a chunk of `file` from the store, or else from the remote source.
@@ -226,12 +231,11 @@ impl Contents {
             return None;
         };
         // Anything unusual is left to the reader, which also reports damage.
-        let chunk = if id.is_hole() {
-            None
-        } else {
-            self.try_chunk(id)
-        };
-        chunk.filter(|chunk| chunk.len() as u64 == root.size_bytes)
+        if id.is_hole() {
+            return None;
+        }
+        self.try_chunk(id)
+            .filter(|chunk| chunk.len() as u64 == root.size_bytes)
     }
 
     /// Like [`Contents::chunk`], but does not cache the chunk. For readers that consume the whole
@@ -270,7 +274,7 @@ impl Contents {
         // Cache the pages of files up to a few GB, since they are likely to be needed again. The
         // pages of a larger file would evict everything else.
         let usage = ChunkUse {
-            bytes: usize::MAX,
+            bytes: WHOLE_CHUNK,
             should_cache: ids.len() < MAX_PAGES_PER_REQUEST,
         };
 
@@ -299,7 +303,7 @@ impl Contents {
     pub fn residency(&self, node: &Node) -> Result<FileResidency> {
         let fully_local = FileResidency {
             bytes: node.size_bytes(),
-            ranges: u64::from(node.size_bytes() > 0),
+            ranges: if node.size_bytes() == 0 { 0 } else { 1 },
         };
         match (node.manifest_root(), self.fetcher()) {
             (Some(root), Some(fetcher)) => {
@@ -318,14 +322,16 @@ impl Contents {
     ) -> Result<()> {
         let read = |page: &ChunkId| fetch::local_page(&*self.chunks, page);
         PageWalk::default().visit(root, read, |extents, levels| {
-            if levels == 0 {
+            let is_leaf = levels == 0;
+            if is_leaf {
                 let ids = extents
                     .iter()
                     .map(|extent| extent.id)
                     .filter(|id| !id.is_hole());
                 visit(&ids.collect::<Vec<ChunkId>>())?;
             }
-            Ok(true)
+            let should_continue = true;
+            Ok(should_continue)
         })
     }
 
@@ -344,7 +350,7 @@ impl Contents {
     }
 }
 
-/// Reads up to `max_bytes` at `offset` from one chunk or hole. The callback `chunk` loads the
+/// Reads up to `max_bytes` at `offset` from one chunk or hole. The callback `load` returns the
 /// chunk, given its id and whether the entire chunk is needed.
 ///
 /// # Errors
@@ -353,7 +359,7 @@ pub(super) fn read_extent(
     located: LocatedExtent,
     offset: u64,
     max_bytes: u64,
-    chunk: impl Fn(&ChunkId, bool) -> Result<Option<Bytes>>,
+    load: impl Fn(&ChunkId, bool) -> Result<Option<Bytes>>,
 ) -> Result<Option<Bytes>> {
     let skip = offset - located.start;
     let rest = located.extent.len_bytes - skip;
@@ -363,7 +369,7 @@ pub(super) fn read_extent(
     }
 
     let needs_whole_chunk = skip == 0 && rest <= max_bytes;
-    let Some(chunk) = chunk(&located.extent.id, needs_whole_chunk)? else {
+    let Some(chunk) = load(&located.extent.id, needs_whole_chunk)? else {
         return Ok(None);
     };
     if chunk.len() as u64 != located.extent.len_bytes {
@@ -388,8 +394,8 @@ pub(super) fn read_next_block(
     let Some(located) = cursor.locate(offset, read)?.map(ManifestEntry::located) else {
         return Ok(None);
     };
-    let bytes = read_extent(located, offset, u64::MAX, |id, _| read(id))?;
-    bytes
-        .map(Some)
-        .ok_or_else(|| Error::corrupt("a part of the content is empty"))
+    match read_extent(located, offset, u64::MAX, |id, _| read(id))? {
+        Some(bytes) => Ok(Some(bytes)),
+        None => Err(Error::corrupt("a part of the content is empty")),
+    }
 }

@@ -65,7 +65,11 @@ impl Drive {
     /// Like [`Drive::copier`], for a source in `from`, which may be another project on the same
     /// server. The actor must have read access to `from`.
     pub fn copier_from<'a>(&'a self, from: &'a Drive, actor: &'a Actor) -> Copier<'a> {
-        let cross_project = (!self.is_same_project(from)).then(|| (from, self.chunks()));
+        let cross_project = if self.is_same_project(from) {
+            None
+        } else {
+            Some((from, self.chunks()))
+        };
         Copier {
             source_tree: from.tree(),
             cross_project,
@@ -91,7 +95,8 @@ impl Drive {
             is_move: true,
             ..self.copier_from(from, &actor)
         };
-        let mut copy = copier.new_job(NodeId::ROOT, None);
+        let default_acl = None;
+        let mut copy = copier.new_job(NodeId::ROOT, default_acl);
 
         let folder = from.node(folder)?;
         let attrs = Attrs {
@@ -270,6 +275,7 @@ impl<'a> Copier<'a> {
 
         self.check_permission()?;
         if let Err(error) = copy.draft.publish(to, ops, expect) {
+            // Keep a large copy, so that a retry only has to publish it.
             if copy.draft.is_hidden() {
                 self.unfinished = Some((request, copy));
             }
@@ -313,7 +319,7 @@ impl<'a> Copier<'a> {
         let draft = DraftFolder::new(self.commits, self.actor, root);
         let shared_chunks = self
             .cross_project
-            .map(|(source_folder, chunks)| SharedChunks::new(source_folder, chunks));
+            .map(|(source_drive, chunks)| SharedChunks::new(source_drive, chunks));
         CopyJob {
             draft,
             default_acl,

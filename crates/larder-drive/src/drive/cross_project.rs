@@ -43,6 +43,7 @@ impl<'a> SharedChunks<'a> {
 
     /// Like `add`, for the content under `root`, which belongs to node `file`.
     fn add_content(&mut self, file: NodeId, root: &ManifestRoot) -> Result<()> {
+        // Device-hosted chunks are fetched by file, so a batch must not mix files.
         if self.from.hosted().is_enabled() {
             self.record_possession()?;
             self.file = file;
@@ -50,7 +51,9 @@ impl<'a> SharedChunks<'a> {
         let from = self.from;
         let read = |page: &ChunkId| from.contents().chunk_uncached(file, page).map(Some);
         PageWalk::default().visit(root, read, |extents, _| {
-            self.add_extents(extents).map(|()| true)
+            self.add_extents(extents)?;
+            let should_continue = true;
+            Ok(should_continue)
         })
     }
 
@@ -112,6 +115,7 @@ impl FileUpload {
         // Protects the chunks until the upload has leased them itself.
         let mut shared = SharedChunks::new(from, to.chunks());
         if !from.is_same_project(&to) {
+            // The content belongs to no file, so the root folder serves as a placeholder.
             shared.add_content(NodeId::ROOT, content)?;
             shared.record_possession()?;
         }

@@ -53,7 +53,7 @@ impl<'a> DraftFolder<'a> {
     /// always uses a single commit, because it queues its changes for the server, which does not
     /// see its drafts.
     pub(crate) fn is_full(&self) -> bool {
-        self.ops.len() >= MAX_BATCH_OPS && !self.commits.has_outbox()
+        self.ops.len() >= MAX_BATCH_OPS && !self.commits.is_device()
     }
 
     /// Commits the pending operations while keeping the folder hidden. On failure, rolls back all
@@ -62,32 +62,35 @@ impl<'a> DraftFolder<'a> {
     /// # Errors
     /// Errors from the operations; `Locked`.
     pub(crate) fn commit_batch(&mut self) -> Result<()> {
-        match self.ops.first_mut() {
-            None => return Ok(()),
-            Some(_) if self.is_hidden => {}
+        if self.ops.is_empty() {
+            return Ok(());
+        }
+        let mut ops = std::mem::take(&mut self.ops);
+
+        // The first batch hides the folder.
+        if !self.is_hidden {
             // A root folder cannot be a draft. The caller hides the whole project instead.
-            Some(_) if self.root == NodeId::ROOT => {
-                return self
-                    .commits
-                    .commit_copies(self.actor, std::mem::take(&mut self.ops))
-                    .map(drop);
+            if self.root == NodeId::ROOT {
+                self.commits.commit_copies(self.actor, ops)?;
+                return Ok(());
             }
-            Some(Op::Create { node, .. }) => node.draft = true,
-            Some(_) => self.ops.push(Op::Conceal { node: self.root }),
+            match &mut ops[0] {
+                Op::Create { node, .. } => node.draft = true,
+                _ => ops.push(Op::Conceal { node: self.root }),
+            }
         }
-        let result = self
-            .commits
-            .commit_copies(self.actor, std::mem::take(&mut self.ops));
-        if result.is_err() {
+
+        if let Err(error) = self.commits.commit_copies(self.actor, ops) {
             self.discard();
+            return Err(error);
         }
-        result?;
         self.is_hidden = true;
         Ok(())
     }
 
     fn discard(&mut self) {
-        if std::mem::take(&mut self.is_hidden) {
+        if self.is_hidden {
+            self.is_hidden = false;
             self.commits.discard_hidden(self.root);
         }
     }

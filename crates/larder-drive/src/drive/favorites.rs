@@ -38,6 +38,7 @@ impl Favorites<'_> {
             Some(prefix.as_slice()),
             MAX_FAVORITES,
         )?;
+        // The page may run on into the keys of the next user.
         let ids = favorites
             .iter()
             .map_while(|(key, _)| key.strip_prefix(&prefix[..])?.first_chunk());
@@ -65,21 +66,23 @@ impl Favorites<'_> {
         }
 
         let (document, mut ops) = documents::track(self.catalog, &self.catalog.node(node)?)?;
-        ops.push(set_favorite_op(user, document, is_favorite));
         if !is_favorite {
+            ops.push(remove_op(user, document));
             return Ok(ops);
         }
+        ops.push(add_op(user, document));
 
         let others = self.document_ids(user)?;
         if others.len() >= MAX_FAVORITES {
-            let op_count = ops.len();
+            let mut has_room = false;
             // Make room by dropping favorites whose nodes have been deleted.
             for other in others {
                 if !is_in_tree(self.catalog, documents::current_node(self.catalog, other)?)? {
-                    ops.push(set_favorite_op(user, other, false));
+                    ops.push(remove_op(user, other));
+                    has_room = true;
                 }
             }
-            if ops.len() == op_count {
+            if !has_room {
                 let message = format!(
                     "{user} already has {MAX_FAVORITES} favorites in this project: remove one first"
                 );
@@ -91,6 +94,7 @@ impl Favorites<'_> {
 
     /// Removes all favorites of a user who has left the project.
     pub fn remove_all(&self, user: &str) -> Result<()> {
+        // Concurrent requests may have exceeded the limit, so there can be more than one page.
         loop {
             let favorites = self.document_ids(user)?;
             if favorites.is_empty() {
@@ -98,9 +102,8 @@ impl Favorites<'_> {
             }
             let ops = favorites
                 .into_iter()
-                .map(|node| set_favorite_op(user, node, false))
+                .map(|node| remove_op(user, node))
                 .collect();
-            // Concurrent requests may have exceeded the limit, so there can be more than one page.
             self.catalog
                 .commit(Commit::new(self.clock.now(), ops, Durability::Power))?;
         }
@@ -116,12 +119,19 @@ fn key(user: &str, node: NodeId) -> Vec<u8> {
     [&key_prefix(user)[..], &node.0.to_be_bytes()].concat()
 }
 
-fn set_favorite_op(user: &str, node: NodeId, is_favorite: bool) -> Op {
-    let value = is_favorite.then(Vec::new);
+fn add_op(user: &str, node: NodeId) -> Op {
     Op::SetRecord {
         table: RawTable::Favorites,
         key: key(user, node),
-        value,
+        value: Some(Vec::new()),
+    }
+}
+
+fn remove_op(user: &str, node: NodeId) -> Op {
+    Op::SetRecord {
+        table: RawTable::Favorites,
+        key: key(user, node),
+        value: None,
     }
 }
 
@@ -200,11 +210,7 @@ mod tests {
         );
 
         // Simulate two requests that took the last slot at the same time.
-        let ops = vec![super::set_favorite_op(
-            "ann",
-            folder(MAX_FAVORITES + 1),
-            true,
-        )];
+        let ops = vec![super::add_op("ann", folder(MAX_FAVORITES + 1))];
         drive
             .commit(&actor, Vec::new(), ops, Durability::Process)
             .expect("the favorite is stored");

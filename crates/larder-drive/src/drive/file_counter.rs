@@ -29,11 +29,8 @@ struct CountQueue {
 impl FileCounter {
     /// Queues a count of the files in `catalog`, unless it is already queued.
     pub(super) fn schedule(&self, catalog: &Arc<dyn Catalog>) {
-        if self
-            .worker
-            .get_or_init(|| CountQueue::start(&self.queue))
-            .is_none()
-        {
+        let worker = self.worker.get_or_init(|| CountQueue::start(&self.queue));
+        if worker.is_none() {
             return;
         }
         let mut catalogs = self.queue.catalogs.lock();
@@ -55,6 +52,7 @@ impl CountQueue {
 
     fn run(&self) {
         while let Some(catalog) = self.next() {
+            // The result is not needed here, because the catalog remembers it.
             if let Err(error) = self.stop.scope(|| catalog.used_bytes()) {
                 tracing::debug!(%error, "failed to count files");
             }

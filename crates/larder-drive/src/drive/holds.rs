@@ -25,6 +25,12 @@ struct HoldTable {
     purge_cutoff: Option<Timestamp>,
 }
 
+impl HoldTable {
+    fn is_purged(&self, time: Timestamp) -> bool {
+        self.purge_cutoff.is_some_and(|cutoff| time < cutoff)
+    }
+}
+
 impl HistoryHolds {
     /// Holds the history from `time` on. A concurrent purge either sees the hold, or makes this
     /// call fail.
@@ -33,7 +39,7 @@ impl HistoryHolds {
     /// `Invalid` if a purge has begun to remove that history.
     pub(crate) fn hold(&self, time: Timestamp) -> Result<Arc<HistoryHold>> {
         let mut table = self.0.lock();
-        if Some(time) < table.purge_cutoff {
+        if table.is_purged(time) {
             return Err(expired_history_error());
         }
         table.holds.retain(|_, hold| hold.strong_count() > 0);
@@ -60,7 +66,7 @@ impl HistoryHolds {
 
     /// Checks that no purge has begun to remove history that a view of `time` needs.
     pub(crate) fn check_complete(&self, time: Timestamp) -> Result<()> {
-        if Some(time) < self.0.lock().purge_cutoff {
+        if self.0.lock().is_purged(time) {
             Err(expired_history_error())
         } else {
             Ok(())

@@ -49,10 +49,10 @@ impl Drive {
         }
         let local_bytes = self.contents().residency(node)?.bytes;
         let size_bytes = node.size_bytes();
-        let percent = match size_bytes {
-            0 => 100,
-            _ if !node.is_file() => 100,
-            size_bytes => u128::from(local_bytes) * 100 / u128::from(size_bytes),
+        let percent = if node.is_file() && size_bytes > 0 {
+            u128::from(local_bytes) * 100 / u128::from(size_bytes)
+        } else {
+            100
         };
         let state = match percent {
             100 if self.is_unsent(node.id)? => LocalState::Pending,
@@ -72,10 +72,8 @@ impl Drive {
         let Some(server) = self.fetcher().and_then(|fetcher| fetcher.server()) else {
             return self.hosted().device_names(file);
         };
-        let is_incomplete = matches!(
-            self.local_state(file)?.0,
-            LocalState::Partial | LocalState::OnlineOnly
-        );
+        let (state, _) = self.local_state(file)?;
+        let is_incomplete = matches!(state, LocalState::Partial | LocalState::OnlineOnly);
         if is_incomplete && let Ok(path) = self.path_of(file.id) {
             return Ok(server.host_names(&path));
         }

@@ -107,7 +107,8 @@ impl Retention {
             if purged == 0 {
                 break;
             }
-            if count == 0 {
+            let is_first_batch = count == 0;
+            if is_first_batch {
                 self.record_cutoff(accepted_time, before)?;
             }
             count += purged;
@@ -124,7 +125,7 @@ impl Retention {
     /// extended later.
     fn record_cutoff(&self, at: Timestamp, cutoff: Timestamp) -> Result<()> {
         // Only a server opens views of the past.
-        if self.commits.has_outbox() || self.recorded_cutoff()? >= cutoff {
+        if self.commits.is_device() || self.recorded_cutoff()? >= cutoff {
             return Ok(());
         }
         let value = Some(cutoff.0.to_be_bytes().to_vec());
@@ -141,6 +142,7 @@ impl Retention {
         }
     }
 
+    /// Returns the cutoff of the last purge, or the earliest possible time if none is recorded.
     fn recorded_cutoff(&self) -> Result<Timestamp> {
         let bytes = self.catalog.record(RawTable::Settings, PURGED_BEFORE)?;
         Ok(Timestamp(
@@ -174,13 +176,15 @@ impl Retention {
     /// Returns the accepted time: the current time, to the extent that the clock is trusted. Use
     /// this for irreversible decisions, which a temporarily wrong clock must not trigger.
     pub fn accepted_now(&self) -> Timestamp {
-        self.check_clock().0
+        let (accepted_time, _) = self.check_clock();
+        accepted_time
     }
 
     /// Like [`Retention::accepted_now`], for something that has its own retention period of
     /// `retention_ns`.
     pub fn accepted_now_for(&self, retention_ns: i64) -> Timestamp {
-        self.known_time.compare(retention_ns).0
+        let (accepted_time, _) = self.known_time.compare(retention_ns);
+        accepted_time
     }
 
     /// Returns the accepted time, or known time if the clock is behind. Base expiry times on this
@@ -216,6 +220,7 @@ impl Retention {
         self.known_time.store_if_needed()
     }
 
+    /// Updates known time from the clock. Returns the accepted time and [`Purged::clock_ahead`].
     fn check_clock(&self) -> (Timestamp, Option<Duration>) {
         self.known_time.compare(self.history_ns())
     }

@@ -255,6 +255,7 @@ impl Quota {
             return Ok(None);
         }
         let limit = self.limit_for(len)?;
+        // The estimate is a cheap upper bound, whereas the exact size may need a scan.
         if self.catalog.estimate_size()?.used_bytes.saturating_add(len) <= limit {
             return Ok(None);
         }
@@ -281,6 +282,7 @@ impl Quota {
         if len == 0 || !self.may_limit() || len <= self.size_limit_lower_bound(Audience::Payer)? {
             return Ok(());
         }
+        // Even a project that is over its quota may replace files, as long as it does not grow.
         if len <= self.catalog.estimate_size()?.used_bytes {
             return Ok(());
         }
@@ -368,16 +370,15 @@ impl Quota {
     /// counting during the commit would block other commits.
     fn limit_for(&self, growth_bytes: u64) -> Result<u64> {
         let lower_bound = self.size_limit_lower_bound(Audience::Payer)?;
-        if lower_bound == NO_QUOTA
-            || self
-                .catalog
-                .estimate_size()?
-                .used_bytes
-                .saturating_add(growth_bytes)
-                <= lower_bound
-        {
+        if lower_bound == NO_QUOTA {
             return Ok(self.own_limit());
         }
+        let estimated_bytes = self.catalog.estimate_size()?.used_bytes;
+        if estimated_bytes.saturating_add(growth_bytes) <= lower_bound {
+            return Ok(self.own_limit());
+        }
+
+        // The catalog remembers this count for the commit.
         self.catalog.used_bytes()?;
         self.size_limit()
     }

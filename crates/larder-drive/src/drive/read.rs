@@ -95,9 +95,8 @@ impl FileReader {
 
     /// Like [`FileReader::extent`], but returns `None` instead of blocking.
     fn try_extent(&self, offset: u64) -> Option<LocatedExtent> {
-        match self.cursor.try_lock()?.locate(offset, |id: &ChunkId| {
-            Ok(self.drive.contents().try_chunk(id))
-        }) {
+        let load_page = |id: &ChunkId| Ok(self.drive.contents().try_chunk(id));
+        match self.cursor.try_lock()?.locate(offset, load_page) {
             Ok(Some(ManifestEntry::Extent(located))) => Some(located),
             _ => None,
         }
@@ -254,7 +253,8 @@ impl FileReader {
             let Extent { id, len_bytes } = entry.located().extent;
             let is_page = matches!(entry, ManifestEntry::Page(_));
 
-            if !id.is_hole() && upcoming.iter().all(|(other, _)| *other != id) {
+            let is_new_chunk = !id.is_hole() && upcoming.iter().all(|(other, _)| *other != id);
+            if is_new_chunk {
                 let bytes = if is_page {
                     PAGE_BYTES
                 } else {
@@ -304,7 +304,8 @@ impl FileReader {
     /// Charges a chunk that is read now. This uses up the payment, because a chunk that does not
     /// fit on the disk is fetched again by every read.
     fn charge_read(&self, extent: Extent) -> Result<()> {
-        if self.charge(extent)? {
+        let is_charged = self.charge(extent)?;
+        if is_charged {
             self.prepaid.lock().retain(|id| *id != extent.id);
         }
         Ok(())

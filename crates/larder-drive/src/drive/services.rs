@@ -106,7 +106,9 @@ pub(crate) struct PastViews {
 /// Whether a drive runs on a server or on a device.
 enum DriveRole {
     /// The drive stores its own content, and may share a quota with other projects on its server.
-    Server(Option<Arc<dyn SharedQuota>>),
+    Server {
+        shared_quota: Option<Arc<dyn SharedQuota>>,
+    },
     /// The drive fetches content from a server, and shows only what the device's rules allow.
     Device(Fetcher, Arc<Placements>),
 }
@@ -153,7 +155,7 @@ impl Drive {
             ServerState::new(&deps, &settings)?,
             deps,
             settings,
-            DriveRole::Server(None),
+            DriveRole::Server { shared_quota: None },
         )
     }
 
@@ -193,7 +195,7 @@ impl Drive {
             self.project.server.clone(),
             deps,
             settings,
-            DriveRole::Server(shared_quota),
+            DriveRole::Server { shared_quota },
         )
     }
 
@@ -204,7 +206,7 @@ impl Drive {
         role: DriveRole,
     ) -> Result<Arc<Self>> {
         let (shared_quota, server_fetcher, placements) = match role {
-            DriveRole::Server(shared_quota) => (shared_quota, None, None),
+            DriveRole::Server { shared_quota } => (shared_quota, None, None),
             DriveRole::Device(fetcher, placements) => (None, Some(fetcher), Some(placements)),
         };
         let ServerState {
@@ -224,7 +226,8 @@ impl Drive {
             ..
         } = deps.clone();
 
-        Locks::load(&deps, known_time.compare(settings.history_ns).0)?;
+        let (accepted_time, _) = known_time.compare(settings.history_ns);
+        Locks::load(&deps, accepted_time)?;
         let is_server = catalog.outbox().is_none();
         if is_server {
             background_hasher.register(&deps);
@@ -488,10 +491,10 @@ impl Drive {
 
     /// Returns the drive whose past this view shows, or this drive if it is not a view of the past.
     pub fn present(self: &Arc<Self>) -> &Arc<Self> {
-        self.project
-            .past
-            .as_ref()
-            .map_or(self, |(present, _)| present)
+        match &self.project.past {
+            Some((present, _)) => present,
+            None => self,
+        }
     }
 
     /// Returns true if `other` is a drive of the same project, perhaps filtered by rules.

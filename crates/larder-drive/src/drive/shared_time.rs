@@ -15,9 +15,9 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 const NEVER: Timestamp = Timestamp(i64::MIN);
-/// After a power failure, the time since the last record counts as a clock jump. It may use up the
-/// jump limit divided by this, which is 45 hours by default, so that the record of the daily purge
-/// is enough.
+/// Known time is stored once the record is older than the jump limit divided by this, because after
+/// a power failure the unrecorded time counts as a clock jump. By default that is 45 hours, so the
+/// record that the daily purge writes is enough.
 const UNRECORDED_TIME_DIVISOR: i64 = 8;
 /// An accepted clock jump below this is drift, which is not worth a write.
 const MIN_RECORDED_JUMP_NS: i64 = MINUTE_NS;
@@ -51,6 +51,7 @@ impl SharedTime {
         let state = match TimeRecord::load(&**catalog, clock)? {
             Some(stored) => stored,
             None => {
+                // The root folder always exists.
                 let is_empty = catalog.counts()?.nodes <= 1;
                 let at = if is_empty {
                     clock.now()
@@ -130,16 +131,18 @@ impl SharedTime {
         if is_recent { Ok(()) } else { self.store() }
     }
 
-    /// Stores known time, unless the stored value is recent enough for a reboot, and uptime alone
-    /// leads from it to the current value.
+    /// Stores known time if the stored value is from an earlier boot, predates a clock jump, or is
+    /// too old (see [`UNRECORDED_TIME_DIVISOR`]).
     pub(super) fn store_if_needed(&self) -> Result<()> {
         let current = self.state.lock().known_time;
         let can_wait = TimeRecord::load(&*self.catalog, &self.clock)?.is_some_and(|record| {
             let stored = record.known_time;
-            stored.uptime_ns.is_some()
-                && current.jumped_ns.saturating_sub(stored.jumped_ns) < MIN_RECORDED_JUMP_NS
-                && current.at.0.saturating_sub(stored.at.0)
-                    < self.jump_limit_ns / UNRECORDED_TIME_DIVISOR
+            let is_same_boot = stored.uptime_ns.is_some();
+            let jump_ns = current.jumped_ns.saturating_sub(stored.jumped_ns);
+            let age_ns = current.at.0.saturating_sub(stored.at.0);
+            is_same_boot
+                && jump_ns < MIN_RECORDED_JUMP_NS
+                && age_ns < self.jump_limit_ns / UNRECORDED_TIME_DIVISOR
         });
         if can_wait { Ok(()) } else { self.store() }
     }
@@ -195,8 +198,9 @@ impl TimeRecord {
     /// stored.
     fn record_commit(&mut self, at: Timestamp, uptime_ns: i64) -> bool {
         let time = self.known_time.advanced_by_uptime(uptime_ns);
-        let is_new = time.0.saturating_sub(at.0) > DAY_NS
-            && time.0.saturating_sub(self.last_slow_commit.0) >= HOUR_NS;
+        let is_clock_behind = time.0.saturating_sub(at.0) > DAY_NS;
+        let is_record_old = time.0.saturating_sub(self.last_slow_commit.0) >= HOUR_NS;
+        let is_new = is_clock_behind && is_record_old;
         if is_new {
             self.last_slow_commit = time;
         }
@@ -225,9 +229,12 @@ impl TimeRecord {
     /// boot.
     fn decode([time, uptime]: [Option<Vec<u8>>; 2], boot_id: Option<String>) -> Option<Self> {
         let [at, last_slow_commit] = numbers(&time?)?.map(Timestamp);
-        let same_boot = uptime
-            .zip(boot_id)
-            .and_then(|(uptime, boot_id)| numbers(uptime.strip_suffix(boot_id.as_bytes())?));
+        let same_boot = match (uptime, boot_id) {
+            (Some(uptime), Some(boot_id)) => uptime
+                .strip_suffix(boot_id.as_bytes())
+                .and_then(numbers::<3>),
+            _ => None,
+        };
         let known_time = match same_boot {
             Some([stored_at, uptime_ns, jumped_ns]) if stored_at == at.0 => KnownTime {
                 at,

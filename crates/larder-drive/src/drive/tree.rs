@@ -148,10 +148,12 @@ impl Tree {
 
     /// Returns true if the device's rules hide the path of the node.
     pub(crate) fn is_hidden(&self, node: &Node) -> bool {
-        let decision = self
-            .placements()
-            .map(|placements| placements.decide(&*self.catalog, node));
-        decision.is_some_and(|decision| decision.is_ok_and(|decision| !decision.is_shown()))
+        let Some(placements) = self.placements() else {
+            return false;
+        };
+        placements
+            .decide(&*self.catalog, node)
+            .is_ok_and(|decision| !decision.is_shown())
     }
 
     /// Finds another hard link to a file whose most recent name was removed.

@@ -103,19 +103,21 @@ pub struct WriteTarget {
 /// to be vacant if `node` is `None`. The file's other attributes may change.
 pub fn expect_unchanged(location: Location, node: Option<&Node>) -> Vec<Expect> {
     let (folder, name) = location;
-    let content =
-        node.and_then(|node| Some(Expect::Content(node.id, node.manifest_root()?.clone())));
-    [Expect::Name(folder, name, node.map(|node| node.id))]
-        .into_iter()
-        .chain(content)
-        .collect()
+    let mut expect = vec![Expect::Name(folder, name, node.map(|node| node.id))];
+    if let Some(node) = node
+        && let Some(root) = node.manifest_root()
+    {
+        expect.push(Expect::Content(node.id, root.clone()));
+    }
+    expect
 }
 
 /// Returns the preconditions for publishing a file at `location`, which referred to `original` when
 /// the request started. No preconditions are needed while the client is still connected. After a
 /// disconnect, the user may have stored a newer file there, which must not be overwritten.
 pub fn preconditions_if_disconnected(location: Location, original: Option<&Node>) -> Vec<Expect> {
-    if stop::check().is_ok() {
+    let is_connected = stop::check().is_ok();
+    if is_connected {
         Vec::new()
     } else {
         expect_unchanged(location, original)
@@ -250,12 +252,12 @@ impl FileUpload {
             drive,
             lease,
             mut writer,
-            manifest: root,
+            manifest,
             source_reader,
             ..
         } = self.rechunker.finish()?;
         writer.finish(|id, body| drive.chunks().put(&lease, id, body).map(drop))?;
-        let root = root.finish(|id, page| drive.chunks().put(&lease, &id, page).map(drop))?;
+        let root = manifest.finish(|id, page| drive.chunks().put(&lease, &id, page).map(drop))?;
         Ok(FinalizedUpload {
             drive,
             root,
@@ -381,15 +383,14 @@ impl FinalizedUpload {
             if number > 1 {
                 target.name = requested_name.with_label(&number.to_string())?;
             }
-            if self.target_changed(&target, None) {
+            if self.is_name_taken(&target) {
                 continue;
             }
 
             match self.try_publish(actor, &target, &|node, _| extra_ops(node), None) {
                 // Another file took the name concurrently.
                 Err(error)
-                    if error.kind() == ErrorKind::Conflict
-                        && self.target_changed(&target, None) => {}
+                    if error.kind() == ErrorKind::Conflict && self.is_name_taken(&target) => {}
                 published => return published.map(|_| target.name),
             }
         }
@@ -462,6 +463,13 @@ impl FinalizedUpload {
             id,
             acl::create_ops_without_mode(self.drive.catalog(), location, node)?,
         ))
+    }
+
+    fn is_name_taken(&self, target: &WriteTarget) -> bool {
+        self.drive
+            .catalog()
+            .lookup(target.parent, &target.name)
+            .is_ok()
     }
 
     /// Returns true if the name no longer refers to `existing_node`.

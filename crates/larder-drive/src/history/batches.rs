@@ -15,11 +15,10 @@ const OPS_PER_COMMIT: usize = 100_000;
 /// Returns the operation that gives the file `current` the content of `state`, or `None` if it
 /// already has that content.
 pub(super) fn set_content_op(current: &Node, state: &Node) -> Option<Op> {
-    let root = state.manifest_root().filter(|root| {
-        current
-            .manifest_root()
-            .is_some_and(|current| current != *root)
-    })?;
+    let root = state.manifest_root()?;
+    if current.manifest_root()? == root {
+        return None;
+    }
     Some(Op::SetContent {
         node: current.id,
         root: root.clone(),
@@ -63,13 +62,21 @@ pub(super) fn unfinished_restore(
 }
 
 impl RestoredFolder<'_> {
-    /// Returns the operation that records the restore as unfinished, or as finished.
-    fn progress_op(&self, is_finished: bool) -> Op {
-        let key = self.draft.root().0.to_be_bytes().to_vec();
+    /// Returns the operation that records the restore as unfinished.
+    fn unfinished_op(&self) -> Op {
         Op::SetRecord {
             table: RawTable::Restores,
-            key,
-            value: (!is_finished).then(|| self.since.0.to_be_bytes().to_vec()),
+            key: self.draft.root().0.to_be_bytes().to_vec(),
+            value: Some(self.since.0.to_be_bytes().to_vec()),
+        }
+    }
+
+    /// Returns the operation that deletes the record of the unfinished restore.
+    fn finished_op(&self) -> Op {
+        Op::SetRecord {
+            table: RawTable::Restores,
+            key: self.draft.root().0.to_be_bytes().to_vec(),
+            value: None,
         }
     }
 
@@ -77,7 +84,7 @@ impl RestoredFolder<'_> {
     /// records the restore as unfinished, so that a later restore can complete it after a failure.
     fn commit_pending(&mut self) -> Result<()> {
         if !self.draft.is_hidden() {
-            self.draft.push(self.progress_op(false));
+            self.draft.push(self.unfinished_op());
         }
         self.draft.commit_batch()
     }
@@ -104,7 +111,7 @@ impl<'a> RestoreBatches<'a> {
     pub(super) fn hide_folder(&mut self, folder: NodeId, to: Location, since: Timestamp) {
         // A device uses no draft, because it queues its changes for the server, which does not see
         // its drafts.
-        if !self.commits.has_outbox() {
+        if !self.commits.is_device() {
             let draft = DraftFolder::new(self.commits, self.actor, folder);
             self.folder = Some(RestoredFolder { draft, to, since });
         }
@@ -151,8 +158,12 @@ impl<'a> RestoreBatches<'a> {
             self.ops.extend(mark_applied);
             return self.flush(Durability::Power);
         };
-        let record = folder.draft.is_hidden().then(|| folder.progress_op(true));
-        let leading_ops = record.into_iter().chain(mark_applied).collect();
+
+        let mut leading_ops = Vec::new();
+        if folder.draft.is_hidden() {
+            leading_ops.push(folder.finished_op());
+        }
+        leading_ops.extend(mark_applied);
         folder.draft.publish(folder.to, leading_ops, Vec::new())
     }
 

@@ -46,7 +46,8 @@ impl History<'_> {
                 continue;
             };
             let path = folder.join(deletion.name.clone());
-            if by_path.insert(path.clone(), deletion).is_some() {
+            let duplicate = by_path.insert(path.clone(), deletion);
+            if duplicate.is_some() {
                 let message =
                     format!("{path} was deleted more than once: choose which deletion to restore");
                 result.problems.add(path, Error::exists(message))?;
@@ -71,6 +72,7 @@ impl History<'_> {
                     let rest = batch.split_off(batch.len() / 2);
                     batches.extend([rest, batch]);
                 }
+                // `Problems::add` returns any error that affects more than one path.
                 Err(error) => match batch.pop() {
                     Some((path, _)) => result.problems.add(path, error)?,
                     None => return Err(error),
@@ -106,10 +108,10 @@ impl History<'_> {
                 Err(error) => restored.problems.add(path.clone(), error)?,
             }
         }
-        restored.descendants = tree
-            .finish(None)?
-            .recreated
-            .saturating_sub(restored.paths.len() as u64);
+
+        let op_id = None;
+        let recreated = tree.finish(op_id)?.recreated;
+        restored.descendants = recreated.saturating_sub(restored.paths.len() as u64);
         Ok(restored)
     }
 }

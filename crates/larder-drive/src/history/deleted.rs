@@ -132,6 +132,7 @@ impl History<'_> {
         let seek_key = Deleted {
             parent,
             name: name.clone(),
+            // The page starts after this key, so aim just before the node.
             node: NodeId(node.id.0 - 1),
             at,
             had_other_links: false,
@@ -146,11 +147,14 @@ impl History<'_> {
 
         let location = (parent, name.clone());
         let deletions = paginate(|last| self.catalog().deletions_at(&location, last, PAGE_SIZE));
-        // An error passes the filter, so that it is returned.
-        deletions
-            .filter(|deletion| deletion.as_ref().map_or(true, is_of_node))
-            .last()
-            .transpose()
+        let mut newest = None;
+        for deletion in deletions {
+            let deletion = deletion?;
+            if is_of_node(&deletion) {
+                newest = Some(deletion);
+            }
+        }
+        Ok(newest)
     }
 
     /// Permanently deletes an entry returned by [`History::deleted_in`]. For a folder, this
@@ -180,7 +184,8 @@ impl History<'_> {
             );
             return Err(Error::unsupported(message));
         }
-        if self.commits.cap_at_oldest_reader(deletion.at) < deletion.at {
+        let may_be_in_use = self.commits.cap_at_oldest_reader(deletion.at) < deletion.at;
+        if may_be_in_use {
             let message = format!("{} may still be in use by a reader", deletion.name);
             return Err(Error::new(ErrorKind::Locked, message).with_hint("try again later"));
         }
@@ -290,7 +295,8 @@ impl History<'_> {
             // The file had other hard links, so its node is live or was deleted under another name.
             let node = self.retained_node(deletion.node)?;
             let current = self.tree.lookup(deletion.parent, &deletion.name);
-            return Ok(node.filter(|node| current.map_or(true, |current| current.id != node.id)));
+            let is_restored = current.is_ok_and(|current| current.id == deletion.node);
+            return Ok(if is_restored { None } else { node });
         }
         let is_deleted = |node: &Node| {
             node.nlink == 0

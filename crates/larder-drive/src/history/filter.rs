@@ -33,11 +33,13 @@ impl ChangeFilter {
     }
 
     pub(super) fn matches_author(&self, author: &Author) -> bool {
-        (self.user.is_none() || self.user == author.user)
-            && self
-                .device
-                .as_ref()
-                .is_none_or(|device| device == author.device.as_deref().unwrap_or_default())
+        let author_device = author.device.as_deref().unwrap_or_default();
+        let matches_user = self.user.is_none() || self.user == author.user;
+        let matches_device = self
+            .device
+            .as_ref()
+            .is_none_or(|device| device == author_device);
+        matches_user && matches_device
     }
 
     pub(super) fn matches_path(&self, path: &DrivePath) -> bool {
@@ -146,10 +148,10 @@ impl<'a> DeletionSearch<'a> {
     }
 
     fn check_match(&mut self, deletion: Deleted) -> Result<Option<DeletionMatch>> {
-        // A file that a desktop trashes leaves a deleted record behind, which nobody wants to
-        // restore.
-        if !self.filter.matches_time(deletion.at) || deletion.name.as_bytes().ends_with(INFO_SUFFIX)
-        {
+        // Trashing a file on a desktop leaves a deleted `.trashinfo` file behind, which nobody
+        // wants to restore.
+        let is_trash_info = deletion.name.as_bytes().ends_with(INFO_SUFFIX);
+        if is_trash_info || !self.filter.matches_time(deletion.at) {
             return Ok(None);
         }
         let author = self.author(deletion.at)?;
@@ -191,7 +193,7 @@ impl<'a> DeletionSearch<'a> {
         {
             return Ok(path.clone());
         }
-        let exists = existing(is_in_tree(self.history.catalog(), folder))?.unwrap_or_default();
+        let exists = existing(is_in_tree(self.history.catalog(), folder))?.unwrap_or(false);
         let path = if exists {
             existing(self.history.tree.path_of(folder))?
         } else {
@@ -223,6 +225,7 @@ impl History<'_> {
         let mut add = |found: DeletionMatch| -> Result<()> {
             if before.is_none_or(|before| found.sort_key() < before) {
                 newest.push(found);
+                // Trim now and then, to bound memory without sorting after every match.
                 if newest.len() > 2 * limit.max(PAGE_SIZE) {
                     keep_newest(&mut newest);
                 }

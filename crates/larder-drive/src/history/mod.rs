@@ -172,9 +172,10 @@ impl<'a> History<'a> {
         let states = self
             .states_near(path, RestorePoint::At(until))?
             .into_sorted();
+        // Each group of states is one entry of `versions`.
         let mut groups = states
             .chunk_by(is_same_version)
-            .filter_map(<[_]>::split_last);
+            .filter_map(|group| group.split_last());
         let replaced = groups.find(|(last, _)| last.until == Some(until) && !last.deleted);
         let not_found =
             || Error::not_found(format!("{path}: no version was replaced at that time"));
@@ -286,7 +287,8 @@ impl<'a> History<'a> {
             self.for_each_state(at_path, |state| {
                 stop::check()?;
                 // Many clients create a file before they write to it, which is not worth a version.
-                let is_placeholder = state.node.size_bytes() == 0 && state.until != at_path.until;
+                let is_last_state = state.until == at_path.until;
+                let is_placeholder = state.node.size_bytes() == 0 && !is_last_state;
                 if !is_placeholder && !state.is_tombstone() {
                     states.push(state);
                 }
@@ -395,13 +397,6 @@ impl<'a> History<'a> {
         };
 
         let mut last = node;
-        let entry = |node, since, until, deleted| VersionEntry {
-            number: 0,
-            node,
-            since,
-            until,
-            deleted,
-        };
         for old in contents {
             let old = old?;
             let is_empty = old.node.size_bytes() == 0;
@@ -413,17 +408,30 @@ impl<'a> History<'a> {
                 break;
             }
             let until = old.ended_at;
-            visit(entry(old.node, since, Some(until), false))?;
+            visit(VersionEntry {
+                number: 0,
+                node: old.node,
+                since,
+                until: Some(until),
+                deleted: false,
+            })?;
             since = since.max(until);
         }
-        visit(entry(last, since, at_path.until, at_path.deleted))
+        visit(VersionEntry {
+            number: 0,
+            node: last,
+            since,
+            until: at_path.until,
+            deleted: at_path.deleted,
+        })
     }
 
     /// Returns the earliest time at which the node is known to have had its oldest recorded state.
     /// A file may have had other content before the retained history begins.
     fn earliest_known_time(&self, first: &Node) -> Timestamp {
         if first.is_file() {
-            first.btime.max(first.ctime.min(self.start()))
+            let unchanged_since = first.ctime.min(self.start());
+            unchanged_since.max(first.btime)
         } else {
             first.btime
         }

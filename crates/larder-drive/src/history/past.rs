@@ -81,6 +81,7 @@ impl History<'_> {
         limit: usize,
     ) -> Result<PastPage> {
         let mut page = self.list_with_tombstones_at(folder, time, after, limit)?;
+        // Tombstones have the draft flag.
         page.entries.retain(|entry| !entry.node.draft);
         Ok(page)
     }
@@ -165,15 +166,15 @@ impl History<'_> {
         folder: NodeId,
         time: Timestamp,
     ) -> impl Iterator<Item = Result<DirEntry>> {
-        let mut next = Some(None);
+        let mut after: Option<Name> = None;
+        let mut is_done = false;
         let pages = std::iter::from_fn(move || {
-            let after: Option<Name> = next.take()?;
+            if is_done {
+                return None;
+            }
             let page = self.list_with_tombstones_at(folder, time, after.as_ref(), PAGE_SIZE);
-            next = page
-                .as_ref()
-                .ok()
-                .and_then(|page| page.next.clone())
-                .map(Some);
+            after = page.as_ref().ok().and_then(|page| page.next.clone());
+            is_done = after.is_none();
             Some(page)
         });
         pages.flat_map(|page| {
@@ -196,6 +197,7 @@ impl History<'_> {
         since: Timestamp,
         until: Timestamp,
     ) -> Result<Vec<Moment>> {
+        // Whether each known folder is at or below `folder`.
         let mut memo = HashMap::from([(NodeId::ROOT, folder == NodeId::ROOT), (folder, true)]);
         let mut changes_by_time: BTreeMap<Timestamp, u64> = BTreeMap::new();
         self.catalog().for_each_past_change(since, &mut |change| {

@@ -102,13 +102,16 @@ impl History<'_> {
             for folder in found {
                 stop::check()?;
                 for at_path in self.nodes_named(folder.node, name, folder.end())? {
-                    if !self.was_created_after_move(at_path, folder)? {
-                        next.extend(at_path.intersect(folder));
+                    if !self.was_created_after_move(at_path, folder)?
+                        && let Some(overlap) = at_path.intersect(folder)
+                    {
+                        next.push(overlap);
                     }
                 }
             }
             next.sort_unstable_by_key(|at_path| (at_path.end(), at_path.node));
-            next.drain(..next.len().saturating_sub(MAX_NODES_PER_PATH));
+            let excess = next.len().saturating_sub(MAX_NODES_PER_PATH);
+            next.drain(..excess);
             found = next;
         }
         Ok(found)
@@ -141,7 +144,7 @@ impl History<'_> {
         time: Timestamp,
     ) -> Result<Vec<NodeAtPath>> {
         // Look up the current node first. If it loses the name meanwhile, it is then found twice,
-        // not never.
+        // rather than missed.
         let current = match self.tree.lookup(folder, name) {
             Ok(node) => Some(NodeAtPath::unbounded(node.id)),
             Err(error)
@@ -184,8 +187,9 @@ impl History<'_> {
             let next = found.partition_point(|at_path| (at_path.node, at_path.end()) < (node, at));
             // A later creation record holds a time that a client chose, and must not hide earlier
             // versions.
+            let is_creation = version == 0;
             if let Some(at_path) = found.get_mut(next).filter(|at_path| at_path.node == node)
-                && (version > 0 || at_path.since.is_none())
+                && (!is_creation || at_path.since.is_none())
             {
                 at_path.since = Some(PathStart { at, version });
             }

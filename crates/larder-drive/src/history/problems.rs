@@ -44,7 +44,9 @@ impl Problems {
 
     /// Adds all of `other`.
     pub(super) fn append(&mut self, other: Problems) {
-        self.count += other.count - other.listed.len() as u64;
+        // `push` counts the listed problems.
+        let unlisted_count = other.count - other.listed.len() as u64;
+        self.count += unlisted_count;
         for problem in other.listed {
             self.push(problem);
         }

@@ -181,6 +181,7 @@ impl History<'_> {
                 .into_versions()
                 .into_iter()
                 .find(|entry| entry.number == number),
+            // `resolve_at` found nothing above.
             RestorePoint::At(_) => None,
         };
         state.ok_or_else(|| self.no_such_version(path, point))
@@ -207,7 +208,7 @@ impl History<'_> {
                 .map(|folder| folder.join(deletion.name.clone())),
         };
         if self.is_already_done(actor)? {
-            // `path` is not where an entry of a desktop's trash was restored to.
+            // For an entry of a desktop's trash, `path` is in the trash, so look up the node.
             let restored_path = match path {
                 Ok(path) if self.tree.resolve(&path).is_ok() => path,
                 _ => self.tree.path_of(deletion.node)?,
@@ -306,6 +307,7 @@ impl History<'_> {
         };
         let location = (node.parent, name);
         let mut arrivals = paginate(|last| self.catalog().arrivals(&location, last, PAGE_SIZE));
+        // An arrival with version 0 records a creation.
         let is_move = |arrival: Arrival| arrival.node == node.id && arrival.version > 0;
         Ok(arrivals.any(|arrival| arrival.is_ok_and(is_move)))
     }
@@ -345,8 +347,8 @@ impl History<'_> {
         } = *request;
 
         let is_same_node = state.node.id == occupant.id;
-        let is_same_kind = to.is_none() && state.node.kind == occupant.kind;
-        if is_same_kind
+        let may_overwrite = to.is_none() && state.node.kind == occupant.kind;
+        if may_overwrite
             && occupant.is_folder()
             && let RestorePoint::At(time) = point
         {
@@ -360,7 +362,7 @@ impl History<'_> {
             return Ok(occupant.id);
         }
 
-        if !is_same_kind || (occupant.is_folder() && !is_same_node) {
+        if !may_overwrite || (occupant.is_folder() && !is_same_node) {
             let location = to.unwrap_or(path);
             return Err(Error::exists(format!(
                 "{location} already exists: choose another path with --to"

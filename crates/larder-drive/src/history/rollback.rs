@@ -105,7 +105,8 @@ impl Rollback<'_, '_> {
 
         for entry in history.entries_with_tombstones_at(folder.past, self.time) {
             let entry = entry?;
-            if entry.node.draft {
+            let is_tombstone = entry.node.draft;
+            if is_tombstone {
                 self.restore
                     .outcome
                     .problems
@@ -143,7 +144,8 @@ impl Rollback<'_, '_> {
         let catalog = self.restore.history.catalog();
         let past = catalog.node(folder.past)?;
         let present = catalog.node(folder.target)?;
-        let is_private = |folder: &Node| folder.mode & 0o001 == 0;
+        const OTHERS_EXECUTE: u16 = 0o001;
+        let is_private = |folder: &Node| folder.mode & OTHERS_EXECUTE == 0;
         Ok(is_private(&past) && (!is_private(&present) || past.uid != present.uid))
     }
 
@@ -275,6 +277,7 @@ impl Rollback<'_, '_> {
             return self.restore.undelete(&state, at);
         }
         let past_name = (folder.past, at.1.clone());
+        // A deleted file that gets here was already undeleted under another name.
         if is_deleted || (!is_copy && self.restore.was_hard_link(&past_name, state.id)?) {
             self.restore.links.push((at, state));
             return Ok(());

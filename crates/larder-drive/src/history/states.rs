@@ -45,6 +45,7 @@ impl StateWindow {
     /// Adds a state. The states of each file must be added in order.
     pub(super) fn push(&mut self, state: VersionEntry) {
         self.states.push(state);
+        // Trimming leaves up to two window sizes, so this sorts only once per `WINDOW_SIZE` states.
         if self.states.len() >= 3 * WINDOW_SIZE {
             self.drop_distant();
         }
@@ -89,8 +90,9 @@ impl StateWindow {
         let dropped = wanted_position.saturating_sub(WINDOW_SIZE);
         if dropped > 0 {
             // The last dropped state and the first kept state may be the same user-visible version.
-            self.dropped_versions +=
-                self.states[..=dropped].chunk_by(is_same_version).count() as u64 - 1;
+            let versions_through_first_kept =
+                self.states[..=dropped].chunk_by(is_same_version).count() as u64;
+            self.dropped_versions += versions_through_first_kept - 1;
             self.states.drain(..dropped);
         }
     }

@@ -23,6 +23,7 @@ impl History<'_> {
     /// them.
     pub(super) fn trash_folders(&self) -> Result<Vec<NodeId>> {
         let shared_name = Name::new(".Trash")?;
+        // The names `.Trash-UID` sort shortly after `.Trash`.
         let mut trashes = self
             .tree
             .list(NodeId::ROOT, Some(&shared_name), MAX_TRASHES)?;
@@ -110,6 +111,7 @@ impl History<'_> {
             to,
             replace: Replace::Nothing,
         };
+        // This restore is a single commit, so it keeps the idempotency key.
         let actor = Actor {
             op_id: actor.op_id,
             ..restore_actor(actor)

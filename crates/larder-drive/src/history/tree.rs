@@ -155,7 +155,8 @@ impl<'a> TreeRestore<'a> {
             None
         };
 
-        if !self.restore_name(deletion.clone(), node, &mut Vec::new())? {
+        let is_restored = self.restore_name(deletion.clone(), node, &mut Vec::new())?;
+        if !is_restored {
             return Err(Error::exists(format!("{} already exists", deletion.name)));
         }
         if let Some(scope) = scope {
@@ -213,6 +214,7 @@ impl<'a> TreeRestore<'a> {
         let mut to_restore: Vec<(Deleted, Node)> = Vec::new();
         let mut skipped = 0;
         self.history.for_each_deleted(folder, |deletion, node| {
+            // Every deletion counts as skipped until it is restored below.
             skipped += 1;
             if time_range.is_some_and(|(start, end)| (start..=end).contains(&deletion.at)) {
                 // Deletions are sorted by name and then by time, so a later deletion of the same
@@ -233,6 +235,7 @@ impl<'a> TreeRestore<'a> {
     }
 
     /// Restores a deleted name with the content of `state`. Returns false if the name is taken.
+    /// A restored folder is added to `folders`, so that the caller can restore its contents.
     fn restore_name(
         &mut self,
         deletion: Deleted,
@@ -278,7 +281,7 @@ impl<'a> TreeRestore<'a> {
     ) -> Result<()> {
         let catalog = self.history.catalog();
         let actor = self.batches.actor();
-        let is_device = self.history.commits.has_outbox();
+        let is_device = self.history.commits.is_device();
         let (uid, gid) = if is_device {
             (actor.uid, actor.gid)
         } else {
@@ -323,6 +326,7 @@ impl<'a> TreeRestore<'a> {
         }
         self.batches.commit_pending()?;
 
+        // Group the links by file: the first link undeletes the file, and the others link to it.
         links.sort_by_key(|(_, state)| state.id);
         let mut undeleted = None;
         for (to, state) in links {

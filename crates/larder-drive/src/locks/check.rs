@@ -91,7 +91,8 @@ impl Locks {
     /// Like [`Locks::check`] for one node, but first waits for all commits that hold a [`Permit`].
     pub(crate) fn check_after_commits(&self, actor: &Actor, node: NodeId) -> Result<()> {
         let _exclusive = self.commit_lock.write();
-        self.check(actor, node, false)
+        let deep = false;
+        self.check(actor, node, deep)
     }
 
     fn holder(&self, actor: &Actor) -> LockHolder {

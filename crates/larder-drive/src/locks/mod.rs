@@ -95,6 +95,7 @@ impl Locks {
                 Duration::from_nanos(remaining_ns.unsigned_abs())
             };
             let remaining = remaining.min(Duration::from_secs(held.lock.timeout_s));
+            // `acquire` never finished for an unconfirmed lock, so no client has its token.
             let is_unconfirmed = boot_id.is_some() && held.unconfirmed_boot_id == boot_id;
             if is_unconfirmed || remaining.is_zero() {
                 expired.push(held.lock.token);
@@ -122,7 +123,8 @@ impl Locks {
     /// `Locked`, naming the holder; `NotFound`; `Invalid` if the owner description is too long;
     /// `NoSpace` above 10,000 locks in total or 1,000 for the actor's user.
     pub fn acquire(&self, actor: &Actor, request: LockRequest) -> Result<Lock> {
-        self.acquire_inner(actor, request, false)
+        let exempts_user = false;
+        self.acquire_inner(actor, request, exempts_user)
     }
 
     /// Locks a file against other users only: the actor's user needs no token to change the file.
@@ -138,7 +140,8 @@ impl Locks {
             owner_xml,
             timeout_s,
         };
-        self.acquire_inner(actor, request, true)
+        let exempts_user = true;
+        self.acquire_inner(actor, request, exempts_user)
     }
 
     fn acquire_inner(
@@ -349,12 +352,9 @@ impl Locks {
             return Ok(None);
         }
         let ancestors = ancestors(&*self.catalog, node)?;
-        Ok(self
-            .to_public(
-                self.current()
-                    .covering_among(std::iter::once(token), node, &ancestors),
-            )
-            .pop())
+        let locks = self.current();
+        let covering = locks.covering_among(std::iter::once(token), node, &ancestors);
+        Ok(self.to_public(covering).pop())
     }
 
     /// Returns the tokens in `tokens` whose locks cover `node`, preserving their order. If `deep`
@@ -445,6 +445,7 @@ impl Locks {
         let mut bytes = [0; 16];
         (self.random)(&mut bytes);
         let number = u128::from_be_bytes(bytes);
+        // Set the version field to 4, and the variant field to 2.
         let number = (number & !(0xf << 76) & !(0x3 << 62)) | (0x4 << 76) | (0x2 << 62);
         let hex = format!("{number:032x}");
         format!(
@@ -464,6 +465,7 @@ fn limit_preferring_user<'a>(
     max: usize,
 ) -> Vec<&'a HeldLock> {
     if locks.len() > max {
+        // `false` sorts first, so the user's own locks are kept.
         locks.sort_by_key(|held| held.lock.user != user);
         locks.truncate(max);
     }

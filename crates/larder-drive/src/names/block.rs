@@ -110,9 +110,9 @@ impl NameBlock {
         let is_small = self.len() + next.len() < MAX_NAMES / 2;
         let is_empty = self.len() == 0 || next.len() == 0;
         is_empty
-            || is_small
+            || (is_small
                 && is_short(&self.names, &next.names)
-                && is_short(&self.folded, &next.folded)
+                && is_short(&self.folded, &next.folded))
     }
 
     /// Adds the names of the next block.
@@ -155,9 +155,11 @@ impl StringTable {
     /// Returns the start offset of the string with the given index, or the total length if the
     /// index is one past the end.
     fn start(&self, index: usize) -> usize {
-        index
-            .checked_sub(1)
-            .map_or(0, |before| usize::from(self.ends[before]))
+        if index == 0 {
+            0
+        } else {
+            usize::from(self.ends[index - 1])
+        }
     }
 
     fn get(&self, index: usize) -> &[u8] {
@@ -174,6 +176,7 @@ impl StringTable {
         let start = self.start(index);
         self.bytes
             .splice(start..start, text.iter().copied().chain([0]));
+        // The loop also moves the new entry from the start of its string to the end.
         self.ends.insert(index, start as u16);
         for end in &mut self.ends[index..] {
             *end += text.len() as u16 + 1;

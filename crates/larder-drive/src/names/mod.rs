@@ -121,6 +121,7 @@ impl NameIndex {
 
         for number in 0..MAX_PAGES {
             stop::check()?;
+            // Rebuild instead of replaying a long backlog of changes.
             if number == MAX_CHANGE_PAGES && state.is_complete {
                 *state = IndexState::default();
             }

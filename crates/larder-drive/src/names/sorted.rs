@@ -84,6 +84,8 @@ impl SortedNames {
         };
         block.remove(position);
         self.count -= 1;
+
+        // Try to merge the block with the next one, or with the previous one if it is the last.
         let left = number.min(self.blocks.len().saturating_sub(2));
         if let [first_block, second_block, ..] = &mut self.blocks[left..]
             && first_block.should_merge(second_block)

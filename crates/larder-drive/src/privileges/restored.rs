@@ -4,7 +4,7 @@
 //! The `privileges` module strips those privileges in the same commit. While it holds its lock, it
 //! then only has to scan trees that were deleted after this search.
 
-use super::{has_capabilities, mode_without_set_id};
+use super::{SET_GID, SET_UID, has_capabilities};
 use crate::Actor;
 use crate::reachability::is_in_tree;
 use larder_core::{ErrorKind, Location, NodeId, Result, existing};
@@ -86,15 +86,17 @@ pub(super) fn restored_by_move(
 /// Returns `root`, and the files below it that have privileges.
 fn privileged_below(catalog: &dyn Catalog, root: NodeId) -> Result<Vec<NodeId>> {
     let mut found = vec![root];
-    let mut folders = Vec::from_iter(catalog.node(root)?.is_folder().then_some(root));
+    if !catalog.node(root)?.is_folder() {
+        return Ok(found);
+    }
+
+    let mut folders = vec![root];
     while let Some(folder) = folders.pop() {
         for entry in entries(catalog, folder) {
             let node = entry?.node;
             if node.is_folder() {
                 folders.push(node.id);
-            } else if mode_without_set_id(&node, || false).is_some()
-                || has_capabilities(catalog, node.id)?
-            {
+            } else if node.mode & (SET_UID | SET_GID) != 0 || has_capabilities(catalog, node.id)? {
                 found.push(node.id);
             }
         }

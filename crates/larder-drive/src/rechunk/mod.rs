@@ -74,7 +74,8 @@ impl<M: ChunkIo> Rechunker<M> {
     /// Appends the next fragment.
     pub(crate) fn add(&mut self, fragment: Fragment) -> Result<()> {
         let hole_id = fragment.hole_id();
-        self.resolve_small_chunk(!fragment.is_whole_chunk() && hole_id.is_none())?;
+        let new_bytes_follow = !fragment.is_whole_chunk() && hole_id.is_none();
+        self.resolve_small_chunk(new_bytes_follow)?;
         match hole_id {
             Some(id) if self.is_buffer_empty() || fragment.len >= MIN_HOLE_BYTES => {
                 self.add_hole(id, fragment.len)
@@ -88,14 +89,18 @@ impl<M: ChunkIo> Rechunker<M> {
     /// Forces a chunk boundary here, so that no surrounding bytes have to be read to find a
     /// content-defined boundary.
     pub(crate) fn force_boundary(&mut self) -> Result<()> {
-        self.resolve_small_chunk(false)?;
+        let new_bytes_follow = false;
+        self.resolve_small_chunk(new_bytes_follow)?;
         self.flush()
     }
 
     /// Appends bytes from memory.
     pub(crate) fn add_bytes(&mut self, mut bytes: &[u8]) -> Result<()> {
-        self.resolve_small_chunk(!bytes.is_empty())?;
+        let new_bytes_follow = !bytes.is_empty();
+        self.resolve_small_chunk(new_bytes_follow)?;
         self.resync_bytes = 0;
+
+        // With nothing buffered, chunks can be cut from `bytes` without copying them.
         if self.is_buffer_empty() {
             while bytes.len() >= MAX_BYTES {
                 let (chunk, rest) = bytes.split_at(chunker::first_chunk_len(bytes));
@@ -116,8 +121,7 @@ impl<M: ChunkIo> Rechunker<M> {
 
     /// Cuts and stores the remaining bytes.
     pub(crate) fn finish(mut self) -> Result<M> {
-        self.resolve_small_chunk(false)?;
-        self.flush()?;
+        self.force_boundary()?;
         Ok(self.io)
     }
 
@@ -146,6 +150,7 @@ impl<M: ChunkIo> Rechunker<M> {
         self.io.push_extent(id, len_bytes - padding)
     }
 
+    /// Either reuses the deferred small chunk, or buffers it to be rechunked with what follows.
     fn resolve_small_chunk(&mut self, new_bytes_follow: bool) -> Result<()> {
         let is_long = self.has_many_extents();
         match self.deferred_small_chunk.take() {
@@ -226,6 +231,7 @@ impl<M: ChunkIo> Rechunker<M> {
         }
 
         if self.cut == old_boundary {
+            // Discard the buffered copy of the chunk, and refer to the stored chunk instead.
             self.cut = self.pending.len();
             self.reuse_or_defer(fragment)?;
         }

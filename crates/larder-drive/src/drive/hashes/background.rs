@@ -34,14 +34,14 @@ impl Hashes {
             if Instant::now() >= deadline {
                 return false;
             }
-            let is_idle = round_robin.projects[0].step();
-            round_robin.idle_turns = if is_idle {
-                round_robin.idle_turns + 1
-            } else {
-                0
-            };
+            match round_robin.projects[0].step() {
+                Turn::Idle => round_robin.idle_turns += 1,
+                Turn::Busy => round_robin.idle_turns = 0,
+            }
             round_robin.projects.rotate_left(1);
         }
+
+        // Every project is idle. Forget those that have been closed.
         round_robin
             .projects
             .retain(|project| project.catalog.strong_count() > 0);
@@ -89,12 +89,17 @@ struct Project {
     current: Option<ContentHasher>,
 }
 
+/// Whether a project had work to do in its turn.
+enum Turn {
+    Idle,
+    Busy,
+}
+
 impl Project {
-    /// Searches for unhashed content, or hashes part of a file. Returns true if there was nothing
-    /// to do.
-    fn step(&mut self) -> bool {
+    /// Searches for unhashed content, or hashes part of a file.
+    fn step(&mut self) -> Turn {
         let (Some(catalog), Some(chunks)) = (self.catalog.upgrade(), self.chunks.upgrade()) else {
-            return true;
+            return Turn::Idle;
         };
 
         if !self.backlog.media_files.is_empty() {
@@ -104,18 +109,19 @@ impl Project {
                 clock: self.clock.clone(),
                 hosted: None,
             });
-            return false;
+            return Turn::Busy;
         }
 
         if self.current.is_none() {
             match self.backlog.step(&*catalog, &self.clock) {
                 Ok(is_caught_up) if self.backlog.is_empty() => {
-                    return is_caught_up && self.backlog.media_files.is_empty();
+                    let is_idle = is_caught_up && self.backlog.media_files.is_empty();
+                    return if is_idle { Turn::Idle } else { Turn::Busy };
                 }
                 Ok(_) => {}
                 Err(error) => {
                     tracing::debug!(%error, "failed to scan for unhashed content");
-                    return true;
+                    return Turn::Idle;
                 }
             }
         }
@@ -125,7 +131,7 @@ impl Project {
         if let Err(error) = self.hash(&*catalog, &*chunks) {
             tracing::debug!(%error, "failed to hash content");
         }
-        false
+        Turn::Busy
     }
 
     /// Reads the metadata of a few of the queued photos and videos.

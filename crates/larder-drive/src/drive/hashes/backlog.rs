@@ -62,14 +62,15 @@ impl HashBacklog {
             return Ok(false);
         };
         let Some((changes, end)) = changes_after(catalog, cursor, PAGE_SIZE)? else {
+            // The feed no longer reaches back to the cursor, so start over with a new pass.
             self.cursor = None;
             return Ok(false);
         };
         let is_caught_up = changes.len() < PAGE_SIZE;
         let changed: BTreeSet<NodeId> = changes.iter().filter_map(changed_node).collect();
-        changed
-            .into_iter()
-            .try_for_each(|node| self.check_node(catalog, node))?;
+        for node in changed {
+            self.check_node(catalog, node)?;
+        }
         self.cursor = Some(end);
         if !is_caught_up {
             return Ok(false);
@@ -150,10 +151,15 @@ impl HashBacklog {
                 pass.is_complete = false;
             }
             added?;
-        } else if !pass.is_complete {
-            self.pass = None;
-        } else if pass.remove_stale_records(catalog, clock)? {
-            self.next_digest = pass.seen.last.wrapping_add(1);
+        } else if pass.is_complete {
+            let is_finished = pass.remove_stale_records(catalog, clock)?;
+            if is_finished {
+                // The next pass covers the following digests, and wraps around after the last.
+                self.next_digest = pass.seen.last.wrapping_add(1);
+                self.pass = None;
+            }
+        } else {
+            // Content that could not be read would look unused, so no record is removed.
             self.pass = None;
         }
         Ok(false)
@@ -225,6 +231,7 @@ impl Pass {
         {
             self.next_node = catalog.first_node_from(from)?;
             let Some(id) = self.next_node else { break };
+            // `last_version` belongs to node `from`, which may have been purged since.
             if id != from {
                 self.last_version = None;
             }
@@ -243,6 +250,7 @@ impl Pass {
                     }
                     read += versions.len();
                     if versions.len() == PAGE_SIZE {
+                        // The next call continues with the remaining versions of this node.
                         self.last_version = versions.last().cloned();
                         break;
                     }
@@ -327,7 +335,8 @@ impl SeenDigests {
     /// Returns false if the content with this digest was definitely not seen.
     fn may_contain(&self, digest: &[u8]) -> bool {
         let digest = digest_prefix(digest);
-        !(self.first..=self.last).contains(&digest) || self.digests.contains(&digest)
+        let is_tracked = (self.first..=self.last).contains(&digest);
+        !is_tracked || self.digests.contains(&digest)
     }
 }
 

@@ -46,7 +46,8 @@ impl ContentHasher {
         &mut self,
         get: impl Fn(&ChunkId) -> Result<Bytes>,
     ) -> Result<Option<ChunkId>> {
-        let Some(bytes) = read_next_block(&mut self.cursor, self.hasher.count(), get)? else {
+        let offset = self.hasher.count();
+        let Some(bytes) = read_next_block(&mut self.cursor, offset, get)? else {
             return Ok(Some(ChunkId(*self.hasher.finalize().as_bytes())));
         };
         self.hasher.update(&bytes);

@@ -61,12 +61,14 @@ fn stored_hash(catalog: &dyn Catalog, root: &ManifestRoot) -> Result<Option<Chun
 /// content. Returns `None` if no record is needed, for example because the manifest root already
 /// contains the hash.
 pub fn store_hash_op(root: &ManifestRoot, hash: ChunkId) -> Option<Op> {
-    let value =
-        Some(postcard::to_stdvec(&HashRecord::Whole(hash)).expect("plain records always encode"));
-    needs_record(root).then(|| Op::SetRecord {
+    if !needs_record(root) {
+        return None;
+    }
+    let value = postcard::to_stdvec(&HashRecord::Whole(hash)).expect("plain records always encode");
+    Some(Op::SetRecord {
         table: RawTable::Hashes,
         key: root.digest().to_vec(),
-        value,
+        value: Some(value),
     })
 }
 
@@ -142,6 +144,7 @@ impl Hashes {
         while Instant::now() < deadline && stop::check().is_ok() {
             let hash = match hasher.step(|id| self.deps.chunks.get(id)) {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::Corrupt) => {
+                    // Fall back to the hash that a host device reported, if any.
                     return self.get(root);
                 }
                 hash => hash?,

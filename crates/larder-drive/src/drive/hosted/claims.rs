@@ -20,7 +20,7 @@ impl HostedContents {
         ops: Vec<Op>,
         commit: impl Fn(Vec<Expect>, Vec<Op>) -> Result<Committed>,
     ) -> Result<Committed> {
-        self.with_record_updates(expect, ops, false, commit)
+        self.with_record_updates(expect, ops, ContentOrigin::Unknown, commit)
     }
 
     /// Like `with_host_records`, for copies and restores, whose content this server already has or
@@ -30,14 +30,14 @@ impl HostedContents {
         ops: Vec<Op>,
         commit: impl Fn(Vec<Expect>, Vec<Op>) -> Result<Committed>,
     ) -> Result<Committed> {
-        self.with_record_updates(Vec::new(), ops, true, commit)
+        self.with_record_updates(Vec::new(), ops, ContentOrigin::Copied, commit)
     }
 
     fn with_record_updates(
         &self,
         expect: Vec<Expect>,
         ops: Vec<Op>,
-        are_copies: bool,
+        origin: ContentOrigin,
         commit: impl Fn(Vec<Expect>, Vec<Op>) -> Result<Committed>,
     ) -> Result<Committed> {
         if !self.is_enabled() {
@@ -53,12 +53,14 @@ impl HostedContents {
                 incomplete_files,
                 lease: _lease,
                 ..
-            } = self.collect_record_updates(&ops, are_copies)?;
+            } = self.collect_record_updates(&ops, origin)?;
             let outcome = commit(
                 [&expect[..], &preconditions].concat(),
                 [&ops[..], &records].concat(),
             );
-            is_outdated.set(outcome.is_err() && self.any_record_changed(&preconditions)?);
+            if outcome.is_err() {
+                is_outdated.set(self.any_record_changed(&preconditions)?);
+            }
             outcome.map(|committed| (committed, incomplete_files))
         };
 
@@ -84,14 +86,14 @@ impl HostedContents {
     /// that was partly modified still references chunks that only devices have. The chunks that the
     /// modification added must stay on the server, so the server retains all chunks of such
     /// content.
-    fn collect_record_updates(&self, ops: &[Op], are_copies: bool) -> Result<RecordUpdates> {
+    fn collect_record_updates(&self, ops: &[Op], origin: ContentOrigin) -> Result<RecordUpdates> {
         let lease = self.deps.chunks.lease();
         let mut updates = RecordUpdates {
             preconditions: Vec::new(),
             records: Vec::new(),
             incomplete_files: Vec::new(),
             lease,
-            are_copies,
+            origin,
         };
 
         for op in ops {
@@ -107,6 +109,7 @@ impl HostedContents {
                 continue;
             }
 
+            // Allow cancellation only between files.
             if !updates.preconditions.is_empty() {
                 stop::check()?;
             }
@@ -126,7 +129,7 @@ impl HostedContents {
         updates: &mut RecordUpdates,
     ) -> Result<()> {
         let (hosted, expect) = HostedContent::read_with_precondition(&*self.deps.catalog, root)?;
-        if hosted.is_none() && updates.are_copies {
+        if hosted.is_none() && updates.origin == ContentOrigin::Copied {
             return Ok(());
         }
         updates.preconditions.push(expect);
@@ -134,7 +137,8 @@ impl HostedContents {
         let record = match hosted {
             Some(hosted) => Some(self.updated_record(root, hosted)?),
             None => {
-                self.record_for_derived_content(root, (!is_new).then_some(file), &updates.lease)?
+                let modified_file = if is_new { None } else { Some(file) };
+                self.record_for_derived_content(root, modified_file, &updates.lease)?
             }
         };
         let Some(record) = record else { return Ok(()) };
@@ -219,7 +223,8 @@ impl HostedContents {
     fn skip_pages(&self, previous: &ManifestRoot, root: &ManifestRoot, pages: &mut PageWalk) {
         for page in &previous.extents {
             pages.skip(page.id, previous.depth);
-            if previous.depth < 2 || root.extents.contains(page) {
+            let lists_pages = previous.depth >= 2;
+            if !lists_pages || root.extents.contains(page) {
                 continue;
             }
 
@@ -245,6 +250,14 @@ struct RecordUpdates {
     incomplete_files: Vec<NodeId>,
     /// Protects chunks that the new content shares with device-hosted content.
     lease: Lease,
-    /// True for copies and restores, whose content this server already has or once had.
-    are_copies: bool,
+    origin: ContentOrigin,
+}
+
+/// Where the content of a commit comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ContentOrigin {
+    /// The content may be new to this server.
+    Unknown,
+    /// A copy or restore, whose content this server already has or once had.
+    Copied,
 }

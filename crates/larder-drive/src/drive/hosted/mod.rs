@@ -72,7 +72,12 @@ impl HostedContents {
     /// Replaces a damaged or missing chunk with a copy from a device. Returns `None` if no device
     /// has the chunk. The chunk is returned even if storing it fails.
     pub fn heal(&self, id: &ChunkId) -> Option<Bytes> {
-        let body = self.chunk_finder.get()?(id).filter(|body| ChunkId::from_body(body) == *id)?;
+        let find = self.chunk_finder.get()?;
+        let body = find(id)?;
+        if ChunkId::from_body(&body) != *id {
+            return None;
+        }
+
         let chunks = &self.deps.chunks;
         match chunks
             .repair(&chunks.lease(), id, &body)
@@ -170,12 +175,13 @@ impl HostedContents {
     /// Returns true if the project possesses the chunk. The lookup is only needed with
     /// device-hosted content, whose manifests may list other projects' chunks.
     pub(super) fn possesses(&self, id: &ChunkId) -> bool {
-        !self.is_enabled()
-            || self
-                .deps
-                .chunks
-                .missing(std::slice::from_ref(id))
-                .is_ok_and(|missing| missing.is_empty())
+        if !self.is_enabled() {
+            return true;
+        }
+        self.deps
+            .chunks
+            .missing(std::slice::from_ref(id))
+            .is_ok_and(|missing| missing.is_empty())
     }
 
     /// Checks that a file is currently readable: either a host device is online, or every chunk is
@@ -271,7 +277,9 @@ impl HostedContents {
                 let missing = self.deps.chunks.missing(&ids)?;
                 found_missing.set(!missing.is_empty() && is_relevant(&missing));
             }
-            Ok(lease.is_some() || !found_missing.get())
+            // One missing chunk answers the question, but a lease has to cover every chunk.
+            let should_continue = lease.is_some() || !found_missing.get();
+            Ok(should_continue)
         })?;
         Ok(found_missing.get())
     }
@@ -295,6 +303,7 @@ impl HostedContents {
         upcoming: &[ChunkId],
         on_done: impl FnOnce(Result<()>) + Send + 'static,
     ) -> bool {
+        // The store fetches offloaded chunks itself. It returns the callback if there are none.
         let Some(on_done) = self.deps.chunks.fetch(needed, Box::new(on_done)) else {
             self.deps.chunks.read_ahead(upcoming);
             return true;
@@ -305,6 +314,7 @@ impl HostedContents {
 
         // Ignore index errors here, because the read itself will report them.
         let mut missing = self.deps.chunks.missing(needed).unwrap_or_default();
+        // Skip chunks that are in the fetch buffer. Taking zero bytes leaves them there.
         missing.retain(|id| fetcher.take_fetched(id, 0).is_none());
         if missing.is_empty() {
             return false;

@@ -12,6 +12,10 @@ const DATES: [(u32, u32); 2] = [(0x9003, 0x9011), (0x9004, 0x9012)];
 /// The size of a directory entry: a tag (2 bytes), a type (2), a count (4), and a value or its
 /// offset (4).
 const ENTRY_BYTES: usize = 12;
+/// The position of the count in a directory entry.
+const COUNT_OFFSET: usize = 4;
+/// The position of the value in a directory entry.
+const VALUE_OFFSET: usize = 8;
 /// Maximum length in bytes of a text value. Longer values are truncated.
 pub(super) const MAX_TEXT_BYTES: usize = 64;
 
@@ -21,26 +25,37 @@ pub(super) struct Exif<'a>(pub &'a [u8]);
 impl Exif<'_> {
     /// Sets the camera and the date taken. Returns `None` if there is no date.
     pub fn read_into(&self, info: &mut MediaInfo) -> Option<()> {
-        let first = self.number(4, 4)?;
+        let first = self.first_directory()?;
         info.camera = camera_name(self.text(first, MAKE), self.text(first, MODEL));
-        let directory = self.number(self.entry(first, EXIF_DIRECTORY)? + 8, 4)?;
-        DATES.into_iter().find_map(|(date_tag, zone_tag)| {
-            let date = self
-                .text(directory, date_tag)?
-                .replacen(':', "-", 2)
-                .replace(' ', "T");
+        let directory = self.number(self.entry(first, EXIF_DIRECTORY)? + VALUE_OFFSET, 4)?;
+
+        for (date_tag, zone_tag) in DATES {
+            let Some(date) = self.text(directory, date_tag) else {
+                continue;
+            };
+            // Convert `YYYY:MM:DD hh:mm:ss` to ISO 8601.
+            let date = date.replacen(':', "-", 2).replace(' ', "T");
             let zoned = self
                 .text(directory, zone_tag)
                 .and_then(|zone| parse_time(&format!("{date}{zone}")));
-            info.taken_at = Some(zoned.or_else(|| parse_time(&format!("{date}Z")))?);
-            info.is_local_time = zoned.is_none();
-            Some(())
-        })
+            if let Some(time) = zoned.or_else(|| parse_time(&format!("{date}Z"))) {
+                info.taken_at = Some(time);
+                info.is_local_time = zoned.is_none();
+                return Some(());
+            }
+        }
+        None
     }
 
     /// Returns the orientation, from 1 to 8. The values from 5 on swap width and height.
     pub fn orientation(&self) -> Option<u32> {
-        self.number(self.entry(self.number(4, 4)?, ORIENTATION)? + 8, 2)
+        let entry = self.entry(self.first_directory()?, ORIENTATION)?;
+        self.number(entry + VALUE_OFFSET, 2)
+    }
+
+    /// Returns the offset of the first directory, which follows the 4-byte TIFF signature.
+    fn first_directory(&self) -> Option<u32> {
+        self.number(4, 4)
     }
 
     /// Returns the offset of the entry for `tag` in the directory at offset `directory`.
@@ -54,11 +69,12 @@ impl Exif<'_> {
 
     fn text(&self, directory: u32, tag: u32) -> Option<String> {
         let entry = self.entry(directory, tag)?;
-        let length = self.number(entry + 4, 4)? as usize;
+        let length = self.number(entry + COUNT_OFFSET, 4)? as usize;
+        // A value of up to four bytes is stored in the entry itself.
         let start = if length <= 4 {
-            entry + 8
+            entry + VALUE_OFFSET
         } else {
-            self.number(entry + 8, 4)? as usize
+            self.number(entry + VALUE_OFFSET, 4)? as usize
         };
         clean_text(self.0.get(start..)?.get(..length.min(MAX_TEXT_BYTES))?)
     }
@@ -66,7 +82,8 @@ impl Exif<'_> {
     fn number(&self, offset: usize, length: usize) -> Option<u32> {
         let bytes = self.0.get(offset..)?.get(..length)?.iter();
         let append = |number: u32, byte: &u8| number << 8 | u32::from(*byte);
-        Some(if self.0.starts_with(b"II") {
+        let is_little_endian = self.0.starts_with(b"II");
+        Some(if is_little_endian {
             bytes.rfold(0, append)
         } else {
             bytes.fold(0, append)

@@ -17,6 +17,10 @@ const MAX_READS: usize = 4096;
 const MAX_EXIF_BYTES: u64 = 64 << 10;
 /// The seconds from 1904, when MP4 times start, to 1970.
 const MP4_EPOCH_S: u64 = 2_082_844_800;
+/// The length of the version and flags with which many boxes start.
+const VERSION_AND_FLAGS_BYTES: u64 = 4;
+/// The Exif orientation of an image that is neither rotated nor mirrored.
+const UPRIGHT: u32 = 1;
 
 /// Returns the metadata of a file. `read` returns one or more bytes at an offset, or `None` if it
 /// cannot.
@@ -44,19 +48,22 @@ impl Parser<'_> {
     fn file(&mut self) -> Option<()> {
         match self.bytes(0, 12)?[..] {
             [0xff, 0xd8, ..] => self.jpeg(),
+            // TIFF, in either byte order.
             [b'I', b'I', 42, 0, ..] | [b'M', b'M', 0, 42, ..] => {
                 self.exif(0..self.size_bytes).map(drop)
             }
             [0x89, b'P', b'N', b'G', ..] => {
                 let size = (self.number(16, 4)?, self.number(20, 4)?);
-                self.set_dimensions(size, false)
+                let is_sideways = false;
+                self.set_dimensions(size, is_sideways)
             }
             [b'G', b'I', b'F', _, _, _, w0, w1, h0, h1, ..] => {
                 let size = (
                     u16::from_le_bytes([w0, w1]).into(),
                     u16::from_le_bytes([h0, h1]).into(),
                 );
-                self.set_dimensions(size, false)
+                let is_sideways = false;
+                self.set_dimensions(size, is_sideways)
             }
             // Old QuickTime files have no signature.
             _ => self.boxes(),
@@ -75,12 +82,13 @@ impl Parser<'_> {
                 // A fill byte.
                 0xff => end = offset + 1,
                 0xe1 if orientation.is_none() && self.bytes(offset + 4, 5)? == b"Exif\0" => {
-                    orientation = Some(self.exif(offset + 10..end).unwrap_or(1));
+                    orientation = Some(self.exif(offset + 10..end).unwrap_or(UPRIGHT));
                 }
                 // The frame header, which follows all metadata.
                 0xc0..=0xc3 | 0xc9..=0xcb => {
                     let size = (self.number(offset + 7, 2)?, self.number(offset + 5, 2)?);
-                    return self.set_dimensions(size, matches!(orientation, Some(5..=8)));
+                    let is_sideways = matches!(orientation, Some(5..=8));
+                    return self.set_dimensions(size, is_sideways);
                 }
                 _ => {}
             }
@@ -108,16 +116,23 @@ impl Parser<'_> {
                 self.video_dimensions(body.clone());
                 return self.quicktime_metadata(body);
             }
-            if &kind == b"meta" && self.image_dimensions(skip(&body, 4)).is_some() {
-                return self.image_exif(skip(&body, 4));
+            if &kind == b"meta" {
+                let meta = skip(&body, VERSION_AND_FLAGS_BYTES);
+                let is_image = self.image_dimensions(meta.clone()).is_some();
+                if is_image {
+                    return self.image_exif(meta);
+                }
             }
         }
     }
 
     fn creation_time(&mut self, movie: Range<u64>) -> Option<()> {
         let header = self.find_box(movie, b"mvhd")?.start;
-        let length = if self.number(header, 1)? == 0 { 4 } else { 8 };
-        let seconds = self.number(header + 4, length)?.checked_sub(MP4_EPOCH_S)?;
+        let version = self.number(header, 1)?;
+        let length = if version == 0 { 4 } else { 8 };
+        let seconds = self
+            .number(header + VERSION_AND_FLAGS_BYTES, length)?
+            .checked_sub(MP4_EPOCH_S)?;
         self.info.taken_at = from_unix_seconds(seconds.try_into().ok()?);
         Some(())
     }
@@ -129,6 +144,7 @@ impl Parser<'_> {
             // The header ends with a matrix of 36 bytes, and the size as two 16.16 fixed-point
             // numbers.
             let matrix = self.find_box(track, b"tkhd")?.end.checked_sub(44)?;
+            // The first element of the matrix is the cosine of the rotation.
             let is_sideways = self.number(matrix, 4)? == 0;
             let size = (self.number(matrix + 36, 2)?, self.number(matrix + 40, 2)?);
             self.set_dimensions(size, is_sideways);
@@ -150,6 +166,7 @@ impl Parser<'_> {
     }
 
     fn quicktime_value(&mut self, meta: &Range<u64>, key: &str) -> Option<String> {
+        // The keys follow the version, flags and count. A value's box is named by its key's index.
         let mut keys = skip(&self.find_box(meta.clone(), b"keys")?, 8);
         let mut index = 1_u32;
         loop {
@@ -157,6 +174,7 @@ impl Parser<'_> {
             if self.text(name)?.strip_prefix("com.apple.quicktime.") == Some(key) {
                 let values = self.find_box(meta.clone(), b"ilst")?;
                 let value = self.find_box(values, &index.to_be_bytes())?;
+                // Skip the header, type and locale of the inner `data` box.
                 return self.text(skip(&value, 16));
             }
             index += 1;
@@ -178,6 +196,7 @@ impl Parser<'_> {
                         self.number(body.start + 8, 4)?,
                     ))
                 }
+                // The rotation, in quarter turns.
                 b"irot" => is_sideways |= self.number(body.start, 1)? % 2 == 1,
                 _ => {}
             }
@@ -187,14 +206,9 @@ impl Parser<'_> {
 
     fn image_exif(&mut self, meta: Range<u64>) -> Option<()> {
         let items = self.find_box(meta.clone(), b"iinf")?;
-        let mut rest = skip(
-            &items,
-            if self.number(items.start, 1)? == 0 {
-                6
-            } else {
-                8
-            },
-        );
+        let version = self.number(items.start, 1)?;
+        let count_bytes = if version == 0 { 2 } else { 4 };
+        let mut rest = skip(&items, VERSION_AND_FLAGS_BYTES + count_bytes);
         loop {
             let (_, item) = self.next_box(&mut rest)?;
             // Version 2, flags, the item's ID, a protection index, and the type.
@@ -258,6 +272,8 @@ impl Parser<'_> {
             .end
             .checked_sub(rest.start)
             .filter(|bytes| *bytes >= 8)?;
+        // The header holds the size and the kind. A size of 0 means "to the end", and 1 means that
+        // a 64-bit size follows.
         let header = self.number(rest.start, 8)?;
         let (header_bytes, box_bytes) = match header >> 32 {
             0 => (8, available_bytes),
@@ -284,15 +300,8 @@ impl Parser<'_> {
     }
 
     fn text(&mut self, range: Range<u64>) -> Option<String> {
-        clean_text(
-            &self.bytes(
-                range.start,
-                range
-                    .end
-                    .checked_sub(range.start)?
-                    .min(MAX_TEXT_BYTES as u64),
-            )?,
-        )
+        let length = range.end.checked_sub(range.start)?;
+        clean_text(&self.bytes(range.start, length.min(MAX_TEXT_BYTES as u64))?)
     }
 
     /// Reads a big-endian number of `length` bytes.

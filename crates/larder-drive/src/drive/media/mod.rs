@@ -95,7 +95,8 @@ impl Media {
     /// Index errors. `Unavailable` after 10 seconds or if the request is canceled, in which case a
     /// later call continues with the remaining files.
     pub fn read_missing<'a>(&self, nodes: impl IntoIterator<Item = &'a Node>) -> Result<()> {
-        if self.catalog.outbox().is_some() {
+        let is_device = self.catalog.outbox().is_some();
+        if is_device {
             return Ok(());
         }
 
@@ -160,11 +161,11 @@ impl Media {
 
     /// Commits records. Errors are only logged, so that galleries still open when the disk is full.
     fn store(&self, ops: Vec<Op>) {
-        if !ops.is_empty()
-            && let Err(error) =
-                self.catalog
-                    .commit(Commit::new(self.clock.now(), ops, Durability::Process))
-        {
+        if ops.is_empty() {
+            return;
+        }
+        let commit = Commit::new(self.clock.now(), ops, Durability::Process);
+        if let Err(error) = self.catalog.commit(commit) {
             tracing::debug!(%error, "failed to store media metadata");
         }
     }
@@ -175,8 +176,10 @@ pub(super) fn media_content(node: &Node) -> Option<&ManifestRoot> {
     // A file has no name here if its newest hard link was removed, but it may be a photo all the
     // same.
     let is_media = !node.draft && node.name.as_ref().is_none_or(is_media_name);
-    node.manifest_root()
-        .filter(|root| is_media && root.size_bytes > 0)
+    if !is_media {
+        return None;
+    }
+    node.manifest_root().filter(|root| root.size_bytes > 0)
 }
 
 /// Returns true if the name has the extension of a photo or video.
@@ -233,6 +236,7 @@ fn read_info(media: &Media, file: NodeId, root: &ManifestRoot) -> Result<MediaIn
         })
     });
 
+    // Reaching the chunk limit is not a failure: the metadata found so far is kept.
     match failure {
         Some(error) if error.kind() != ErrorKind::TooLarge => Err(error),
         _ => Ok(info),

@@ -103,11 +103,13 @@ impl Timeline {
                 from = NodeId(id.0 + 1);
             }
             self.track(state, &ids)?;
-            state.next_node = (ids.len() == PAGE_SIZE).then_some(from);
+            let has_more = ids.len() == PAGE_SIZE;
+            state.next_node = if has_more { Some(from) } else { None };
             return Ok(false);
         }
 
         let Some((changes, end)) = changes_after(&*self.catalog, cursor, PAGE_SIZE)? else {
+            // The feed no longer reaches back to the cursor, so scan again.
             self.clear(state);
             return Ok(false);
         };
@@ -164,9 +166,8 @@ impl EvictableIndex for Timeline {
     }
 
     fn evict(&self) -> Option<usize> {
-        self.state
-            .try_lock()
-            .map(|mut state| self.clear(&mut state))
+        let mut state = self.state.try_lock()?;
+        Some(self.clear(&mut state))
     }
 
     fn too_large_error() -> Error {

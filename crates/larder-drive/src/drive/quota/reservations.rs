@@ -44,6 +44,7 @@ impl UploadReservation {
         if growth_bytes == 0 || !self.quota.may_limit() {
             return Ok(());
         }
+        // The reservation grows even if the check fails. Dropping it releases all of it.
         self.bytes = bytes;
         let total = {
             let mut senders = self.quota.unfinished.0.lock();

@@ -93,25 +93,25 @@ impl Search {
         for _ in 0..MAX_BATCHES {
             let locations = self.names.find(text, page.next.as_ref(), BATCH_SIZE)?;
             let is_end = locations.len() < BATCH_SIZE;
-            for location in locations {
+            for (parent, name) in locations {
                 if page.entries.len() >= limit || paths_bytes >= MAX_PATH_BYTES_PER_PAGE {
                     return Ok(page);
                 }
                 stop::check()?;
 
-                if folder != Some(location.0) {
-                    folder = Some(location.0);
-                    folder_path = existing(self.tree.path_of(location.0))?;
+                if folder != Some(parent) {
+                    folder = Some(parent);
+                    folder_path = existing(self.tree.path_of(parent))?;
                 }
                 if let Some(folder_path) = &folder_path
-                    && (wants_clutter || !is_clutter(location.1.as_bytes()))
-                    && let Some(node) = existing(self.tree.lookup(location.0, &location.1))?
+                    && (wants_clutter || !is_clutter(name.as_bytes()))
+                    && let Some(node) = existing(self.tree.lookup(parent, &name))?
                 {
-                    let path = folder_path.join(location.1.clone());
+                    let path = folder_path.join(name.clone());
                     paths_bytes += memory_bytes(&path);
                     page.entries.push(SearchHit { path, node });
                 }
-                page.next = Some(location);
+                page.next = Some((parent, name));
             }
 
             if is_end {

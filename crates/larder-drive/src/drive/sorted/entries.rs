@@ -9,6 +9,8 @@ use larder_core::{Name, Node};
 /// The sort orders, in the order in which [`SortBy`] declares them. Entries have only one time, so
 /// sorting by the date taken needs a separate set of entries.
 const ALL_ORDERS: [SortBy; 3] = [SortBy::Name, SortBy::Size, SortBy::ModifiedAt];
+/// The position of the order by name in [`ALL_ORDERS`].
+const BY_NAME: usize = SortBy::Name as usize;
 /// Size of an entry's header, which holds its [`SortValues`] and the lengths of both forms of its
 /// name.
 const HEADER_BYTES: usize = 19;
@@ -57,6 +59,13 @@ pub(super) fn folded_name(name: &[u8]) -> Vec<u8> {
     }
 }
 
+/// A change to a sorted index. An addition sorts before a removal with the same key.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Edit {
+    Add,
+    Remove,
+}
+
 /// The entries of a folder, with a sorted index for each sort order.
 #[derive(Default)]
 pub(super) struct SortedEntries {
@@ -70,12 +79,12 @@ pub(super) struct SortedEntries {
 impl SortedEntries {
     /// Adds an entry during the initial scan. Call [`SortedEntries::sort`] afterward.
     pub fn push(&mut self, name: &Name, values: SortValues) {
-        self.sorted[0].push(self.entries.push(name, values));
+        self.sorted[BY_NAME].push(self.entries.push(name, values));
     }
 
     /// Sorts the entries that were pushed.
     pub fn sort(&mut self) {
-        let mut by_name = std::mem::take(&mut self.sorted[0]);
+        let mut by_name = std::mem::take(&mut self.sorted[BY_NAME]);
         by_name.sort_by_key(|start| self.entries.key(*start, SortBy::Name));
         self.sorted = ALL_ORDERS.map(|sort_by| {
             let mut order = by_name.clone();
@@ -97,7 +106,7 @@ impl SortedEntries {
         for (name, values) in changes {
             let old = self
                 .position_of(name)
-                .map(|position| self.sorted[0][position]);
+                .map(|position| self.sorted[BY_NAME][position]);
             if old.map(|start| self.entries.sort_values(start)) != *values {
                 if let Some(start) = old {
                     removed.push(start);
@@ -117,23 +126,22 @@ impl SortedEntries {
     }
 
     fn updated_order(&self, sort_by: SortBy, removed: &[u32], added: &[u32]) -> Vec<u32> {
-        // The flag marks removals, which sort after additions with the same key.
         let removed = removed
             .iter()
-            .map(|start| (self.entries.key(*start, sort_by), true, *start));
+            .map(|start| (self.entries.key(*start, sort_by), Edit::Remove, *start));
         let added = added
             .iter()
-            .map(|start| (self.entries.key(*start, sort_by), false, *start));
+            .map(|start| (self.entries.key(*start, sort_by), Edit::Add, *start));
         let mut edits: Vec<_> = removed.chain(added).collect();
         edits.sort_unstable();
 
         let old = &self.sorted[sort_by as usize];
         let mut new = Vec::with_capacity(old.len() + edits.len());
         let mut copied = 0;
-        for (key, is_removed, start) in edits {
-            let position = self.count_before(sort_by, key, false);
+        for (key, edit, start) in edits {
+            let position = self.count_before(sort_by, key);
             new.extend_from_slice(&old[copied..position]);
-            if is_removed {
+            if edit == Edit::Remove {
                 copied = position + 1;
             } else {
                 copied = position;
@@ -144,12 +152,16 @@ impl SortedEntries {
         new
     }
 
-    /// Returns the number of entries before `key`, including an equal entry if `inclusive` is set.
-    pub fn count_before(&self, sort_by: SortBy, key: SortKey<'_>, inclusive: bool) -> usize {
-        self.sorted[sort_by as usize].partition_point(|start| {
-            let entry_key = self.entries.key(*start, sort_by);
-            entry_key < key || inclusive && entry_key == key
-        })
+    /// Returns the number of entries before `key`.
+    pub fn count_before(&self, sort_by: SortBy, key: SortKey<'_>) -> usize {
+        self.sorted[sort_by as usize]
+            .partition_point(|start| self.entries.key(*start, sort_by) < key)
+    }
+
+    /// Returns the number of entries up to and including `key`.
+    pub fn count_through(&self, sort_by: SortBy, key: SortKey<'_>) -> usize {
+        self.sorted[sort_by as usize]
+            .partition_point(|start| self.entries.key(*start, sort_by) <= key)
     }
 
     /// Returns the index of the entry called `name` when sorting by name.
@@ -165,7 +177,7 @@ impl SortedEntries {
                 number: 0,
                 name,
             };
-            self.sorted[0]
+            self.sorted[BY_NAME]
                 .binary_search_by(|start| self.entries.key(*start, SortBy::Name).cmp(&key))
                 .ok()
         })
@@ -173,7 +185,7 @@ impl SortedEntries {
 
     /// Returns the number of folders, which are the first entries in every order.
     pub fn folder_count(&self) -> usize {
-        self.sorted[0].partition_point(|start| !self.entries.sort_values(*start).is_file)
+        self.sorted[BY_NAME].partition_point(|start| !self.entries.sort_values(*start).is_file)
     }
 
     /// Returns the key of the entry at index `position`.
@@ -183,7 +195,7 @@ impl SortedEntries {
     }
 
     pub fn len(&self) -> usize {
-        self.sorted[0].len()
+        self.sorted[BY_NAME].len()
     }
 
     pub fn outdated_count(&self) -> usize {
@@ -206,6 +218,7 @@ impl Entries {
         let start = u32::try_from(self.0.len()).expect("the size of an index is limited");
         let name = name.as_bytes();
         let mut folded = folded_name(name);
+        // An empty folded name means that it equals the name.
         if folded == name {
             folded.clear();
         }
@@ -231,16 +244,21 @@ impl Entries {
 
     fn key(&self, start: u32, sort_by: SortBy) -> SortKey<'_> {
         let (header, rest) = self.0[start as usize..].split_at(HEADER_BYTES);
-        let (bytes, rest) = rest.split_at(usize::from(header[HEADER_BYTES - 2]));
-        let folded = match header[HEADER_BYTES - 1] {
+        let name_len = header[HEADER_BYTES - 2];
+        let folded_len = header[HEADER_BYTES - 1];
+        let (bytes, rest) = rest.split_at(usize::from(name_len));
+        let folded = match folded_len {
             0 => bytes,
             len => &rest[..usize::from(len)],
         };
-        let SortValues { is_file, numbers } = self.sort_values(start);
+        let SortValues {
+            is_file,
+            numbers: [size, time],
+        } = self.sort_values(start);
         let number = match sort_by {
             SortBy::Name => 0,
-            SortBy::Size => numbers[0],
-            SortBy::ModifiedAt | SortBy::TakenAt => numbers[1],
+            SortBy::Size => size,
+            SortBy::ModifiedAt | SortBy::TakenAt => time,
         };
         SortKey {
             is_file,

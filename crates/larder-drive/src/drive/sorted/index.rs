@@ -78,11 +78,10 @@ impl IndexQuery<'_> {
                     folded: &folded,
                 },
             };
-            let before = entries.count_before(sort_by, key, !is_descending);
             if is_descending {
-                mirror(is_file, before)
+                mirror(is_file, entries.count_before(sort_by, key))
             } else {
-                before
+                entries.count_through(sort_by, key)
             }
         };
 
@@ -102,7 +101,9 @@ impl IndexQuery<'_> {
                     .position_of(name)
                     .map(directed)
                     .or_else(|| (0..total).find(has_prefix));
-                found.unwrap_or_else(|| position_after(true, 0, name.as_bytes()))
+                // Without a match, start where a file with this name would be.
+                let is_file = true;
+                found.unwrap_or_else(|| position_after(is_file, 0, name.as_bytes()))
             }
             ListStart::Offset(position) => position.min(total),
         };
@@ -234,8 +235,8 @@ impl FolderIndex {
         self.replayed_changes += changes.len();
         let limit = self.entries.len().max(self.batch_size);
         if self.replayed_changes > limit || self.entries.outdated_count() > limit {
-            // Rescan the folder: either that is faster than replaying so many changes, or it frees
-            // the half of the memory that outdated entries take up.
+            // Rescan the folder. That is faster than replaying so many changes, and it frees the
+            // memory of the outdated entries.
             return self.reset(catalog);
         }
 

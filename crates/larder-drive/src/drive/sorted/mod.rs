@@ -255,7 +255,9 @@ impl Listing {
                 if key.has_dates_taken {
                     index.media = Arc::downgrade(&self.media);
                 }
-                if index.step(catalog)? {
+                // A folder that one step reads completely is too small to be worth caching.
+                let is_complete = index.step(catalog)?;
+                if is_complete {
                     return Ok(index.page(query));
                 }
                 self.index_cache.add(key, index)
@@ -298,7 +300,7 @@ fn count_names(catalog: &dyn Catalog, folder: NodeId, max: usize) -> Result<Opti
         let page = catalog.all_names(Some(&last), limit)?;
         let count_in_folder = page
             .iter()
-            .take_while(|location| location.0 == folder)
+            .take_while(|(parent, _)| *parent == folder)
             .count();
         count += count_in_folder;
         clutter += page[..count_in_folder]
@@ -353,6 +355,7 @@ pub(crate) struct FolderIndexCache {
 }
 
 impl FolderIndexCache {
+    /// Returns a cached index, and marks it as the most recently used.
     fn find(&self, key: &IndexedFolder) -> Option<SharedIndex> {
         let mut indexes = self.cached.lock();
         let position = indexes.iter().position(|cached| cached.key.is_same(key))?;
@@ -365,12 +368,11 @@ impl FolderIndexCache {
     fn count(&self, key: &IndexedFolder, catalog: &dyn Catalog) -> Option<usize> {
         let index = self.find(key)?;
         let mut locked = index.try_lock()?;
-        let is_current = locked.step(catalog);
+        let outcome = locked.step(catalog);
         let size = locked.size();
         drop(locked);
-        self.record_use(&index, size, is_current)
-            .ok()?
-            .then_some(size.entries)
+        let is_current = self.record_use(&index, size, outcome).ok()?;
+        is_current.then_some(size.entries)
     }
 
     /// Adds an index, and returns it. If another request has added one meanwhile, returns that.
@@ -398,10 +400,9 @@ impl FolderIndexCache {
         {
             cached.size = size;
         }
-        let excess = (0..indexes.len())
-            .find(|count| fits(&indexes[*count..]))
-            .unwrap_or_default();
-        indexes.drain(..excess);
+        while !fits(&indexes) {
+            indexes.remove(0);
+        }
     }
 
     /// Records the size of an index after its use, or drops the index if `outcome` is an error.
@@ -421,7 +422,7 @@ impl FolderIndexCache {
 /// Returns true if these indexes fit within the cache limits.
 fn fits(cached: &[CachedIndex]) -> bool {
     let memory_bytes: usize = cached.iter().map(|cached| cached.size.memory_bytes).sum();
-    cached.len() <= 1 || memory_bytes <= MAX_MEMORY_BYTES && cached.len() <= MAX_INDEXES
+    cached.len() <= 1 || (memory_bytes <= MAX_MEMORY_BYTES && cached.len() <= MAX_INDEXES)
 }
 
 #[cfg(test)]

@@ -85,7 +85,8 @@ pub(super) fn apply(plan: &Plan<'_>, batches: &mut RestoreBatches<'_>) -> Result
             stop::step()?;
         }
     }
-    batches.finish(None)
+    let op_id = None;
+    batches.finish(op_id)
 }
 
 impl Applier<'_> {
@@ -93,6 +94,7 @@ impl Applier<'_> {
         let node = &reversal.node;
         for (name, _) in &reversal.add {
             if self.plan.is_in_tree_after(name.0)? {
+                // Another node may still have the name.
                 self.remove(name);
                 self.add(reversal, name.clone())?;
             }
@@ -187,9 +189,9 @@ impl Applier<'_> {
     /// Requires that nobody has written to the file since the plan was made.
     fn expect_unchanged(&mut self, reversal: &Reversal) {
         let node = &reversal.node;
-        self.ops.extend(
-            node.manifest_root()
-                .map(|root| Op::Expect(Expect::Content(node.id, root.clone()))),
-        );
+        if let Some(root) = node.manifest_root() {
+            self.ops
+                .push(Op::Expect(Expect::Content(node.id, root.clone())));
+        }
     }
 }

@@ -87,6 +87,13 @@ struct LastUndo {
     until: Timestamp,
 }
 
+/// Whether an undo is recorded for [`History::revert_last_undo`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Revertible {
+    Yes,
+    No,
+}
+
 impl History<'_> {
     /// Returns what [`History::undo`] would do now, and changes nothing.
     ///
@@ -111,7 +118,7 @@ impl History<'_> {
     /// Same as [`History::preview_undo`]; `Conflict` if one of the files changes meanwhile;
     /// `QuotaExceeded`.
     pub fn undo(&self, actor: &Actor, filter: &ChangeFilter) -> Result<UndoReport> {
-        self.take_back(actor, filter, true)
+        self.take_back(actor, filter, Revertible::Yes)
     }
 
     /// Takes back the last undo or bulk restore of the actor's user, like any other change.
@@ -139,7 +146,7 @@ impl History<'_> {
             since: Some(since),
             until: Some(until),
         };
-        let report = self.take_back(actor, &filter, false)?;
+        let report = self.take_back(actor, &filter, Revertible::No)?;
         // Keep the record if files were skipped, because they may only have been locked.
         if report.problems.count == 0 {
             self.set_last_undo(actor, None)?;
@@ -151,7 +158,7 @@ impl History<'_> {
         &self,
         actor: &Actor,
         filter: &ChangeFilter,
-        is_revertible: bool,
+        revertible: Revertible,
     ) -> Result<UndoReport> {
         // The plan needs memory for every change, so a user gets one at a time.
         let _lock = self.commits.lock_copies(actor)?;
@@ -172,7 +179,7 @@ impl History<'_> {
         let mut batches = RestoreBatches::new(self.commits, actor);
         let applied = apply::apply(&plan, &mut batches);
         // Earlier batches stay if a later one fails.
-        if is_revertible && batches.has_committed {
+        if revertible == Revertible::Yes && batches.has_committed {
             self.save_last_undo(actor, started_at)?;
         }
         applied.map_err(with_retry_hint)?;

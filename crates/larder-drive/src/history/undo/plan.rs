@@ -17,6 +17,9 @@ use larder_store::catalog::Unlink;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
+/// The protection time of a node that keeps every folder above it, whenever the folder appeared.
+const ALWAYS_PROTECTED: Timestamp = Timestamp(i64::MAX);
+
 /// Where a folder is after the undo.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Position {
@@ -86,6 +89,7 @@ impl<'a> Plan<'a> {
                 continue;
             };
             if let Err(error) = check_operations(history, actor, reversal) {
+                // Otherwise `give_up` would keep the change of content.
                 reversal.content = None;
                 plan.give_up(id, error)?;
             } else if let Err(error) = plan.check_names(&plan.reversals[&id], &removed_by_others) {
@@ -159,11 +163,9 @@ impl<'a> Plan<'a> {
         let mut outside = Vec::new();
         for (id, reversal) in &self.reversals {
             let mut is_inside = false;
-            for name in self
-                .present_names(&reversal.node)?
-                .iter()
-                .chain(reversal.add.iter().map(|(name, _)| name))
-            {
+            let present_names = self.present_names(&reversal.node)?;
+            let earlier_names = reversal.add.iter().map(|(name, _)| name);
+            for name in present_names.iter().chain(earlier_names) {
                 is_inside |= filter.matches_path(&self.path_now(name)?)
                     || filter.matches_path(&self.path_after(name)?);
             }
@@ -209,7 +211,8 @@ impl<'a> Plan<'a> {
                 break;
             };
             if folder.is_deleted {
-                return Ok((!self.reversals.contains_key(&current)).then_some(current));
+                let is_selected = self.reversals.contains_key(&current);
+                return Ok(if is_selected { None } else { Some(current) });
             }
             current = folder.location.0;
         }
@@ -220,12 +223,9 @@ impl<'a> Plan<'a> {
     fn assign_names(&mut self) -> Result<()> {
         let mut wanted = Vec::new();
         for (id, reversal) in &self.reversals {
-            wanted.extend(
-                reversal
-                    .add
-                    .iter()
-                    .map(|(location, lost_at)| (*lost_at, *id, location.clone())),
-            );
+            for (location, lost_at) in &reversal.add {
+                wanted.push((*lost_at, *id, location.clone()));
+            }
         }
         wanted.sort_unstable();
         for (_, id, location) in wanted.into_iter().rev() {
@@ -237,11 +237,9 @@ impl<'a> Plan<'a> {
 
     /// Reserves a name for node `id`, or gives up on the node if the name will not be free.
     fn claim(&mut self, id: NodeId, location: Location) -> Result<()> {
-        if self
-            .reversals
-            .get(&id)
-            .is_none_or(|reversal| reversal.add.is_empty())
-        {
+        let reversal = self.reversals.get(&id);
+        let is_given_up = reversal.is_none_or(|reversal| reversal.add.is_empty());
+        if is_given_up {
             return Ok(());
         }
         let is_vacated = match self.history.occupant(&location)? {
@@ -262,14 +260,11 @@ impl<'a> Plan<'a> {
     fn break_cycles(&mut self) -> Result<bool> {
         let mut has_changed = false;
         for id in self.ids() {
-            let Some(reversal) = self
-                .reversals
-                .get(&id)
-                .filter(|reversal| reversal.node.is_folder())
-            else {
+            let Some(reversal) = self.reversals.get(&id) else {
                 continue;
             };
-            if let Some(((parent, _), _)) = reversal.add.first()
+            if reversal.node.is_folder()
+                && let Some(((parent, _), _)) = reversal.add.first()
                 && self
                     .ancestors_after(*parent)?
                     .iter()
@@ -319,7 +314,7 @@ impl<'a> Plan<'a> {
                 self.give_up(*id, error)?;
             } else {
                 reversal.add.push((location.clone(), reversal.since));
-                self.protected.insert(*id, Timestamp(i64::MAX));
+                self.protected.insert(*id, ALWAYS_PROTECTED);
                 self.claim(*id, location.clone())?;
             }
         }
@@ -370,8 +365,8 @@ impl<'a> Plan<'a> {
                 is_unreachable |= self.position(*folder)? == Position::Unreachable;
             }
             if reversal.content.is_some() && self.best_position(id)? == Position::Unreachable {
-                // A file that is in the tree now is being removed, and keeps a hard link in a
-                // deleted folder.
+                // This is no conflict for a file that is in the tree now: the undo removes that
+                // file, which merely keeps a hard link in a deleted folder.
                 is_unreachable |= !is_in_tree(self.history.catalog(), id)?;
             }
             if is_unreachable {
@@ -432,7 +427,7 @@ impl<'a> Plan<'a> {
                 self.claims.remove(location);
             }
         }
-        self.protected.insert(id, Timestamp(i64::MAX));
+        self.protected.insert(id, ALWAYS_PROTECTED);
         Some(reversal)
     }
 

@@ -37,7 +37,8 @@ impl Reversal {
 /// Returns the number of names of a node, including names in deleted folders.
 pub(super) fn name_count(node: &Node) -> usize {
     if node.is_folder() {
-        usize::from(node.nlink > 0)
+        // A folder has at most one name, whatever its link count.
+        node.nlink.min(1) as usize
     } else {
         node.nlink as usize
     }
@@ -60,6 +61,7 @@ pub(super) struct Changes {
 impl History<'_> {
     /// Reads all changes since `since`, and divides them by the author and time in `filter`.
     pub(super) fn read_changes(&self, filter: &ChangeFilter, since: Timestamp) -> Result<Changes> {
+        // The number of steps is unknown until all changes have been collected.
         stop::start_phase("reading", 0);
         let mut all = Vec::new();
         self.catalog().for_each_past_change(since, &mut |change| {
@@ -96,7 +98,8 @@ impl History<'_> {
                 }
             }
 
-            if run_start < node_changes.len() {
+            let is_last_selected = run_start < node_changes.len();
+            if is_last_selected {
                 if changes.reversals.len() == MAX_REVERSALS {
                     return Err(too_many_changes());
                 }

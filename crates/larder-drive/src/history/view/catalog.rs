@@ -61,11 +61,9 @@ impl PastCatalog {
     /// Returns `result`, unless a purge may have removed part of the history while it was being
     /// read.
     fn if_complete<T>(&self, result: Result<T>) -> Result<T> {
-        self.present
-            .retention()
-            .holds()
-            .check_complete(self.hold.time)
-            .and(result)
+        let holds = self.present.retention().holds();
+        holds.check_complete(self.hold.time)?;
+        result
     }
 
     /// Returns the state of node `id`, if it had the name `at`.
@@ -132,8 +130,8 @@ impl PastCatalog {
         Ok(Some(links))
     }
 
-    /// Completes the state that was found under the name `at`. A state has the names that its node
-    /// had when the state ended, which may be none.
+    /// Sets the name and link count of a state that was found under the name `at`. The recorded
+    /// values are those from when the state ended, by which time the node may have had no name.
     fn with_links(&self, node: Node, at: Location) -> Result<Node> {
         let links = if node.is_folder() {
             None
@@ -149,7 +147,7 @@ impl PastCatalog {
         }))
     }
 
-    /// Limits the times that later changes have set to the time of the view.
+    /// Caps the ctime, and a folder's mtime, at the time of the view, to hide later changes.
     fn with_past_times(&self, node: Node) -> Node {
         let mtime = if node.is_folder() {
             node.mtime.min(self.hold.time)

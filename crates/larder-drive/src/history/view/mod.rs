@@ -26,7 +26,8 @@ impl Drive {
     /// `Unavailable` while a commit from before `time` is still in progress; `Unsupported` on a
     /// device or another view.
     pub fn at(self: &Arc<Self>, time: Timestamp) -> Result<Arc<Drive>> {
-        if self.placements().is_some() || self.past_time().is_some() {
+        let has_device_rules = self.placements().is_some();
+        if has_device_rules || self.past_time().is_some() {
             return Err(Error::unsupported(
                 "only a server can open the past of a project",
             ));
