@@ -71,15 +71,17 @@ pub fn redact_secrets(path: &str) -> Cow<'_, str> {
     let prefix = SECRET_PREFIXES
         .iter()
         .find(|prefix| path.starts_with(**prefix));
+    // The secret is the segment after the prefix's last slash.
     let secret_index = prefix.map(|prefix| prefix.matches('/').count());
     let is_secret =
-        |(index, part): (usize, &str)| Some(index) == secret_index || looks_like_token(part);
-    if path.starts_with("/dav/") || !path.split('/').enumerate().any(is_secret) {
+        |index: usize, part: &str| Some(index) == secret_index || looks_like_token(part);
+
+    let parts = path.split('/').enumerate();
+    if path.starts_with("/dav/") || !parts.clone().any(|(index, part)| is_secret(index, part)) {
         return Cow::Borrowed(path);
     }
-    let parts = path.split('/').enumerate();
     let parts: Vec<&str> = parts
-        .map(|part| if is_secret(part) { "…" } else { part.1 })
+        .map(|(index, part)| if is_secret(index, part) { "…" } else { part })
         .collect();
     Cow::Owned(parts.join("/"))
 }

@@ -90,6 +90,7 @@ impl Epochs {
             });
         }
 
+        // Drop the oldest epochs to make room for the new one.
         epochs.drain(..epochs.len().saturating_sub(MAX_EPOCHS - 1));
         let mut number = [0; NUMBER_BYTES];
         random(&mut number);
@@ -154,6 +155,7 @@ impl Epochs {
     /// different key.
     fn decrypt(&self, cipher: &DeterministicCipher, client_cursor: &Cursor) -> Result<Cursor> {
         let Some((number, encrypted)) = client_cursor.0.split_first_chunk::<NUMBER_BYTES>() else {
+            // The cursor is empty or malformed, so there is nothing to decrypt.
             return self.validate(client_cursor);
         };
         // The key differs if the backup was made before the server first needed one.
@@ -177,6 +179,7 @@ impl Epochs {
             return Err(Error::invalid("malformed change feed cursor"));
         };
         let Some(index) = self.0.iter().position(|epoch| epoch.number == *number) else {
+            // The epoch was either dropped as the oldest of a full list, or lost in a restore.
             let has_expired = self.0.len() == MAX_EPOCHS && cursor <= &self.0[0].began[..];
             return Err(if has_expired {
                 expired_error()

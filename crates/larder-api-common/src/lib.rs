@@ -249,7 +249,8 @@ impl Api {
             .queue(&caller.user)
             .with_account_check(account_check);
 
-        let drive = if handle.drive.past_time().is_some() {
+        let is_past_view = handle.drive.past_time().is_some();
+        let drive = if is_past_view {
             &handle.drive
         } else {
             &state.drive

@@ -27,7 +27,7 @@ pub fn is_flag_set_or_invalid(uri: &Uri, field: &str) -> bool {
 pub fn is_flag_set(uri: &Uri, field: &str) -> bool {
     Query::from_uri(uri)
         .and_then(|query| query.flag(field))
-        .unwrap_or_default()
+        .unwrap_or(false)
 }
 
 /// A URL's query string.
@@ -107,14 +107,15 @@ impl<'a> Query<'a> {
         let Some(text) = self.text("limit")? else {
             return Ok(default_limit);
         };
+        // `parse` alone would accept a leading plus sign.
         let is_all_digits = text.bytes().all(|byte| byte.is_ascii_digit());
-        let number = text
-            .parse()
-            .ok()
-            .filter(|number| is_all_digits && (1..=max).contains(number));
-        number.ok_or_else(|| {
-            Failure::invalid("limit", format_args!("expected a number from 1 to {max}"))
-        })
+        match text.parse::<usize>() {
+            Ok(number) if is_all_digits && (1..=max).contains(&number) => Ok(number),
+            _ => Err(Failure::invalid(
+                "limit",
+                format_args!("expected a number from 1 to {max}"),
+            )),
+        }
     }
 
     /// Returns the number in `field`, or `None` if it is absent.
@@ -179,11 +180,11 @@ impl<'a> Query<'a> {
     /// # Errors
     /// 400 if it is not a number.
     pub fn growth_bytes(&self) -> Result<u64, Failure> {
-        let number = |text: String| {
-            text.parse()
-                .map_err(|_| Failure::invalid("growth", "expected a number of bytes"))
+        let Some(text) = self.text("growth")? else {
+            return Ok(0);
         };
-        self.text("growth")?.map_or(Ok(0), number)
+        text.parse()
+            .map_err(|_| Failure::invalid("growth", "expected a number of bytes"))
     }
 
     /// Returns the cursor in `after`.
@@ -201,6 +202,7 @@ impl<'a> Query<'a> {
     }
 }
 
+/// Parses a name. Names can contain any bytes, so they are escaped a second time inside the query.
 fn name(field: &str, text: &str) -> Result<Name, Failure> {
     let bytes = unescape_bytes(text)
         .map_err(|_| Failure::invalid(field, "expected two hexadecimal digits after `%`"))?;

@@ -127,8 +127,12 @@ impl http_body::Body for ReservedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Error>>> {
-        let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-        Poll::Ready(frame.map(|frame| Ok(frame?.map_data(|bytes| self.reservation.attach(bytes)))))
+        let frame = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+            Some(Ok(frame)) => frame,
+            end_or_error => return Poll::Ready(end_or_error),
+        };
+        let frame = frame.map_data(|bytes| self.reservation.attach(bytes));
+        Poll::Ready(Some(Ok(frame)))
     }
 
     fn is_end_stream(&self) -> bool {

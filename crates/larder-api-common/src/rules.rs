@@ -38,7 +38,8 @@ pub fn filtered_drive(drive: &Arc<Drive>, caller: &Caller) -> Result<Arc<Drive>>
         return Ok(drive.clone());
     };
     let record = read(drive, &device.id)?;
-    if record.version == 0 {
+    let has_rules = record.version > 0;
+    if !has_rules {
         return Ok(drive.clone());
     }
     Ok(drive.filtered_for_request(Arc::new(Placements::fixed(record))))

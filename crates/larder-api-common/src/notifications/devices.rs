@@ -80,13 +80,15 @@ impl OnlineDevices {
     pub fn reports(&self, device: &str) -> Vec<(ProjectNumber, DeviceReport)> {
         let mut reports = Vec::new();
         for stream in self.0.lock().device_streams(device) {
-            if stream
+            let is_awaiting_report = stream
                 .requested_at
-                .is_none_or(|at| at.elapsed() >= REPORT_RETRY_INTERVAL)
-            {
+                .is_some_and(|at| at.elapsed() < REPORT_RETRY_INTERVAL);
+            if !is_awaiting_report {
                 stream.request_report();
             }
-            reports.extend(stream.report.clone().map(|report| (stream.project, report)));
+            if let Some(report) = &stream.report {
+                reports.push((stream.project, report.clone()));
+            }
         }
         reports
     }
@@ -97,14 +99,14 @@ impl OnlineDevices {
         &self,
         device: &str,
         project: Option<ProjectNumber>,
-        order: DeviceCommand,
+        command: DeviceCommand,
     ) -> bool {
         let mut is_accepted = false;
         for stream in self.0.lock().device_streams(device) {
             if project.is_none_or(|project| project == stream.project)
                 && stream.commands.len() < MAX_COMMANDS
             {
-                stream.commands.push(order);
+                stream.commands.push(command);
                 stream.request_report();
                 is_accepted = true;
             }
@@ -165,7 +167,13 @@ impl DeviceStream {
     /// event.
     pub(super) fn take_request(&self) -> Option<u64> {
         let mut table = self.devices.0.lock();
-        std::mem::take(&mut table.streams.get_mut(&self.key)?.is_event_due).then_some(self.key.1)
+        let stream = table.streams.get_mut(&self.key)?;
+        if !stream.is_event_due {
+            return None;
+        }
+        stream.is_event_due = false;
+        let (_, stream_number) = &self.key;
+        Some(*stream_number)
     }
 }
 

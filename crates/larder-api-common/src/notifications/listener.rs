@@ -42,11 +42,11 @@ pub struct Listener {
     last_sent_cursor: Option<Cursor>,
     /// The version of the rules that the device has, or `None` if it does not subscribe to rule
     /// changes.
-    rules: Option<u64>,
+    rules_version: Option<u64>,
     /// True if there may be something to send.
     may_have_events: bool,
     /// The earliest time of the next event.
-    next: Instant,
+    next_event_at: Instant,
     /// The time of the next heartbeat.
     next_heartbeat: Instant,
     /// The source of report requests. `None` unless the caller is a device.
@@ -55,23 +55,37 @@ pub struct Listener {
     _slot: Arc<StreamSlot>,
 }
 
+/// The result of [`check_feed`].
+pub struct FeedStatus {
+    /// The end of the feed.
+    pub end: Cursor,
+    /// True if the client should request the changes after its cursor.
+    pub has_changes: bool,
+}
+
 /// Returns the end of the feed, and whether there are changes after `after`.
 ///
 /// The end of the feed also advances with every uploaded chunk, so that alone does not justify an
 /// event. Devices would keep requesting changes without finding any.
-pub fn check_feed(drive: &Drive, after: Option<&Cursor>) -> Result<(Cursor, bool)> {
-    let Some(after) = after else {
-        return Ok((drive.catalog().latest_cursor()?, true));
-    };
-    match drive.catalog().changes(after, 1) {
-        Ok((changes, next)) if changes.is_empty() => Ok((next, false)),
-        Ok(_) => Ok((drive.catalog().latest_cursor()?, true)),
-        // Report changes anyway. The device receives the error when it requests them.
-        Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {
-            Ok((drive.catalog().latest_cursor()?, true))
+pub fn check_feed(drive: &Drive, after: Option<&Cursor>) -> Result<FeedStatus> {
+    if let Some(after) = after {
+        match drive.catalog().changes(after, 1) {
+            Ok((changes, end)) if changes.is_empty() => {
+                return Ok(FeedStatus {
+                    end,
+                    has_changes: false,
+                });
+            }
+            Ok(_) => {}
+            // Report changes anyway. The device receives the error when it requests them.
+            Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {}
+            Err(error) => return Err(error),
         }
-        Err(error) => Err(error),
     }
+    Ok(FeedStatus {
+        end: drive.catalog().latest_cursor()?,
+        has_changes: true,
+    })
 }
 
 /// Waits until a report may have been requested from the device.
@@ -93,7 +107,9 @@ pub enum StreamAction {
 enum Wakeup {
     Shutdown,
     Access,
+    /// There may be events, because of a commit or a report request.
     Commit,
+    /// There may be events, and enough time has passed since the last one to send them.
     Due,
     Heartbeat,
 }
@@ -115,9 +131,9 @@ impl Listener {
             needs_access_check: true,
             caller,
             last_sent_cursor: resume.cursor,
-            rules: resume.rules_version,
+            rules_version: resume.rules_version,
             may_have_events: true,
-            next: now,
+            next_event_at: now,
             next_heartbeat: now + project.api.settings().heartbeat_interval,
             project,
             device_stream: None,
@@ -126,22 +142,14 @@ impl Listener {
     }
 
     /// Also registers the caller as online if it is a device, and relays report requests to it.
-    pub fn with_report_requests(self) -> Self {
-        let device = self
-            .caller
-            .token()
-            .filter(|token| token.kind == TokenKind::Device);
-        let device_stream = device.map(|device| {
-            self.project
-                .api
-                .streams()
-                .devices
-                .add(&device.id, self.project.number)
-        });
-        Self {
-            device_stream,
-            ..self
+    pub fn with_report_requests(mut self) -> Self {
+        if let Some(token) = self.caller.token()
+            && token.kind == TokenKind::Device
+        {
+            let devices = &self.project.api.streams().devices;
+            self.device_stream = Some(devices.add(&token.id, self.project.number));
         }
+        self
     }
 
     /// Returns the device's ID, for logging.
@@ -193,7 +201,7 @@ impl Listener {
                 _ = self.shutdown.wait_for(|shutdown| *shutdown) => Wakeup::Shutdown,
                 // Cannot fail, because the `Services` owns the sender.
                 _ = self.access.changed() => Wakeup::Access,
-                () = sleep_until(self.next), if self.may_have_events => Wakeup::Due,
+                () = sleep_until(self.next_event_at), if self.may_have_events => Wakeup::Due,
                 change = self.commits.changed(), if !self.may_have_events => match change {
                     Ok(()) => Wakeup::Commit,
                     Err(_) => Wakeup::Shutdown,
@@ -223,7 +231,7 @@ impl Listener {
     /// have been more commits since, another check is scheduled.
     pub fn mark_read(&mut self, commits: u64) {
         self.may_have_events = *self.commits.borrow_and_update() != commits;
-        self.next = Instant::now() + MIN_EVENT_INTERVAL;
+        self.next_event_at = Instant::now() + MIN_EVENT_INTERVAL;
     }
 
     /// Returns an event if there are new changes, changed rules, or a pending report request.
@@ -234,7 +242,8 @@ impl Listener {
 
         let drive = self.project.drive.clone();
         let last_sent_cursor = self.last_sent_cursor.clone();
-        let device = if self.rules.is_some() {
+        let subscribes_to_rules = self.rules_version.is_some();
+        let device = if subscribes_to_rules {
             self.device_id().map(str::to_owned)
         } else {
             None
@@ -244,18 +253,18 @@ impl Listener {
                 Some(device) => Some(rules::read(&drive, &device)?.version),
                 None => None,
             };
-            let (feed_end, has_changes) = check_feed(&drive, last_sent_cursor.as_ref())?;
-            Ok((feed_end, has_changes, rules_version))
+            let feed = check_feed(&drive, last_sent_cursor.as_ref())?;
+            Ok((feed, rules_version))
         };
-        let (feed_end, has_changes, rules_version) = self.project.queue.call(check).await?;
+        let (feed, rules_version) = self.project.queue.call(check).await?;
         self.may_have_events = false;
 
         let mut event = WireNotification::default();
-        if has_changes {
-            event.notifications = Some(self.project.encode_cursor(&feed_end)?);
+        if feed.has_changes {
+            event.notifications = Some(self.project.encode_cursor(&feed.end)?);
         }
-        self.last_sent_cursor = Some(feed_end);
-        if rules_version != self.rules {
+        self.last_sent_cursor = Some(feed.end);
+        if rules_version != self.rules_version {
             event.rules = rules_version;
         }
         if let Some(stream) = &self.device_stream {
@@ -265,8 +274,8 @@ impl Listener {
             return Ok(None);
         }
 
-        self.rules = rules_version;
-        self.next = Instant::now() + MIN_EVENT_INTERVAL;
+        self.rules_version = rules_version;
+        self.next_event_at = Instant::now() + MIN_EVENT_INTERVAL;
         Ok(Some(event))
     }
 

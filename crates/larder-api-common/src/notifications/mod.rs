@@ -12,7 +12,7 @@ mod socket;
 mod transfers;
 
 pub use devices::OnlineDevices;
-pub use listener::{Listener, ResumePoint, StreamAction, check_feed};
+pub use listener::{FeedStatus, Listener, ResumePoint, StreamAction, check_feed};
 pub use session::EventSource;
 pub use socket::{CloseReason, MAX_CONTROL_BYTES, Received, Socket, Upgrade};
 pub use transfers::{TransferFeed, TransferNotice};
@@ -56,7 +56,8 @@ impl CommitNotifier {
             move |_: &larder_drive::CommitEvent<'_>| counter.send_modify(|count| *count += 1);
         let counter = commits.clone();
         let count_records = move |event: &larder_drive::CommitEvent<'_>| {
-            if event.changes.is_empty() {
+            let only_changes_records = event.changes.is_empty();
+            if only_changes_records {
                 counter.send_modify(|count| *count += 1);
             }
         };

@@ -54,7 +54,7 @@ pub struct TransferNoticeData {
     /// Speed in megabits per second.
     speed_mbps: f64,
     eta_seconds: Option<u64>,
-    /// The hash of the request, or else the BLAKE3 hash if it is known.
+    /// The hash that the request specified, or else the BLAKE3 hash if it is known.
     hash: Option<String>,
     size: u64,
     completed_at: Option<String>,
@@ -123,26 +123,33 @@ pub struct TransferFeed {
     project: ProjectNumber,
     caller: Caller,
     role: Role,
-    /// True for a device that only follows the transfers that it sends or receives.
-    is_device_feed: bool,
+    scope: FeedScope,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum FeedScope {
+    /// All transfers that the caller is allowed to see.
+    Project,
+    /// Only the transfers that the calling device sends or receives.
+    Device,
 }
 
 impl TransferFeed {
     /// Subscribes to all transfers that `caller` is allowed to see.
     pub fn for_project(project: &ProjectAccess, caller: &Caller) -> Self {
-        Self::new(project, caller, false)
+        Self::new(project, caller, FeedScope::Project)
     }
 
     /// Subscribes to the transfers to and from the device that `caller` represents.
     pub fn for_device(project: &ProjectAccess, caller: &Caller) -> Self {
-        Self::new(project, caller, true)
+        Self::new(project, caller, FeedScope::Device)
     }
 
-    fn new(project: &ProjectAccess, caller: &Caller, is_device_feed: bool) -> Self {
+    fn new(project: &ProjectAccess, caller: &Caller, scope: FeedScope) -> Self {
         let services = project.services();
         let role = project.role;
         // Only owners, and devices that send files, can see other users' transfers.
-        let only_own_transfers = role != Role::Owner && !is_device_feed;
+        let only_own_transfers = role != Role::Owner && scope == FeedScope::Project;
         let notifications = services.transfers().subscribe(
             project.number,
             only_own_transfers.then_some(caller.user.as_str()),
@@ -153,7 +160,7 @@ impl TransferFeed {
             project: project.number,
             caller: caller.clone(),
             role,
-            is_device_feed,
+            scope,
         }
     }
 
@@ -186,10 +193,9 @@ impl TransferFeed {
         let parties = transfer.roles_of(&self.caller, self.role());
         let device_id = self.caller.token().map(|device| device.id.as_str());
         let is_receiver = device_id.is_some() && transfer.device.as_deref() == device_id;
-        if self.is_device_feed {
-            is_receiver || parties.is_source
-        } else {
-            parties.may_see()
+        match self.scope {
+            FeedScope::Device => is_receiver || parties.is_source,
+            FeedScope::Project => parties.may_see(),
         }
     }
 
