@@ -66,6 +66,7 @@ fn changes_after(
             });
         }
 
+        // The response would be too large, so try again with half as many entries.
         limit = count.min(limit).div_ceil(2).max(1);
     }
 }
@@ -118,9 +119,15 @@ pub(crate) enum Subject {
     Node(NodeId),
 }
 
-/// Deduplicates the subjects of `changes`, ordering them by their last change. Each subject comes
-/// with a flag, which is true for a name that was removed at some point in `changes`.
-fn merge_changes(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
+/// All changes to one subject in a page of the feed.
+struct MergedChange {
+    subject: Subject,
+    /// True if the subject is a name that one of the changes removed.
+    was_removed: bool,
+}
+
+/// Deduplicates the subjects of `changes`, ordering them by their last change.
+fn merge_changes(changes: Vec<CatalogChange>) -> Vec<MergedChange> {
     let mut removed = HashSet::new();
     let mut subjects = Vec::with_capacity(3 * changes.len());
     for change in changes {
@@ -163,7 +170,10 @@ fn merge_changes(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
     };
     positions
         .into_iter()
-        .map(|index| (subjects[index].clone(), was_removed(&subjects[index])))
+        .map(|index| MergedChange {
+            subject: subjects[index].clone(),
+            was_removed: was_removed(&subjects[index]),
+        })
         .collect()
 }
 
@@ -171,7 +181,7 @@ fn merge_changes(changes: Vec<CatalogChange>) -> Vec<(Subject, bool)> {
 /// that is already included in a name's change is not repeated.
 fn current_states(
     drive: &Drive,
-    subjects: Vec<(Subject, bool)>,
+    subjects: Vec<MergedChange>,
     budget: usize,
 ) -> Result<Option<Vec<WireChange>>> {
     let mut names = HashMap::new();
@@ -179,7 +189,11 @@ fn current_states(
     let mut bytes = 0;
 
     // Names come first, to find out which nodes their changes include.
-    for (subject, was_removed) in &subjects {
+    for MergedChange {
+        subject,
+        was_removed,
+    } in &subjects
+    {
         stop::check()?;
         let Subject::Name(parent, name) = subject else {
             continue;
@@ -202,7 +216,7 @@ fn current_states(
     }
 
     let mut changes = Vec::with_capacity(subjects.len());
-    for (subject, _) in &subjects {
+    for MergedChange { subject, .. } in &subjects {
         stop::check()?;
         match subject {
             Subject::Name(..) => {
@@ -255,6 +269,7 @@ pub(crate) fn name_state(
 
 /// Returns the current state of a node, or `None` for a draft.
 pub(crate) fn node_state(drive: &Drive, id: NodeId) -> Result<Option<WireChange>> {
+    // `linked_node` reports a draft as not found, so check for drafts first.
     match drive.catalog().node(id) {
         Ok(node) if node.draft => return Ok(None),
         Ok(_) => {}

@@ -157,9 +157,8 @@ impl ChunkListCache {
     fn get(&self, root: &ManifestRoot) -> Option<Arc<[u128]>> {
         let mut lists = self.lists.lock();
         let index = lists.iter().position(|(cached, _)| cached == root)?;
-        let entry = lists.remove(index)?;
-        let list = entry.1.clone();
-        lists.push_back(entry);
+        let (root, list) = lists.remove(index)?;
+        lists.push_back((root, list.clone()));
         Some(list)
     }
 
@@ -169,7 +168,9 @@ impl ChunkListCache {
         lists.push_back((root.clone(), list));
         let mut total_ids: usize = lists.iter().map(|(_, list)| list.len()).sum();
         while lists.len() > MAX_CACHED_LISTS || total_ids > MAX_CACHED_IDS {
-            total_ids -= lists.pop_front().map_or(0, |(_, list)| list.len());
+            if let Some((_, evicted)) = lists.pop_front() {
+                total_ids -= evicted.len();
+            }
         }
     }
 }
@@ -190,7 +191,9 @@ impl Search {
     }
 
     fn visit(&mut self, id: &ChunkId) {
-        self.found.extend(self.remaining.take(id));
+        if let Some(id) = self.remaining.take(id) {
+            self.found.insert(id);
+        }
     }
 
     fn search_list(&mut self, list: &[u128]) {
@@ -222,11 +225,15 @@ impl Walk<'_> {
             if !(self.visit)(&extent.id) {
                 return Ok(false);
             }
-            // The store only accepts manifest roots with a valid depth.
-            let Some(child_depth) = depth.min(manifest::MAX_DEPTH).checked_sub(1) else {
+            let is_page = depth > 0;
+            if !is_page {
                 continue;
-            };
-            if self.visited.insert(extent.id) {
+            }
+
+            // Bound the recursion, although the store only accepts roots with a valid depth.
+            let child_depth = depth.min(manifest::MAX_DEPTH) - 1;
+            let is_first_visit = self.visited.insert(extent.id);
+            if is_first_visit {
                 stop::check()?;
                 let page = self.read_page(&extent.id)?;
                 if !self.visit_extents(&page, child_depth)? {
@@ -247,7 +254,9 @@ impl Walk<'_> {
             .or_else(|error| self.drive.hosted().heal(id).ok_or(error));
         match body.and_then(|body| manifest::decode(&body, &mut page)) {
             Err(error) if matches!(error.kind(), ErrorKind::Corrupt | ErrorKind::NotFound) => {
-                self.page_error = self.page_error.take().or(Some(error));
+                if self.page_error.is_none() {
+                    self.page_error = Some(error);
+                }
                 Ok(Vec::new())
             }
             read => read.map(|()| page),

@@ -89,8 +89,8 @@ pub(crate) async fn read_wanted(
     })
 }
 
-/// Sends a batch of one node's chunks, in the requested order. The root has all chunks that the
-/// project possesses.
+/// Sends a batch of one node's chunks, in the requested order. A request for the root node can name
+/// any chunk that the project has.
 pub(crate) async fn send_batch(
     service: Arc<Service>,
     wanted: WantedChunks,

@@ -183,11 +183,7 @@ fn apply_entries(
 
         let count = shared_count(rest, max_count);
         let (entries, remaining) = rest.split_at(count);
-        if count > 1
-            && !touched
-                .estimated_bytes_with(drive, entries)
-                .is_ok_and(|bytes| bytes <= RESPONSE_BUDGET_BYTES)
-        {
+        if count > 1 && !touched.has_room_for(drive, entries) {
             // The response would be too large or its size is unknown, so try fewer entries.
             // Splitting the batch also ensures that an unreadable folder only fails its own
             // entries.
@@ -203,6 +199,7 @@ fn apply_entries(
         }
         max_count = (2 * max_count).min(MAX_PUSH_ENTRIES);
 
+        // The response also describes the names and nodes of a rejected entry.
         let mut nodes: Vec<NodeId> = Vec::new();
         for entry in entries {
             let entry_nodes = touched.add(entry);
@@ -317,6 +314,7 @@ fn commit(
         });
     }
 
+    // `commit_once` only marks the first entry as applied, so mark the others explicitly.
     let mut ops = entries_to_ops(entries);
     ops.extend(
         entries[1..]
@@ -342,8 +340,9 @@ fn commit(
 fn hosted_sources(drive: &Drive, files: Vec<NodeId>) -> Result<Vec<HostedSource>> {
     let mut sources = Vec::new();
     for file in files {
-        let hosted = drive.hosted().newest_record(file)?;
-        sources.extend(hosted.map(|HostedContent { hosts, .. }| HostedSource { file, hosts }));
+        if let Some(HostedContent { hosts, .. }) = drive.hosted().newest_record(file)? {
+            sources.push(HostedSource { file, hosts });
+        }
     }
     Ok(sources)
 }
@@ -422,12 +421,12 @@ impl TouchedSet {
                     .into_iter()
                     .map(|(parent, name)| Subject::Name(parent, name)),
             );
-            new_nodes.extend(
-                touched
-                    .nodes
-                    .into_iter()
-                    .filter(|node| self.subjects.insert(Subject::Node(*node))),
-            );
+            for node in touched.nodes {
+                let is_new = self.subjects.insert(Subject::Node(node));
+                if is_new {
+                    new_nodes.push(node);
+                }
+            }
         }
         new_nodes
     }
@@ -435,6 +434,12 @@ impl TouchedSet {
     fn add_size(&mut self, drive: &Drive, nodes: &[NodeId]) -> Result<()> {
         self.bytes += estimate_bytes(drive, nodes)?;
         Ok(())
+    }
+
+    /// Returns true if the response is known to stay within its budget when `entries` are added.
+    fn has_room_for(&self, drive: &Drive, entries: &[OutboxEntry]) -> bool {
+        self.estimated_bytes_with(drive, entries)
+            .is_ok_and(|bytes| bytes <= RESPONSE_BUDGET_BYTES)
     }
 
     /// Estimates the size of the response in bytes if it also described the current state of the
@@ -462,7 +467,10 @@ impl TouchedSet {
             let change = match subject {
                 // If only a draft has the name, report it as free, so that the device drops its own
                 // node there.
-                Subject::Name(parent, name) => name_state(drive, parent, &name, true)?,
+                Subject::Name(parent, name) => {
+                    let was_removed = true;
+                    name_state(drive, parent, &name, was_removed)?
+                }
                 Subject::Node(node) => match node_state(drive, node)? {
                     Some(WireChange::Node(_)) if !is_in_tree(drive.catalog(), node)? => {
                         Some(WireChange::Gone(node.to_string()))

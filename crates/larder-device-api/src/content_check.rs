@@ -71,6 +71,21 @@ struct Totals {
     extents: u64,
 }
 
+impl Totals {
+    /// Returns the totals of a single chunk, hole or unwritten range.
+    fn of_leaf(extent: &Extent) -> Self {
+        // An unwritten range is allocated but not stored, and `is_hole` is true for it as well.
+        let is_allocated = extent.id != ChunkId::HOLE;
+        let is_stored = !extent.id.is_hole();
+        Self {
+            size_bytes: extent.len_bytes,
+            allocated_bytes: if is_allocated { extent.len_bytes } else { 0 },
+            stored_bytes: if is_stored { extent.len_bytes } else { 0 },
+            extents: 1,
+        }
+    }
+}
+
 impl<'a> ContentCheck<'a> {
     pub(crate) fn new(chunks: &'a dyn ChunkStore) -> Self {
         let lease = chunks.lease();
@@ -136,6 +151,7 @@ impl<'a> ContentCheck<'a> {
             self.page_totals.clear();
         }
 
+        // The totals are meaningless if a chunk is missing.
         if !self.missing_chunks.is_empty() {
             return Ok(());
         }
@@ -186,20 +202,7 @@ impl<'a> ContentCheck<'a> {
         let mut total = Totals::default();
         for extent in extents {
             let part = match depth {
-                0 => Totals {
-                    size_bytes: extent.len_bytes,
-                    allocated_bytes: if extent.id == ChunkId::HOLE {
-                        0
-                    } else {
-                        extent.len_bytes
-                    },
-                    stored_bytes: if extent.id.is_hole() {
-                        0
-                    } else {
-                        extent.len_bytes
-                    },
-                    extents: 1,
-                },
+                0 => Totals::of_leaf(extent),
                 _ if missing.contains(&extent.id) => continue,
                 _ => self.check_page(extent, depth, hosted)?,
             };
@@ -257,12 +260,11 @@ impl<'a> ContentCheck<'a> {
             .filter(|extent| !extent.id.is_hole())
             .map(|extent| extent.len_bytes);
 
+        let may_be_hosted = !matches!(hosted, HostedChunks::Nothing);
         let mut missing = Vec::new();
         for ((id, length), extent_len) in ids.iter().zip(lengths).zip(extent_lengths) {
             match length {
-                None if !matches!(hosted, HostedChunks::Nothing)
-                    && extent_len > MAX_BYTES as u64 =>
-                {
+                None if may_be_hosted && extent_len > MAX_BYTES as u64 => {
                     return Err(invalid("a chunk is too long"));
                 }
                 None if matches!(hosted, HostedChunks::Everything) => {}
@@ -301,11 +303,11 @@ impl<'a> ContentCheck<'a> {
             }
         };
 
-        if totals.size_bytes == page.len_bytes || !self.missing_chunks.is_empty() {
-            Ok(totals)
-        } else {
-            Err(size_mismatch_error())
+        let is_complete = self.missing_chunks.is_empty();
+        if is_complete && totals.size_bytes != page.len_bytes {
+            return Err(size_mismatch_error());
         }
+        Ok(totals)
     }
 }
 

@@ -98,13 +98,22 @@ pub(crate) fn describe(drive: &Drive, node: &Node) -> Result<WireNode> {
 
 /// Returns the approximate size of a node's JSON, in bytes.
 pub(crate) fn json_bytes(node: &WireNode) -> usize {
-    let text_len = |text_len: &Option<String>| text_len.as_ref().map_or(0, String::len);
+    /// The field names and the fields of a fixed size.
+    const BASE_BYTES: usize = 400;
+    /// The quotes around a string, and the separator after it.
+    const PUNCTUATION_BYTES: usize = 3;
+
+    let text_len = |text: &Option<String>| text.as_ref().map_or(0, String::len);
     let extents = node.file.as_ref().map_or(0, |root| root.extents.len());
     let xattrs: usize = node
         .xattrs
         .iter()
-        .map(|(name, value)| name.len() + value.len() + 6)
+        .map(|(name, value)| name.len() + value.len() + 2 * PUNCTUATION_BYTES)
         .sum();
-    let damaged: usize = node.damaged_xattrs.iter().map(|name| name.len() + 3).sum();
-    400 + text_len(&node.name) + text_len(&node.target) + extents + xattrs + damaged
+    let damaged: usize = node
+        .damaged_xattrs
+        .iter()
+        .map(|name| name.len() + PUNCTUATION_BYTES)
+        .sum();
+    BASE_BYTES + text_len(&node.name) + text_len(&node.target) + extents + xattrs + damaged
 }

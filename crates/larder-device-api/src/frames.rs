@@ -122,6 +122,7 @@ impl Frames {
             let len = if chunk.is_referenced {
                 lengths.next().flatten()
             } else {
+                // The chunk is sent as absent, in a frame without a payload.
                 Some(0)
             };
             encodings.push(match len.map(|len| len as usize) {
@@ -249,6 +250,7 @@ impl FrameStream {
                 return Ok(Some(bytes));
             }
 
+            // The work stays `Done` unless an arm below schedules more.
             match std::mem::replace(&mut self.work, Work::Done) {
                 Work::Done => return Ok(None),
                 Work::Idle(progress) if progress.position >= progress.frames.chunks.len() => {}
@@ -334,11 +336,11 @@ impl Progress {
             .collect();
         let (next, upcoming) = referenced.split_at(referenced.len().min(FETCH_BATCH_CHUNKS));
         let (sender, receiver) = oneshot::channel();
-        // Sending only fails if the client has disconnected.
         let started = drive
             .hosted()
             .fetch_missing(node, next, upcoming, move |outcome| {
-                drop(sender.send(outcome))
+                // Sending only fails if the client has disconnected.
+                let _ = sender.send(outcome);
             });
         started.then_some(receiver)
     }

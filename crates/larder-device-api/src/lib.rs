@@ -51,6 +51,7 @@ mod upload;
 
 use chunk_lists::ChunkListCache;
 use futures_util::future::BoxFuture;
+use hosts::ServedFrom;
 use http::{Request, Response, request};
 use larder_api_common::{
     AcceptedCredentials, Api, AuthError, Body, Failure, Incoming, ProjectAccess, Query, response,
@@ -182,9 +183,10 @@ impl DeviceApi {
             Route::UploadChunks => upload::store(service, head, body, query.growth_bytes()?).await,
             Route::Commits => commits::push(service, caller, head, body).await,
             Route::RegisterHosted => hosts::register(service, caller, head, body).await,
-            Route::HostSocket | Route::Peers => {
-                hosts::open(service, caller, head, route == Route::Peers).await
+            Route::HostSocket => {
+                hosts::open(service, caller, head, ServedFrom::HostedContent).await
             }
+            Route::Peers => hosts::open(service, caller, head, ServedFrom::Cache).await,
             Route::Ranges => {
                 ranges::read_request(head, body).await?;
                 ranges::grant(service, self.range_quotas.clone(), caller).await
@@ -220,7 +222,8 @@ impl DeviceApi {
         }
 
         let action = route.action();
-        if action.is_none() && !head.method.is_safe() {
+        let changes_rules = action.is_none() && !head.method.is_safe();
+        if changes_rules {
             caller.require_self_management()?;
         }
         // Members may set their devices' rules regardless of their role.

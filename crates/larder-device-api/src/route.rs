@@ -4,6 +4,7 @@
 //! only require read permission.
 
 use crate::describe::RESPONSE_BUDGET_BYTES;
+use crate::rules;
 use http::{HeaderValue, Method, StatusCode, header};
 use larder_api_common::Failure;
 use larder_core::chunker::MAX_BYTES as CHUNK_MAX_BYTES;
@@ -12,7 +13,6 @@ use larder_device_proto::{
     CHUNK_ID_BYTES, MAX_MISSING_QUERY_IDS, MAX_PUSH_BYTES, MAX_UPLOAD_CHUNKS, unescape_bytes,
 };
 use larder_services::ProjectAction;
-use larder_store::catalog::MAX_RECORD_BYTES;
 use std::borrow::Cow;
 
 /// Maximum path length in bytes. The longest valid path contains a 255-byte project name with every
@@ -129,15 +129,16 @@ impl Route {
                 JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES) + RESPONSE_BUDGET_BYTES
             }
             Route::RegisterHosted => JSON_MEMORY_FACTOR * length.min(MAX_PUSH_BYTES),
-            Route::Rules(_) => JSON_MEMORY_FACTOR * length.min(2 * MAX_RECORD_BYTES),
-            // A chunk can take as little as 5 bytes in the request, but its ID takes 32 in the
-            // response. Even a short request can decompress to a whole chunk.
+            Route::Rules(_) => JSON_MEMORY_FACTOR * length.min(rules::MAX_BODY_BYTES),
             Route::UploadChunks => {
-                CHUNK_MAX_BYTES
-                    + length
-                        .min(UPLOAD_MEMORY_BYTES)
-                        .max(length.saturating_mul(8).min(IDS_MEMORY_BYTES))
+                let batch_bytes = length.min(UPLOAD_MEMORY_BYTES);
+                // A chunk can take as little as 5 bytes in the request, but its ID takes 32 in the
+                // response, which is less than 8 times as much.
+                let id_bytes = length.saturating_mul(8).min(IDS_MEMORY_BYTES);
+                // Even a short request can decompress to a whole chunk.
+                CHUNK_MAX_BYTES + batch_bytes.max(id_bytes)
             }
+            // The response can repeat every ID in the request.
             Route::MissingChunks => 2 * length.min(MAX_MISSING_QUERY_IDS * CHUNK_ID_BYTES),
             // A single node can have 1 MiB of attributes.
             Route::Project | Route::Node(_) => RESPONSE_BUDGET_BYTES,

@@ -11,7 +11,7 @@ use larder_store::catalog::MAX_RECORD_BYTES;
 use std::sync::Arc;
 
 /// Maximum body size in bytes: one record as JSON, with room for escapes.
-const MAX_BODY_BYTES: usize = 2 * MAX_RECORD_BYTES;
+pub(crate) const MAX_BODY_BYTES: usize = 2 * MAX_RECORD_BYTES;
 
 /// Reads the new rules from a PUT request. Returns `None` for other methods.
 pub(crate) async fn read_update(

@@ -5,7 +5,6 @@
 //! with the files that it refers to. It also saves space, because every commit rewrites the
 //! folder's record.
 
-use larder_core::ManifestRoot;
 use larder_store::catalog::{OutboxEntry, OutboxStep};
 
 /// Maximum total size of the files in one shared commit, in bytes. Checking that the server has all
@@ -15,27 +14,21 @@ const MAX_SHARED_COMMIT_BYTES: u64 = 64 << 30;
 /// Returns how many leading `entries` can share a commit: at least one, and at most `max_count`.
 pub(crate) fn shared_count(entries: &[OutboxEntry], max_count: usize) -> usize {
     let mut bytes = 0_u64;
-    let fits = |entry: &&OutboxEntry| {
-        let sizes = entry
-            .steps
-            .iter()
-            .filter_map(OutboxStep::manifest_root)
-            .map(|manifest_root: &ManifestRoot| manifest_root.size_bytes);
-        bytes = sizes.fold(bytes, u64::saturating_add);
-        bytes <= MAX_SHARED_COMMIT_BYTES
-    };
-    entries
-        .iter()
-        .take(max_count)
-        .take_while(fits)
-        .count()
-        .max(1)
+    for (index, entry) in entries.iter().take(max_count).enumerate() {
+        for root in entry.steps.iter().filter_map(OutboxStep::manifest_root) {
+            bytes = bytes.saturating_add(root.size_bytes);
+        }
+        if bytes > MAX_SHARED_COMMIT_BYTES {
+            return index.max(1);
+        }
+    }
+    entries.len().min(max_count).max(1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use larder_core::{NodeId, OpId, Timestamp};
+    use larder_core::{ManifestRoot, NodeId, OpId, Timestamp};
 
     #[test]
     fn very_large_files_get_their_own_commits() {

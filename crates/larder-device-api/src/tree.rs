@@ -139,7 +139,8 @@ fn list_subtrees(drive: &Drive, roots: &[NodeId], mut limit: usize) -> Result<Wi
         } else {
             break;
         };
-        if !seen.insert(id) {
+        let is_new = seen.insert(id);
+        if !is_new {
             continue;
         }
 
@@ -216,7 +217,8 @@ fn list_page(
 
         // Skip a page that only contains drafts, because the client would have no name to continue
         // from.
-        if !more || !entries.is_empty() {
+        let should_skip = more && entries.is_empty();
+        if !should_skip {
             return Ok(WirePage { entries, more });
         }
     }

@@ -89,6 +89,12 @@ fn ids_response(ids: &[ChunkId]) -> Response<Body> {
     )
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BatchPosition {
+    Intermediate,
+    Last,
+}
+
 /// The state of one upload request.
 struct ChunkUpload<'a> {
     service: &'a Service,
@@ -140,7 +146,7 @@ impl<'a> ChunkUpload<'a> {
                 self.batch_bytes += chunk.len;
                 self.batch.push(chunk);
                 if self.batch_bytes >= BATCH_BYTES {
-                    self.store_batch(false).await?;
+                    self.store_batch(BatchPosition::Intermediate).await?;
                 }
             }
         }
@@ -153,7 +159,7 @@ impl<'a> ChunkUpload<'a> {
     }
 
     /// Waits for the previous batch to be stored, and then starts storing the current one.
-    async fn store_batch(&mut self, is_last: bool) -> Result<(), Error> {
+    async fn store_batch(&mut self, position: BatchPosition) -> Result<(), Error> {
         self.join().await?;
         self.service.queue.check_account()?;
 
@@ -166,7 +172,8 @@ impl<'a> ChunkUpload<'a> {
             let mut writer = writer.lock();
             let store = |id: &ChunkId, body: &[u8]| drive.chunks().put(&lease, id, body).map(drop);
             let ids = put_batch(&drive, batch, |id, body| writer.put(id, body, store));
-            if is_last || ids.is_err() {
+            // An error ends the upload too, so store the chunks that the writer still buffers.
+            if position == BatchPosition::Last || ids.is_err() {
                 writer.finish(store)?;
             }
             ids
@@ -182,7 +189,7 @@ impl<'a> ChunkUpload<'a> {
     }
 
     async fn finish(mut self) -> Result<Vec<ChunkId>, Error> {
-        self.store_batch(true).await?;
+        self.store_batch(BatchPosition::Last).await?;
         self.join().await?;
         Ok(self.ids)
     }
@@ -245,8 +252,8 @@ impl Frame {
         };
 
         let header = FrameHeader::decode(header);
-        let length = header.payload_bytes();
-        if !(1..=MAX_CHUNK_BYTES).contains(&length) {
+        let payload_len = header.payload_bytes();
+        if !(1..=MAX_CHUNK_BYTES).contains(&payload_len) {
             return Err(Failure::invalid(
                 "body",
                 format_args!("expected chunks of 1 to {MAX_CHUNK_BYTES} bytes"),
@@ -254,11 +261,11 @@ impl Frame {
         }
 
         if self.body.capacity() == 0 {
-            self.body.reserve_exact(length);
+            self.body.reserve_exact(payload_len);
         }
-        let needed = (length - self.body.len()).min(data.remaining());
+        let needed = (payload_len - self.body.len()).min(data.remaining());
         self.body.extend_from_slice(&data.split_to(needed));
-        if self.body.len() < length {
+        if self.body.len() < payload_len {
             return Ok(None);
         }
 
@@ -266,15 +273,17 @@ impl Frame {
         let payload = std::mem::take(&mut self.body);
         let is_compressed = matches!(header, FrameHeader::Compressed(_));
         let len = if is_compressed {
+            // A payload that declares no length fails the check below.
             declared_len(&payload).unwrap_or(0)
         } else {
-            length
+            payload_len
         };
-        if !(length..=MAX_CHUNK_BYTES).contains(&len) {
+        if !(payload_len..=MAX_CHUNK_BYTES).contains(&len) {
             return Err(Failure::invalid(
                 "body",
                 format_args!(
-                    "expected a compressed chunk to declare {length} to {MAX_CHUNK_BYTES} bytes"
+                    "expected a compressed chunk to declare {payload_len} to {MAX_CHUNK_BYTES} \
+                     bytes"
                 ),
             ));
         }

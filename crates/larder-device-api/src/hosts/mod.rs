@@ -4,7 +4,7 @@
 
 mod socket;
 
-pub(crate) use socket::open;
+pub(crate) use socket::{ServedFrom, open};
 
 use crate::Service;
 use http::{Response, StatusCode, request};

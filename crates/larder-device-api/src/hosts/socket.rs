@@ -28,10 +28,18 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 /// peers store a new list.
 const MIN_ANNOUNCE_INTERVAL: Duration = Duration::from_millis(200);
 
+/// Where a device finds the chunks that it serves over a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ServedFrom {
+    HostedContent,
+    Cache,
+}
+
 /// The connection of a device.
 struct Session {
     service: Arc<Service>,
     user: String,
+    source: ServedFrom,
     connection: HostConnection,
     calls: UnboundedReceiver<ChunkCall>,
     /// The peer list last sent to the device. `None` if it is still waiting for one.
@@ -41,8 +49,7 @@ struct Session {
     _slot: StreamSlot,
 }
 
-/// Opens a connection over which the calling device serves chunks. The chunks come from its cache
-/// if `is_cache` is true, and otherwise from the content that it hosts.
+/// Opens a connection over which the calling device serves chunks from `source`.
 ///
 /// # Errors
 /// 426 if the request is not a WebSocket handshake, 403 if the caller is not a device, and 429 if
@@ -51,25 +58,25 @@ pub(crate) async fn open(
     service: Arc<Service>,
     caller: Caller,
     head: &request::Parts,
-    is_cache: bool,
+    source: ServedFrom,
 ) -> Result<Response<Body>, Failure> {
     let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
     let hosts = service.services().hosts();
-    let slot = if is_cache {
-        service.api.acquire_peer_slot(&caller)?
-    } else {
-        service.api.acquire_slot(&caller)?
+    let slot = match source {
+        ServedFrom::Cache => service.api.acquire_peer_slot(&caller)?,
+        ServedFrom::HostedContent => service.api.acquire_slot(&caller)?,
     };
-    let (connection, calls) = if is_cache {
-        hosts.connect_cache(&caller, service.number)?
-    } else {
-        hosts.connect(&caller, service.number)?
+    let (connection, calls) = match source {
+        ServedFrom::Cache => hosts.connect_cache(&caller, service.number)?,
+        ServedFrom::HostedContent => hosts.connect(&caller, service.number)?,
     };
 
+    // Backdated, so that the first announcement is not delayed.
     let announced_at = Instant::now() - MIN_ANNOUNCE_INTERVAL;
     let session = Session {
         service: service.clone(),
         user: caller.user,
+        source,
         connection,
         calls,
         peers: None,
@@ -85,23 +92,19 @@ pub(crate) async fn open(
 
 impl Session {
     async fn run(mut self, mut socket: Socket) {
-        update_transfers(
-            &self.service,
-            self.connection.device(),
-            self.connection.cache().is_none(),
-        );
+        update_transfers(&self.service, self.connection.device(), self.source);
         let Err(close_reason) = self.serve(&mut socket).await;
 
         let Self {
             service,
+            source,
             connection,
             ..
         } = self;
         let device = connection.device().to_owned();
-        let is_host = connection.cache().is_none();
         // From here on, the device counts as offline.
         drop(connection);
-        update_transfers(&service, &device, is_host);
+        update_transfers(&service, &device, source);
         socket.close(close_reason).await;
     }
 
@@ -200,12 +203,9 @@ impl Session {
                     self.announced_at = Instant::now();
                 }
 
-                if self.connection.set_state(state) {
-                    update_transfers(
-                        &self.service,
-                        self.connection.device(),
-                        self.connection.cache().is_none(),
-                    );
+                let affects_transfers = self.connection.set_state(state);
+                if affects_transfers {
+                    update_transfers(&self.service, self.connection.device(), self.source);
                 }
                 Ok(())
             }
@@ -238,9 +238,8 @@ fn invalid_message(error: Error) -> CloseReason {
 }
 
 /// Updates the transfers that are waiting for a device, after the device has connected,
-/// disconnected, paused or resumed. `is_host` is true if the connection serves hosted content
-/// rather than the cache.
-fn update_transfers(service: &Service, device: &str, is_host: bool) {
+/// disconnected, paused or resumed.
+fn update_transfers(service: &Service, device: &str, source: ServedFrom) {
     let services = service.services().clone();
     let drive = service.drive.clone();
     let project = service.number;
@@ -248,7 +247,7 @@ fn update_transfers(service: &Service, device: &str, is_host: bool) {
     // If this fails, the transfers are updated the next time that someone reads them or reports
     // their progress.
     service.queue.spawn_detached(move || {
-        if is_host {
+        if source == ServedFrom::HostedContent {
             let _ = services.transfers().on_host_changed(project, &device);
         }
         let _ = services.transfers().on_caches_changed(project, &drive);

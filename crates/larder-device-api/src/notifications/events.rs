@@ -32,19 +32,17 @@ pub(super) fn response(listener: Listener) -> Response<Body> {
 }
 
 fn format_event(event: &WireNotification) -> String {
-    let notifications = event
-        .notifications
-        .iter()
-        .map(|cursor| format!("event: news\ndata: {cursor}\n\n"));
-    let rules = event
-        .rules
-        .iter()
-        .map(|version| format!("event: rules\ndata: {version}\n\n"));
-    let report = event
-        .report
-        .iter()
-        .map(|number| format!("event: report\ndata: {number}\n\n"));
-    let events: String = notifications.chain(rules).chain(report).collect();
+    let mut events = String::new();
+    if let Some(cursor) = &event.notifications {
+        events += &format!("event: news\ndata: {cursor}\n\n");
+    }
+    if let Some(version) = event.rules {
+        events += &format!("event: rules\ndata: {version}\n\n");
+    }
+    if let Some(number) = event.report {
+        events += &format!("event: report\ndata: {number}\n\n");
+    }
+
     if events.is_empty() {
         HEARTBEAT.to_owned()
     } else {

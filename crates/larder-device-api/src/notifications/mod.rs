@@ -41,6 +41,7 @@ pub(crate) async fn open(
             Err(error) if error.kind() == ErrorKind::Conflict => None,
             Err(error) => return Err(error),
         };
+        // Read the feed once, to reject a malformed cursor before the stream opens.
         check_feed(&shared.drive, cursor.as_ref())?;
         Ok(cursor)
     };
@@ -83,14 +84,14 @@ pub(crate) async fn open(
 
 /// Makes a device pick up the files that were requested for it while it was offline.
 fn announce_wanted_files(service: &Service, caller: &Caller) -> Result<()> {
-    if let Some(device) = caller.token()
-        && !service
-            .api
-            .services()
-            .transfers()
-            .wanted_by(caller, service.number)?
-            .is_empty()
-    {
+    let Some(device) = caller.token() else {
+        return Ok(());
+    };
+    let wanted = service
+        .services()
+        .transfers()
+        .wanted_by(caller, service.number)?;
+    if !wanted.is_empty() {
         service
             .api
             .streams()

@@ -56,7 +56,7 @@ impl Gap {
         if let Some(record) = record {
             let stored = Self::decode(record)?;
             let mut next = stored.next.max(lowest);
-            while next < stored.end && next_used_range(drive, next)? == Some(next) {
+            while next < stored.end && has_nodes(drive, next)? {
                 next += 1;
             }
             if next < stored.end {
@@ -128,11 +128,16 @@ fn in_use(drive: &Drive, span: Range<u32>) -> Result<Option<BTreeSet<u32>>> {
     Ok(Some(in_use))
 }
 
+/// Returns true if any node has an ID in `range`.
+pub(crate) fn has_nodes(drive: &Drive, range: u32) -> Result<bool> {
+    Ok(next_used_range(drive, range)? == Some(range))
+}
+
 /// Returns the first range at or after `from` that contains a node.
 ///
 /// # Errors
 /// `Corrupt` for damaged data, and catalog errors.
-pub(crate) fn next_used_range(drive: &Drive, from: u32) -> Result<Option<u32>> {
+fn next_used_range(drive: &Drive, from: u32) -> Result<Option<u32>> {
     let found = drive
         .catalog()
         .first_node_from(NodeId(u64::from(from) << RANGE_BITS))?;

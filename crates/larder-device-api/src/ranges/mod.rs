@@ -6,7 +6,7 @@
 mod gap;
 
 use crate::Service;
-use gap::{Gap, next_used_range};
+use gap::{Gap, has_nodes};
 use http::{Response, StatusCode, request};
 use larder_api_common::{Body, Failure, Incoming, MAX_BODY_BYTES, response};
 use larder_core::{DAY_NS, Error, ErrorKind, NodeId, ProjectNumber, RANGE_BITS, Result, Timestamp};
@@ -139,20 +139,18 @@ fn reuse_or_grant(service: &Service, quotas: &RangeQuotas, caller: &Caller) -> R
             .catalog()
             .record(RawTable::Settings, &settings::device_range(&device.id))?;
         let range = parse_range(record.as_deref())?;
-        if range > 0
-            && range >= min_range_now(drive)
-            && next_used_range(drive, range)? != Some(range)
-        {
+        let was_granted = range > 0;
+        if was_granted && range >= min_range_now(drive) && !has_nodes(drive, range)? {
             return Ok(range);
         }
     }
     quotas.charge(service.number, &caller.user, drive.clock().monotonic())?;
     // Refund failed grants. A device keeps retrying while the disk is full, and must get a range as
     // soon as there is space.
-    next(drive, caller).inspect_err(|_| quotas.refund(service.number, &caller.user))
+    grant_new(drive, caller).inspect_err(|_| quotas.refund(service.number, &caller.user))
 }
 
-fn next(drive: &Drive, caller: &Caller) -> Result<u32> {
+fn grant_new(drive: &Drive, caller: &Caller) -> Result<u32> {
     let actor = Actor::new(Frontend::Api, 0, 0, caller.user.as_str());
     let device_key = caller
         .token()
@@ -227,7 +225,7 @@ impl Grant {
 
         let mut range = (last + 1).max(lowest);
         // Skip ranges that a device has used but the server has forgotten granting.
-        while range < RANGE_COUNT && next_used_range(drive, range)? == Some(range) {
+        while range < RANGE_COUNT && has_nodes(drive, range)? {
             range += 1;
         }
         if range >= RANGE_COUNT {
@@ -264,7 +262,9 @@ fn min_range_at(now: Timestamp) -> u32 {
 }
 
 /// The ID ranges that have been granted, as far as the server can tell.
-pub(crate) struct GrantedRanges(u32);
+pub(crate) struct GrantedRanges {
+    last: u32,
+}
 
 impl GrantedRanges {
     /// Returns all ranges up to the current time.
@@ -280,7 +280,9 @@ impl GrantedRanges {
                 .record(RawTable::Settings, settings::LAST_RANGE)?
                 .as_deref(),
         )?;
-        Ok(GrantedRanges(last.max(min_range_now(drive))))
+        Ok(GrantedRanges {
+            last: last.max(min_range_now(drive)),
+        })
     }
 
     /// Returns true if a node could have been created with this ID. In the server's own range, that
@@ -292,7 +294,7 @@ impl GrantedRanges {
     pub(crate) fn contains(&self, drive: &Drive, id: NodeId) -> Result<bool> {
         match id.0 >> RANGE_BITS {
             0 => drive.catalog().was_id_assigned(id),
-            range => Ok(range <= u64::from(self.0) + u64::from(MAX_FORGOTTEN_RANGES)),
+            range => Ok(range <= u64::from(self.last) + u64::from(MAX_FORGOTTEN_RANGES)),
         }
     }
 }
