@@ -20,7 +20,8 @@ impl Display for ChangeAuthor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.user, &self.device) {
             (Some(user), Some(device)) => write!(f, "{user} ({device})"),
-            (one, other) => f.write_str(one.as_ref().or(other.as_ref()).map_or("", String::as_str)),
+            (Some(name), None) | (None, Some(name)) => f.write_str(name),
+            (None, None) => Ok(()),
         }
     }
 }

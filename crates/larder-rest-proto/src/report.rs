@@ -135,7 +135,7 @@ fn known_commands<'de, D: Deserializer<'de>>(
     let all = Vec::<Value>::deserialize(deserializer)?;
     Ok(all
         .into_iter()
-        .filter_map(|order| serde_json::from_value(order).ok())
+        .filter_map(|command| serde_json::from_value(command).ok())
         .collect())
 }
 

@@ -122,6 +122,9 @@ pub struct RoomAttributes {
 pub fn room_folder_count(files: &[RoomFile]) -> usize {
     let mut paths: Vec<&[u8]> = files.iter().map(|file| file.path.as_bytes()).collect();
     paths.sort_unstable();
+
+    // Each slash ends a folder. In sorted order, that folder has already been counted if the
+    // previous path is the same up to that slash.
     let mut count = 0;
     let mut previous: &[u8] = &[];
     for path in paths {
@@ -428,8 +431,9 @@ pub struct RoomPieces {
 impl RoomPieces {
     /// Returns the number of chunks in a full part.
     pub fn chunks_per_part(self) -> u64 {
-        ((MAX_ROOM_PART_BYTES - ROOM_ENCRYPTION_OVERHEAD_BYTES) / u64::from(self.chunk_size.max(1)))
-            .max(1)
+        let max_plaintext_bytes = MAX_ROOM_PART_BYTES - ROOM_ENCRYPTION_OVERHEAD_BYTES;
+        let chunk_bytes = u64::from(self.chunk_size.max(1));
+        (max_plaintext_bytes / chunk_bytes).max(1)
     }
 
     /// Returns the plaintext length of a full part, in bytes.
@@ -453,10 +457,8 @@ impl RoomPieces {
         let start = part
             .saturating_mul(self.plaintext_bytes())
             .min(self.file_size);
-        start
-            ..start
-                .saturating_add(self.plaintext_bytes())
-                .min(self.file_size)
+        let end = start.saturating_add(self.plaintext_bytes());
+        start..end.min(self.file_size)
     }
 
     /// Returns the length of the whole content on the wire, in bytes.

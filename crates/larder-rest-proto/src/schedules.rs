@@ -208,10 +208,9 @@ impl RunOutcome {
     /// Extracts statistics from a command's JSON output: the value of each numeric field and the
     /// length of each array.
     pub fn from_response(response: &Value) -> Self {
-        let amount = |value: &Value| {
-            value
-                .as_u64()
-                .or_else(|| Some(value.as_array()?.len() as u64))
+        let amount = |value: &Value| match value {
+            Value::Array(items) => Some(items.len() as u64),
+            _ => value.as_u64(),
         };
         let fields = response.as_object().into_iter().flatten();
         let counts = fields
