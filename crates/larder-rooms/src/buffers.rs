@@ -6,7 +6,7 @@
 
 use larder_core::{MemoryBudget, Reservation};
 
-/// Every part is counted at the largest size of a part.
+/// Every part is charged as if it had the maximum size.
 const PART_BYTES: usize = 1 << 20;
 /// The maximum number of parts in memory per transfer, including the part that each reader's
 /// connection is still sending. Seven parts in flight sustain 350 MB/s at a round-trip time of
@@ -26,6 +26,7 @@ const SOFT_LIMIT: Limit = Limit {
     creator: 80 * PART_BYTES,
     total: 160 * PART_BYTES,
 };
+/// Beyond this limit, new downloads are rejected.
 const HARD_LIMIT: Limit = Limit {
     creator: 112 * PART_BYTES,
     total: 320 * PART_BYTES,

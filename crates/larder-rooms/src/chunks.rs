@@ -143,7 +143,7 @@ impl Participant {
         });
         for index in &targets {
             let transfer = &mut room.transfers[*index];
-            if transfer.relay.push.is_none() {
+            if !transfer.relay.is_pushed() {
                 transfer.relay.push = Some(Push::default());
                 transfer.relay.slots.clear();
                 transfer.delivery.get_or_insert(RoomDelivery::Json);
@@ -222,32 +222,35 @@ impl ChunkFeed {
         let mut stale = Vec::new();
         let mut room = self.receiver.room.lock();
 
+        // Find the transfers that need a reader.
         let newest = room
             .person(&self.receiver.id)
             .and_then(|person| person.sockets.last());
         let is_newest = newest.is_some_and(|socket| socket.number == self.socket_number);
-        let mut unread = Vec::new();
+        let mut without_reader = Vec::new();
         for (index, transfer) in room.transfers.iter().enumerate() {
             let is_own = transfer.entry.receiver_id.as_ref() == Some(&self.receiver.id);
             if is_newest && is_own && transfer.has_chunks_to_deliver() {
-                unread.push(index);
+                without_reader.push(index);
             }
         }
 
+        // Keep the readers that are at the right chunk.
         for reader in std::mem::take(&mut self.readers) {
             match room.index_of(&reader.content.transfer_id) {
                 Some(index)
-                    if unread.contains(&index)
+                    if without_reader.contains(&index)
                         && room.transfers[index].next_chunk == reader.index =>
                 {
-                    unread.retain(|other| *other != index);
+                    without_reader.retain(|other| *other != index);
                     self.readers.push_back(reader);
                 }
                 _ => stale.push(reader),
             }
         }
 
-        for position in unread {
+        // Start readers for the remaining transfers.
+        for position in without_reader {
             let transfer = &mut room.transfers[position];
             transfer.relay.remove_readers();
             transfer.relay.is_in_order = true;
@@ -281,9 +284,12 @@ impl ChunkReader {
         let position = room.index_of(&self.content.transfer_id)?;
         let transfer = &mut room.transfers[position];
         let index = self.index;
-        if self.buffer.len() as u64 != self.length_bytes || transfer.next_chunk != index {
+        let is_complete = self.buffer.len() as u64 == self.length_bytes;
+        // The receiver may have asked for another chunk in the meantime.
+        if !is_complete || transfer.next_chunk != index {
             return None;
         }
+
         self.index += 1;
         transfer.next_chunk = self.index;
         self.length_bytes = chunk_bytes(&transfer.entry, self.index);

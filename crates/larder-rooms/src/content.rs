@@ -92,11 +92,13 @@ impl Participant {
         if !range.is_empty() {
             transfer.relay.add_reader(range.clone(), wake.clone());
         } else if transfer.entry.file_size == 0 {
+            // An empty file is complete as soon as it is requested.
             transfer.record_progress(0, now);
         }
 
         let transfer_id = transfer.entry.transfer_id.clone();
         room.update_all();
+        // The update removes the new reader if the sender has been absent for too long.
         if !range.is_empty() && room.transfers[index].relay.position(&wake).is_none() {
             return Err(Error::conflict(SENDER_LEFT).with_code(ErrorCode::SenderLeft));
         }
@@ -143,14 +145,14 @@ impl Participant {
         let part = first_chunk / layout.chunks_per_part();
         let is_aligned = first_chunk.is_multiple_of(layout.chunks_per_part());
         // Transfers that share an ID each request the part, so prefer one to which it is not being
-        // uploaded.
+        // uploaded. Its slot has the lowest upload number, 0.
         let candidates = room
             .find_all(&self.id, transfer_id)
             .into_iter()
             .filter_map(|index| {
                 let relay = &room.transfers[index].relay;
                 let slot = relay.slots.get(&part)?;
-                let is_needed = is_aligned && relay.push.is_none() && slot.complete.is_none();
+                let is_needed = is_aligned && !relay.is_pushed() && slot.complete.is_none();
                 is_needed.then_some((slot.upload_number, index))
             });
         let Some((_, index)) = candidates.min() else {
@@ -305,6 +307,7 @@ impl PartUpload {
         store_part(&mut room, index, self.part, start, bytes.into())
     }
 
+    /// Returns the index of the transfer and the part's slot, if this upload still owns the slot.
     fn slot<'a>(&self, room: &'a mut Room) -> Result<(usize, &'a mut Slot)> {
         let index = room
             .index_of(&self.transfer_id)
@@ -378,6 +381,8 @@ pub(crate) fn store_part(
     checked
 }
 
+/// Checks the type of each file whose first [`SNIFF_BYTES`] lie within `bytes`, which start at
+/// `offset` in the content.
 fn check_types(types: &MediaTypes, transfer: &Transfer, offset: u64, bytes: &[u8]) -> Result<()> {
     let entry = &transfer.entry;
     if types.allows_all() || entry.sealed {

@@ -82,6 +82,8 @@ const MAX_ROOMS_PER_USER: usize = 10;
 /// A room that has been empty for this long can be evicted in favor of a new room by the same
 /// creator. A page reload takes less time than this.
 const EVICTABLE_AFTER: Duration = Duration::from_secs(5);
+/// The number of random bytes in a participant's token.
+const TOKEN_BYTES: usize = 32;
 
 /// The limits that an operator can set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -195,6 +197,7 @@ impl SharedState {
 
     /// Returns a version 4 UUID. Source: RFC 9562 § 5.4.
     fn random_uuid(&self) -> String {
+        // Two of the 32 digits are fixed: the version (4) and the variant (8).
         let hex = self.random_hex(15);
         format!(
             "{}-{}-4{}-8{}-{}",
@@ -298,8 +301,9 @@ impl Rooms {
             .iter()
             .map(|(id, room)| (room.lock().empty_time(), id))
             .max();
-        if let Some((_, id)) = longest_empty
-            .filter(|(time, _)| user_rooms.len() >= MAX_ROOMS_PER_USER && *time >= EVICTABLE_AFTER)
+        if let Some((empty_time, id)) = longest_empty
+            && user_rooms.len() >= MAX_ROOMS_PER_USER
+            && empty_time >= EVICTABLE_AFTER
         {
             self.close(id);
         }
@@ -337,8 +341,8 @@ impl Rooms {
         };
 
         let token = match token {
-            Some(token) if offer::is_hex(token, 64) => token.to_owned(),
-            _ => self.shared.random_hex(32),
+            Some(token) if offer::is_hex(token, 2 * TOKEN_BYTES) => token.to_owned(),
+            _ => self.shared.random_hex(TOKEN_BYTES),
         };
         let participant_id = room
             .lock()
@@ -375,9 +379,19 @@ impl Rooms {
     pub fn sweep(&self) -> bool {
         for room in self.all_rooms() {
             // A check may read the catalog, so do not hold the room's lock while checking.
-            let (creator, mut users) = room.lock().access_checks();
-            users.retain(|(_, check)| check.check().is_err());
-            if creator.check().is_err() || !room.lock().sweep(&users) {
+            let (creator, users) = room.lock().access_checks();
+            let mut revoked = Vec::new();
+            for (id, account) in users {
+                if account.check().is_err() {
+                    revoked.push(id);
+                }
+            }
+
+            let stays_open = match creator.check() {
+                Ok(()) => room.lock().sweep(&revoked),
+                Err(_) => false,
+            };
+            if !stays_open {
                 self.rooms
                     .lock()
                     .retain(|_, open| !Arc::ptr_eq(&open.room, &room));
@@ -400,7 +414,7 @@ impl Rooms {
             counts.participants += room
                 .people
                 .iter()
-                .filter(|person| !person.sockets.is_empty())
+                .filter(|person| person.is_online())
                 .count() as u64;
             counts.transfers += room
                 .transfers

@@ -83,24 +83,17 @@ impl MediaTypes {
     }
 
     fn check(&self, name: &str, media: &str) -> Result<()> {
-        let matches = |entry: &str| {
-            entry
-                .strip_suffix('*')
-                .map_or(entry == media, |top| media.starts_with(top))
+        let matches = |entry: &str| match entry.strip_suffix('*') {
+            Some(prefix) => media.starts_with(prefix),
+            None => entry == media,
         };
-        let mut allowed = self
-            .0
-            .iter()
-            .filter(|entry| !entry.starts_with('!'))
-            .peekable();
-        let is_allowed = allowed.peek().is_none() || allowed.any(|entry| matches(entry));
-        if is_allowed
-            && !self
-                .0
-                .iter()
-                .filter_map(|entry| entry.strip_prefix('!'))
-                .any(matches)
-        {
+        let mut allow_list = self.0.iter().filter(|entry| !entry.starts_with('!'));
+        let mut deny_list = self.0.iter().filter_map(|entry| entry.strip_prefix('!'));
+
+        let has_allow_list = self.0.iter().any(|entry| !entry.starts_with('!'));
+        let is_allowed = !has_allow_list || allow_list.any(|entry| matches(entry));
+        let is_denied = deny_list.any(matches);
+        if is_allowed && !is_denied {
             return Ok(());
         }
         let message = format!("{name}: this server does not relay files of type {media}");
@@ -113,9 +106,7 @@ fn type_from_name(name: &str) -> &'static str {
     match name.rsplit_once('.') {
         // `mime_guess` has no specific type for these extensions.
         Some((_, extension))
-            if ["exe", "dll"]
-                .iter()
-                .any(|own| extension.eq_ignore_ascii_case(own)) =>
+            if extension.eq_ignore_ascii_case("exe") || extension.eq_ignore_ascii_case("dll") =>
         {
             "application/x-msdownload"
         }

@@ -23,7 +23,7 @@ const MAX_REASON_CHARS: usize = 300;
 pub(crate) fn validate(offer: &RoomOffer, limits: &RoomLimits) -> Result<RoomTransfer> {
     Name::new(&offer.filename).map_err(|error| error.context("filename"))?;
     let chunk_size = offer.chunk_size.unwrap_or(ROOM_CHUNK_BYTES);
-    if !(16 << 10..=512 << 10).contains(&chunk_size) {
+    if !(16_384..=524_288).contains(&chunk_size) {
         return Err(Error::invalid("chunk_size: expected 16384 to 524288"));
     }
     if offer.file_size > MAX_SIZE_BYTES {

@@ -31,6 +31,13 @@ pub struct Participant {
     guest_of: Option<String>,
 }
 
+/// A receiver's answer to an offer.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Answer {
+    Accept,
+    Reject,
+}
+
 /// The stream of messages for one socket. The participant counts as online until this is dropped.
 pub struct Connection {
     inbox: Inbox,
@@ -78,8 +85,10 @@ impl Participant {
             name: format!("room {}", locked.id),
             ..locked.creator.clone()
         };
-        let account = person.user.clone().unwrap_or(guest_account);
-        let guest_of = person.user.is_none().then(|| locked.creator.name.clone());
+        let (account, guest_of) = match &person.user {
+            Some(user) => (user.clone(), None),
+            None => (guest_account, Some(locked.creator.name.clone())),
+        };
         Some(Self {
             room: room.clone(),
             id: person.id.clone(),
@@ -103,10 +112,10 @@ impl Participant {
     /// and memory. The guests in all of a user's rooms share one queue. With a queue per room, the
     /// guests of four rooms could exhaust the thread pool.
     pub fn queue_name(&self) -> String {
-        self.guest_of.as_ref().map_or_else(
-            || self.account.name.clone(),
-            |user| format!("guests of {user}"),
-        )
+        match &self.guest_of {
+            Some(creator) => format!("guests of {creator}"),
+            None => self.account.name.clone(),
+        }
     }
 
     /// Returns the room as this participant sees it.
@@ -143,7 +152,7 @@ impl Participant {
         let other = room
             .people
             .iter_mut()
-            .find(|person| person.id == to && !person.sockets.is_empty());
+            .find(|person| person.id == to && person.is_online());
         let other = other.ok_or_else(|| Error::not_found("to: this participant is not online"))?;
         if other.sockets.iter().any(Outbox::is_congested) {
             return Err(rate_limited(
@@ -173,6 +182,7 @@ impl Participant {
         let hash = validate_field("file_hash", &offer.file_hash)?;
         let hash_signature = validate_field("hash_signature", &offer.hash_signature)?;
         let has_hash = hash.is_some() || hash_signature.is_some();
+        // An offer that is repeated to add the hash may omit all other fields except its ID.
         let has_metadata = offer.transfer_id.is_none() || !offer.filename.is_empty();
         // Validating a long list takes a few milliseconds, so do it without holding the room's
         // lock.
@@ -261,6 +271,7 @@ impl Participant {
         }
 
         let id = old.offer_id.clone();
+        // An unaccepted offer to one receiver counts toward the limits as soon as it is revived.
         if room.transfers[index].has_timed_out() && old.receiver_id.is_some() && !old.accepted {
             room.admit(&self.id)?;
         }
@@ -287,7 +298,8 @@ impl Participant {
         validate_field("signature", &accept.signature)?;
         let mut room = self.room.lock();
         check_delivery(&room.transfers[room.find(&self.id, transfer_id)?], accept)?;
-        let index = self.find_or_create_receiving_transfer(&mut room, transfer_id, true)?;
+        let index =
+            self.find_or_create_receiving_transfer(&mut room, transfer_id, Answer::Accept)?;
         let now = room.now().tick;
 
         let address = |id: &str| room.person(id)?.sockets.last()?.browser_address;
@@ -332,7 +344,8 @@ impl Participant {
     /// Rejects an offer. An offer made to everyone remains open for the others.
     pub fn reject(&self, transfer_id: &str, reason: Option<&str>) -> Result<RoomTransfer> {
         let mut room = self.room.lock();
-        let index = self.find_or_create_receiving_transfer(&mut room, transfer_id, false)?;
+        let index =
+            self.find_or_create_receiving_transfer(&mut room, transfer_id, Answer::Reject)?;
         let transfer = &mut room.transfers[index];
         if !transfer.has_ended() {
             transfer.reject(reason.map(offer::sanitize_reason));
@@ -343,13 +356,13 @@ impl Participant {
     }
 
     /// Returns the transfer through which this participant receives an offer. For an offer made to
-    /// everyone, the transfer is created if necessary. If `is_accepting` is set, it also replaces
-    /// an earlier transfer that failed.
+    /// everyone, the transfer is created if necessary. Accepting also replaces an earlier transfer
+    /// that failed.
     fn find_or_create_receiving_transfer(
         &self,
         room: &mut Room,
         transfer_id: &str,
-        is_accepting: bool,
+        answer: Answer,
     ) -> Result<usize> {
         let index = room.find(&self.id, transfer_id)?;
         let requested = &room.transfers[index];
@@ -359,7 +372,7 @@ impl Participant {
         let offer = room
             .index_of(&requested.entry.offer_id)
             .map(|index| &room.transfers[index]);
-        let Some(offer) = offer.filter(|offer| offer.entry.receiver_id.is_none()) else {
+        let Some(offer) = offer.filter(|offer| offer.is_offer_to_everyone()) else {
             return Ok(index);
         };
 
@@ -376,13 +389,13 @@ impl Participant {
                     "another offer already has this transfer's ID",
                 ));
             }
-            if !is_accepting || existing.require_not_stopped().is_ok() {
+            if answer == Answer::Reject || !existing.is_stopped() {
                 return Ok(earlier);
             }
         }
 
         offer.require_not_stopped()?;
-        if is_accepting {
+        if answer == Answer::Accept {
             room.admit(&offer.entry.sender_id)?;
         }
         let entry = RoomTransfer {
@@ -425,7 +438,8 @@ impl Participant {
     pub fn cancel(&self, transfer_id: &str) -> Result<()> {
         let mut room = self.room.lock();
         let index = room.find(&self.id, transfer_id)?;
-        if room.transfers[index].entry.receiver_id.is_none() {
+        if room.transfers[index].is_offer_to_everyone() {
+            // Fail unless this participant made the offer.
             self.find_as_sender(&room, transfer_id)?;
         }
         let who = if room.transfers[index].entry.sender_id == self.id {
@@ -473,7 +487,10 @@ impl Participant {
 
         require_accepted(transfer)?;
         transfer.require_not_stopped()?;
-        let is_last = report.verified || report.bytes_transferred >= Some(transfer.entry.file_size);
+        let has_all_bytes = report
+            .bytes_transferred
+            .is_some_and(|bytes| bytes >= transfer.entry.file_size);
+        let is_last = report.verified || has_all_bytes;
         if !is_last && !transfer.has_ended() {
             room.admit_existing(index)?;
         }
@@ -531,7 +548,9 @@ fn check_delivery(transfer: &Transfer, accept: &RoomAccept) -> Result<()> {
     if uses_socket && (accept.sealed || !transfer.fits_socket()) {
         return Err(unfit_for_socket_error());
     }
-    if accept.chunk_index > Some(transfer.entry.total_chunks) {
+    if let Some(index) = accept.chunk_index
+        && index > transfer.entry.total_chunks
+    {
         return Err(Error::invalid("chunk_index: past the end of the file"));
     }
     Ok(())

@@ -105,6 +105,11 @@ impl Relay {
         self.readers.clear();
     }
 
+    /// Returns true if the sender pushes chunks over its socket, instead of uploading parts.
+    pub(crate) fn is_pushed(&self) -> bool {
+        self.push.is_some()
+    }
+
     pub(crate) fn has_readers(&self) -> bool {
         !self.readers.is_empty()
     }
@@ -133,7 +138,7 @@ impl Relay {
     }
 
     fn slot_bytes(&self, layout: RoomPieces) -> u64 {
-        if self.push.is_some() {
+        if self.is_pushed() {
             layout.chunk_size.into()
         } else {
             layout.wire_bytes()
@@ -196,18 +201,13 @@ impl Relay {
     }
 
     fn record_delivered(&mut self, mut range: Range<u64>) {
-        self.delivered.retain(|old| {
-            let touches = old.start <= range.end && range.start <= old.end;
-            if touches {
-                range = old.start.min(range.start)..old.end.max(range.end);
-            }
-            !touches
-        });
-        self.delivered.insert(
-            self.delivered
-                .partition_point(|old| old.start < range.start),
-            range,
-        );
+        // Replace the ranges that overlap or adjoin the new range with their union.
+        let first = self.delivered.partition_point(|old| old.end < range.start);
+        while first < self.delivered.len() && self.delivered[first].start <= range.end {
+            let old = self.delivered.remove(first);
+            range = old.start.min(range.start)..old.end.max(range.end);
+        }
+        self.delivered.insert(first, range);
         self.delivered.truncate(MAX_RANGES);
     }
 
@@ -218,6 +218,7 @@ impl Relay {
             self.window = None;
         }
 
+        // One part of each reader's share is taken by the part that its connection is sending.
         let parts_per_reader = match &self.window {
             Some(window) => window.parts() / self.reader_count() - 1,
             None => 0,
@@ -237,6 +238,7 @@ impl Relay {
         });
         for reader in &self.readers {
             for part in needed(reader) {
+                // A chunk that the sender is going to push anyway needs no request.
                 let is_requested = self.push.is_some_and(|push| part >= push.next_chunk);
                 self.slots.entry(part).or_insert_with(|| Slot {
                     is_requested,
@@ -251,7 +253,8 @@ impl Relay {
     pub(crate) fn claim_requests(&mut self) -> Vec<u64> {
         let mut due = Vec::new();
         for (part, slot) in &mut self.slots {
-            if slot.complete.is_none() && !std::mem::replace(&mut slot.is_requested, true) {
+            if slot.complete.is_none() && !slot.is_requested {
+                slot.is_requested = true;
                 due.push(*part);
             }
         }

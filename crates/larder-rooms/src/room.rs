@@ -64,11 +64,20 @@ impl Person {
         self.user.as_ref().map(|user| user.name.as_str())
     }
 
+    pub(crate) fn is_online(&self) -> bool {
+        !self.sockets.is_empty()
+    }
+
+    /// Queues a message on each socket, and drops the sockets that are too far behind.
     pub(crate) fn send(&mut self, text: &str) {
-        // Keep a closed socket in the list, so that `drop_closed_sockets` removes it and announces
-        // the disconnect.
-        self.sockets
-            .retain(|socket| socket.is_closed() || socket.send(text));
+        self.sockets.retain(|socket| {
+            // Keep a closed socket in the list, so that `drop_closed_sockets` removes it and
+            // announces the disconnect.
+            if socket.is_closed() {
+                return true;
+            }
+            socket.send(text)
+        });
     }
 }
 
@@ -124,8 +133,7 @@ impl Room {
     }
 
     fn is_online(&self, id: &str) -> bool {
-        self.person(id)
-            .is_some_and(|person| !person.sockets.is_empty())
+        self.person(id).is_some_and(Person::is_online)
     }
 
     /// Adds a participant, unless one with this token hash already exists. Returns the
@@ -174,6 +182,7 @@ impl Room {
             ids.push(name.to_owned());
         }
         let stem = user_name.unwrap_or("guest");
+        // If the first 8 digits of the hash are taken, use the whole hash.
         for digits in [8, 64] {
             ids.push(format!("{stem}-{}", &token_hash.to_hex()[..digits]));
         }
@@ -205,15 +214,17 @@ impl Room {
         let absent = self
             .people
             .iter()
-            .filter(|person| person.sockets.is_empty() && !has_transfer(person, is_in_use));
-        let absent =
-            absent.min_by_key(|person| has_transfer(person, |transfer| !transfer.has_ended()));
-        let id = absent.map(|person| person.id.clone());
-        self.remove(&id.ok_or_else(|| {
-            rate_limited(format!(
+            .filter(|person| !person.is_online() && !has_transfer(person, is_in_use));
+        let has_unfinished =
+            |person: &&Person| has_transfer(person, |transfer| !transfer.has_ended());
+        let Some(evicted) = absent.min_by_key(has_unfinished) else {
+            return Err(rate_limited(format!(
                 "the room already has {MAX_PARTICIPANTS} participants"
-            ))
-        })?);
+            )));
+        };
+
+        let id = evicted.id.clone();
+        self.remove(&id);
         Ok(())
     }
 
@@ -273,7 +284,7 @@ impl Room {
             participant_id: person.id.clone(),
             name: person.name.clone(),
             user: person.user_name().map(str::to_owned),
-            online: !person.sockets.is_empty(),
+            online: person.is_online(),
         });
         let transfers = self
             .transfers
@@ -290,7 +301,7 @@ impl Room {
 
     fn broadcast_state(&mut self) {
         for index in 0..self.people.len() {
-            if !self.people[index].sockets.is_empty() {
+            if self.people[index].is_online() {
                 let state = RoomMessage::RoomState(self.view_for(&self.people[index].id));
                 self.people[index].send(&serialize(&state));
             }
@@ -310,7 +321,7 @@ impl Room {
             .min_by_key(|index| {
                 let transfer = &self.transfers[*index];
                 (
-                    transfer.entry.receiver_id.is_none(),
+                    transfer.is_offer_to_everyone(),
                     transfer.has_ended(),
                     !transfer.entry.accepted,
                 )
@@ -362,7 +373,7 @@ impl Room {
                 .lock()
                 .values()
                 .flatten()
-                .filter(|own| *own == user)
+                .filter(|sender| *sender == user)
                 .count(),
             None => running()
                 .filter(|transfer| transfer.entry.sender_id == sender_id)
@@ -414,11 +425,14 @@ impl Room {
             return Err(error.with_hint("cancel an offer, or open another room"));
         }
 
+        // Evict finished transfers until the new one fits the room's limits.
         while !fits(self.transfers.iter(), &new_transfer)
             && let Some(oldest) = self.transfers.iter().position(is_evictable)
         {
             self.transfers.remove(oldest);
         }
+
+        // Keep evicting until its file list also fits the memory that all rooms share.
         while !self
             .shared
             .lists
@@ -429,11 +443,12 @@ impl Room {
                 .transfers
                 .iter()
                 .position(|old| is_evictable(old) && old.list_bytes > 0);
-            self.transfers.remove(spare.ok_or_else(|| {
+            let Some(spare) = spare else {
                 let error =
                     rate_limited("the offers in other rooms contain too many files".to_owned());
-                error.with_hint("close a room, or send an archive")
-            })?);
+                return Err(error.with_hint("close a room, or send an archive"));
+            };
+            self.transfers.remove(spare);
         }
 
         self.transfers.push(new_transfer);
@@ -478,7 +493,7 @@ impl Room {
             }
         }
 
-        if has_changed || transfer.relay.push.is_some() || transfer.has_chunks_to_deliver() {
+        if has_changed || transfer.relay.is_pushed() || transfer.has_chunks_to_deliver() {
             self.chunk_wake.notify_waiters();
         }
         if has_changed {
@@ -521,9 +536,9 @@ impl Room {
 
     /// Removes the participants in `revoked`, whose access has been revoked, and applies timeouts.
     /// Returns false if the room has expired.
-    pub(crate) fn sweep(&mut self, revoked: &[(String, AccountCheck)]) -> bool {
+    pub(crate) fn sweep(&mut self, revoked: &[String]) -> bool {
         let now = self.now().tick;
-        for (id, _) in revoked {
+        for id in revoked {
             self.remove(id);
             self.broadcast_state();
         }
@@ -544,16 +559,16 @@ impl Room {
         }
         self.update_all();
 
-        let is_read = self
+        let has_readers = self
             .transfers
             .iter()
             .any(|transfer| transfer.relay.has_readers());
-        if is_read || self.people.iter().any(|person| !person.sockets.is_empty()) {
+        if has_readers || self.people.iter().any(Person::is_online) {
             self.last_used_at = now;
         }
         let has_expired = now.since(self.opened.tick) >= LIFETIME
             || now.since(self.last_used_at) >= EMPTY_TIMEOUT;
-        is_read || !has_expired
+        has_readers || !has_expired
     }
 
     /// Returns how long the room has had no sockets and no readers.
@@ -569,7 +584,8 @@ impl Room {
         self.update_all();
         self.transfers.clear();
         self.people.clear();
-        if !std::mem::replace(&mut self.is_closed, true) {
+        if !self.is_closed {
+            self.is_closed = true;
             self.shared.senders.lock().remove(&self.id);
         }
     }
@@ -579,20 +595,24 @@ impl Room {
 /// as its offer replaces the offer for its sender and its receiver, but the sender still learns
 /// when the offer ends.
 fn is_shown(all: &[Transfer], transfer: &Transfer, id: &str) -> bool {
-    if transfer.entry.receiver_id.is_some()
-        || (transfer.entry.sender_id == id && transfer.has_ended())
-    {
+    if !transfer.is_offer_to_everyone() {
         return transfer.involves(id);
     }
-    let mut own = all
-        .iter()
-        .filter(|other| other.entry.receiver_id.is_some() && other.involves(id));
-    !own.any(|other| other.public_id() == transfer.public_id())
+    if transfer.entry.sender_id == id && transfer.has_ended() {
+        return true;
+    }
+
+    let is_replaced = all.iter().any(|other| {
+        !other.is_offer_to_everyone()
+            && other.involves(id)
+            && other.public_id() == transfer.public_id()
+    });
+    !is_replaced
 }
 
 /// Returns true for a running transfer, or an offer to everyone that can still be accepted.
 fn is_in_use(transfer: &Transfer) -> bool {
-    transfer.is_running() || (transfer.entry.receiver_id.is_none() && !transfer.has_ended())
+    transfer.is_running() || (transfer.is_offer_to_everyone() && !transfer.has_ended())
 }
 
 /// Returns true if a participant is the sender or the receiver.

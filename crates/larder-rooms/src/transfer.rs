@@ -228,11 +228,16 @@ impl Transfer {
             offer_sealed,
             ..
         } = &self.entry;
-        if offer_id.contains('-') && !offer_sealed {
+        let is_uuid = offer_id.contains('-');
+        if is_uuid && !offer_sealed {
             offer_id
         } else {
             transfer_id
         }
+    }
+
+    pub(crate) fn is_offer_to_everyone(&self) -> bool {
+        self.entry.receiver_id.is_none()
     }
 
     /// Returns true if the content can travel over sockets.
@@ -243,11 +248,12 @@ impl Transfer {
     /// Returns true if there is content left to deliver over the receiver's socket.
     pub(crate) fn has_chunks_to_deliver(&self) -> bool {
         let is_unread_empty_file = self.entry.file_size == 0 && !self.has_ended();
-        matches!(
+        let has_more = self.next_chunk < self.entry.total_chunks || is_unread_empty_file;
+        let uses_socket = matches!(
             self.delivery,
             Some(RoomDelivery::Json | RoomDelivery::Binary)
-        ) && (self.next_chunk < self.entry.total_chunks || is_unread_empty_file)
-            && self.require_not_stopped().is_ok()
+        );
+        uses_socket && has_more && !self.is_stopped()
     }
 
     /// Returns true if the receiver has been waiting for the sender's bytes for a while.
@@ -279,6 +285,11 @@ impl Transfer {
         )
     }
 
+    /// Returns true if the transfer has ended without completing.
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.has_ended() && self.status() != RoomStatus::Completed
+    }
+
     /// Returns true if a timeout has stopped the transfer, so that [`Transfer::revive`] can restart
     /// it.
     pub(crate) fn has_timed_out(&self) -> bool {
@@ -289,7 +300,7 @@ impl Transfer {
     /// does not, because it uses no resources.
     pub(crate) fn is_running(&self) -> bool {
         self.relay.has_readers()
-            || (self.entry.receiver_id.is_some() && !self.has_ended() && !self.is_receiver_absent())
+            || (!self.is_offer_to_everyone() && !self.has_ended() && !self.is_receiver_absent())
     }
 
     /// Returns true if the participant `id` may see this transfer.
@@ -305,7 +316,7 @@ impl Transfer {
     /// Fails if the transfer has been stopped. A completed transfer passes, because the last bytes
     /// may have been lost in transit and the receiver may need them again.
     pub(crate) fn require_not_stopped(&self) -> Result<()> {
-        if self.has_ended() && self.status() != RoomStatus::Completed {
+        if self.is_stopped() {
             Err(self.ended_error())
         } else {
             Ok(())
@@ -557,11 +568,9 @@ impl Transfer {
         if !present.sender || self.status() == RoomStatus::Paused {
             return Vec::new();
         }
-        if now
-            .tick
-            .since(self.timer_started_at.max(self.parts_requested_at))
-            >= self.timeouts.request_retry()
-        {
+
+        let idle_since = self.timer_started_at.max(self.parts_requested_at);
+        if now.tick.since(idle_since) >= self.timeouts.request_retry() {
             self.relay.reset_requests();
         }
         let due = self.relay.claim_requests();
@@ -579,7 +588,8 @@ impl Transfer {
         if matches!(self.state, State::Running) {
             self.state = State::Waiting;
         }
-        if now.since(*self.sender_left_at.get_or_insert(now)) >= self.timeouts.sender_disconnect() {
+        let left_at = *self.sender_left_at.get_or_insert(now);
+        if now.since(left_at) >= self.timeouts.sender_disconnect() {
             self.time_out(Timeout::SenderLeft);
         }
     }
@@ -596,7 +606,11 @@ impl Transfer {
             if self.is_receiver_absent() {
                 self.on_receiver_activity(now);
             }
-        } else if now.since(*self.receiver_left_at.get_or_insert(now)) >= RECEIVER_ABSENCE_TIMEOUT {
+            return;
+        }
+
+        let left_at = *self.receiver_left_at.get_or_insert(now);
+        if now.since(left_at) >= RECEIVER_ABSENCE_TIMEOUT {
             self.state = match self.state {
                 State::Paused(PausedBy::User | PausedBy::Both) => State::Paused(PausedBy::Both),
                 _ => State::Paused(PausedBy::Absence),
@@ -663,7 +677,7 @@ impl Transfer {
     /// Returns the message that asks the sender for the content of a slot.
     pub(crate) fn request_message(&self, slot: u64) -> RoomMessage {
         let transfer_id = self.public_id().to_owned();
-        if self.relay.push.is_some() {
+        if self.relay.is_pushed() {
             return RoomMessage::FileShareResend {
                 transfer_id,
                 chunk_index: slot,
