@@ -129,12 +129,7 @@ impl AccessRule {
             AccessRule::Participant | AccessRule::RoomCreator => {
                 json!([{ "room": [] }, { "password": [] }, { "token": [] }, { "session": [] }])
             }
-            _ if self.needs_recent_login()
-                || matches!(
-                    self,
-                    AccessRule::PasswordLogin | AccessRule::PasswordInRequest
-                ) =>
-            {
+            _ if self.credentials() == AcceptedCredentials::Password => {
                 json!([{ "password": [] }, { "session": [] }])
             }
             _ => json!([{ "password": [] }, { "token": [] }, { "session": [] }]),
@@ -204,11 +199,13 @@ pub(crate) fn participant(call: &ApiCall) -> Result<Participant> {
 /// Returns the calling user, if their credentials are broad enough to act for all of that user's
 /// participants in rooms.
 fn acting_user(call: &ApiCall) -> Option<&str> {
-    let caller = call
-        .caller
-        .as_ref()
-        .filter(|caller| caller.only_project.is_none() && caller.scopes != Scopes::Read);
-    caller.map(|caller| caller.user.as_str())
+    let caller = call.caller.as_ref()?;
+    let is_restricted = caller.only_project.is_some() || caller.scopes == Scopes::Read;
+    if is_restricted {
+        None
+    } else {
+        Some(caller.user.as_str())
+    }
 }
 
 /// Checks that the caller created the room.

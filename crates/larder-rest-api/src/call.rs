@@ -125,10 +125,10 @@ impl ApiCall {
     /// Returns the client, whether authenticated or not. `None` for a command on the server's
     /// machine.
     pub(crate) fn request_client(&self) -> Option<Arc<RequestClient>> {
-        self.caller
-            .as_ref()
-            .map_or(&self.client, |caller| &caller.client)
-            .clone()
+        match &self.caller {
+            Some(caller) => caller.client.clone(),
+            None => self.client.clone(),
+        }
     }
 
     /// Returns a path parameter, or an empty string if the endpoint has none with this name.
@@ -220,6 +220,7 @@ fn strip_zero_fractions(text: &[u8]) -> Cow<'_, [u8]> {
     let mut position = 0;
     while let Some(byte) = text.get(position) {
         match byte {
+            // Skip the escaped character, which may be a quote.
             b'\\' if is_in_string => position += 1,
             b'"' => is_in_string = !is_in_string,
             b'.' if !is_in_string => {

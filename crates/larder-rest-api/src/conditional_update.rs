@@ -10,7 +10,7 @@ use larder_services::{Versioned, retry};
 ///
 /// # Errors
 /// 412 if the record's version differs, and errors from `read` and `change`.
-pub(crate) fn change<T>(
+pub(crate) fn update_record<T>(
     if_version: Option<u64>,
     read: impl Fn() -> Result<Versioned<T>>,
     change: impl Fn(&Versioned<T>) -> Result<Versioned<T>>,
@@ -18,6 +18,7 @@ pub(crate) fn change<T>(
     let attempt = || {
         let current = read()?;
         if if_version.is_some_and(|version| version != current.version.0) {
+            // Do not return `Conflict` yet, because `retry` would try again.
             return Ok(None);
         }
         change(&current).map(Some)

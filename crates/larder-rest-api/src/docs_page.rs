@@ -95,10 +95,11 @@ fn kind(field: &Value) -> String {
             .map_or_else(|| value.to_string(), str::to_owned)
     };
     let join = |values: &Vec<Value>| values.iter().map(text).collect::<Vec<_>>().join(" | ");
-    let values = field["enum"]
-        .as_array()
-        .or_else(|| field["type"].as_array());
-    values.map_or_else(|| text(&field["type"]), join)
+    match (&field["enum"], &field["type"]) {
+        (Value::Array(allowed_values), _) => join(allowed_values),
+        (_, Value::Array(types)) => join(types),
+        (_, single_type) => text(single_type),
+    }
 }
 
 /// Returns a link to the first schema that `value` refers to.

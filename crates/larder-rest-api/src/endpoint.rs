@@ -199,6 +199,14 @@ impl Endpoint {
         }
     }
 
+    /// Sets the memory that a request needs.
+    pub(crate) const fn reserves_bytes(self, memory_bytes: usize) -> Self {
+        Self {
+            memory_bytes,
+            ..self
+        }
+    }
+
     /// Declares the body types that the handler streams.
     pub(crate) const fn streams(self, media: &'static [Media]) -> Self {
         Self { media, ..self }
@@ -330,10 +338,11 @@ impl Endpoint {
     /// Returns true if the endpoint accepts an `Idempotency-Key`. Every endpoint that creates
     /// something does, except the endpoints for rooms and guests.
     pub(crate) fn accepts_idempotency_key(&self) -> bool {
-        self.is_idempotent
-            || (matches!(self.returns, ResponseKind::Single(201, _))
-                && !self.path.starts_with("/api/rooms")
-                && self.access != AccessRule::Guest)
+        if self.is_idempotent {
+            return true;
+        }
+        let creates = matches!(self.returns, ResponseKind::Single(201, _));
+        creates && !self.path.starts_with("/api/rooms") && self.access != AccessRule::Guest
     }
 
     /// Returns true if the endpoint handles requests with this method.
@@ -347,6 +356,7 @@ impl Endpoint {
         let Some(template) = self.path.strip_suffix("/{path}") else {
             return match_template(self.path, path);
         };
+        // The file's path starts after the first slash that the template does not account for.
         let (end, _) = path.match_indices('/').nth(template.matches('/').count())?;
         let mut params = match_template(template, &path[..end])?;
         params.push((PATH, &path[end + 1..]));
@@ -447,19 +457,22 @@ fn match_template<'a>(
     path: &'a str,
 ) -> Option<Vec<(&'static str, &'a str)>> {
     let mut params = Vec::new();
-    let mut actual = path.split('/');
-    for template in template.split('/') {
-        let actual = actual.next()?;
-        match template
+    let mut segments = path.split('/');
+    for expected in template.split('/') {
+        let actual = segments.next()?;
+        match expected
             .strip_prefix('{')
             .and_then(|name| name.strip_suffix('}'))
         {
             Some(name) if !actual.is_empty() => params.push((name, actual)),
-            None if template == actual => {}
+            None if expected == actual => {}
             _ => return None,
         }
     }
-    actual.next().is_none().then_some(params)
+    if segments.next().is_some() {
+        return None;
+    }
+    Some(params)
 }
 
 pub(crate) fn schema_of<T: ToSchema>(schemas: &mut Schemas) -> Value {

@@ -106,11 +106,11 @@ impl JobRequest {
     /// # Cancel safety
     /// The job keeps running if the future is dropped.
     pub(crate) async fn start(self, head: &request::Parts) -> Result<Response<Body>, Failure> {
-        let api = require_http(&self.call)?.clone();
+        let rest = require_http(&self.call)?.clone();
         let mut id = [0; ID_BYTES];
-        (api.0.api.settings().random)(&mut id);
-        let job = api
-            .0
+        (rest.state.api.settings().random)(&mut id);
+        let job = rest
+            .state
             .jobs
             .add(hex::encode(&id), &self.call.require_caller()?.user)?;
         let url = self.call.services.url_for(&format!("/api/jobs/{}", job.id));
@@ -120,7 +120,7 @@ impl JobRequest {
         let id = job.id.clone();
         let task = async move {
             work.await;
-            api.0.jobs.remove(&id);
+            rest.state.jobs.remove(&id);
         };
         tokio::spawn(task.in_current_span());
 
@@ -175,6 +175,7 @@ impl JobRequest {
 
         if let Err(outcome) = result_sender.send(outcome) {
             job.response.get_or_init(|| status_and_body(outcome, &head));
+            // The job is removed when this function returns, so give the client time to read it.
             let _ = tokio::time::timeout(RESULT_RETENTION, job.dismissed.notified()).await;
         }
     }
@@ -198,6 +199,10 @@ impl Jobs {
             dismissed: Notify::new(),
         };
         Ok(jobs.entry(job.id.clone()).or_insert(Arc::new(job)).clone())
+    }
+
+    fn get(&self, id: &str) -> Option<Arc<Job>> {
+        self.0.lock().get(id).cloned()
     }
 
     fn remove(&self, id: &str) {
@@ -237,17 +242,17 @@ pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
     let job = find_job(call)?;
     job.stop.set();
     job.dismissed.notify_one();
-    require_http(call)?.0.jobs.remove(&job.id);
+    require_http(call)?.state.jobs.remove(&job.id);
     Ok(Reply::empty())
 }
 
 /// Returns true if the caller still has write access to the project. Only jobs need this check,
 /// because other requests stop when their connection closes.
 fn may_continue(call: &ApiCall, queue: &UserQueue) -> bool {
-    let may_write = |by| {
+    let may_write = |caller| {
         call.services
             .access()
-            .check(by, call.param("project"), ProjectAction::Write)
+            .check(caller, call.param("project"), ProjectAction::Write)
             .is_ok()
     };
     queue.check_account().is_ok() && call.caller.as_ref().is_some_and(may_write)
@@ -256,13 +261,10 @@ fn may_continue(call: &ApiCall, queue: &UserQueue) -> bool {
 fn find_job(call: &ApiCall) -> Result<Arc<Job>, Failure> {
     let user = &call.require_caller()?.user;
     let job = require_http(call)?
-        .0
+        .state
         .jobs
-        .0
-        .lock()
         .get(call.param("id"))
-        .filter(|job| job.user == *user)
-        .cloned();
+        .filter(|job| job.user == *user);
     Ok(job.ok_or_else(|| Error::not_found("this job does not exist or has expired"))?)
 }
 

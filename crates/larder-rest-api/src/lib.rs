@@ -161,7 +161,9 @@ pub struct RestDeps {
 
 /// Serves the REST API over HTTP. Clones share all state.
 #[derive(Clone)]
-pub struct Rest(Arc<RestState>);
+pub struct Rest {
+    state: Arc<RestState>,
+}
 
 struct RestState {
     api: Api,
@@ -180,7 +182,7 @@ struct RestState {
 impl Rest {
     /// Creates the REST API on top of `api`, the state that it shares with the device API.
     pub fn new(api: Api, deps: RestDeps) -> Self {
-        Self(Arc::new(RestState {
+        let state = Arc::new(RestState {
             rooms: rooms::RoomService::new(&api, deps.rooms.clone()),
             api,
             deps,
@@ -188,17 +190,18 @@ impl Rest {
             archives: Default::default(),
             jobs: Default::default(),
             pages: Default::default(),
-        }))
+        });
+        Self { state }
     }
 
     /// Returns the server's rooms.
     pub fn rooms(&self) -> &Arc<Rooms> {
-        &self.0.rooms.registry
+        &self.state.rooms.registry
     }
 
     /// Returns the files selected for an archive, or `None` if the ID is unknown or has expired.
     pub fn archive(&self, id: &str) -> Option<ArchiveSelection> {
-        self.0.archives.find(id)
+        self.state.archives.find(id)
     }
 
     /// Handles a request. `caller` is the result of authenticating it. Must be polled on a tokio
@@ -272,7 +275,7 @@ impl Rest {
             .get::<UnauthenticatedClient>()
             .map(|client| client.0.clone());
         let call = ApiCall {
-            services: self.0.api.services().clone(),
+            services: self.state.api.services().clone(),
             api: Some(self.clone()),
             caller,
             client,
@@ -298,11 +301,12 @@ impl Rest {
             // A guest's request brings its own queue, so that users never wait behind guests.
             Some(caller) => match head.extensions.get::<UserQueue>() {
                 Some(queue) => queue.clone(),
-                None => self.0.api.queue(caller),
+                None => self.state.api.queue(caller),
             },
             None => {
+                // Anonymous clients share one unnamed queue, unless they have joined a room.
                 let name = access::participant(&call).map(|participant| participant.queue_name());
-                self.0.api.pool().queue(&name.unwrap_or_default())
+                self.state.api.pool().queue(&name.unwrap_or_default())
             }
         };
 
@@ -341,7 +345,7 @@ impl Rest {
                     headers: head.headers.clone(),
                     body,
                     queue,
-                    append_locks: self.0.append_locks.clone(),
+                    append_locks: self.state.append_locks.clone(),
                     _reservation: reservation,
                 };
                 return run(streamed).await;
@@ -488,12 +492,11 @@ impl RestCall {
             .path
             .parse::<Uri>()
             .map_err(|error| Error::invalid("invalid path").with_source(error))?;
-        Ok((
-            uri,
-            self.body
-                .as_ref()
-                .map_or_else(Vec::new, |body| body.to_string().into_bytes()),
-        ))
+        let body = match &self.body {
+            Some(json) => json.to_string().into_bytes(),
+            None => Vec::new(),
+        };
+        Ok((uri, body))
     }
 
     /// Returns true if a device token may not be sufficient for this call, so that the server may

@@ -94,8 +94,8 @@ pub(crate) fn find(method: &str, path: &str) -> Result<EndpointMatch, Failure> {
     ))
 }
 
-/// Percent-decodes a path parameter. A file path is left encoded, because its components are
-/// decoded individually.
+/// Percent-decodes a path parameter. A file path is left for its handler to decode, because file
+/// names do not have to be UTF-8.
 ///
 /// # Errors
 /// 400 if the parameter is not percent-encoded UTF-8.
@@ -103,10 +103,10 @@ fn decode_param(name: &str, part: &str) -> Result<String, Failure> {
     if name == PATH {
         return Ok(part.to_owned());
     }
-    let bytes = unescape_bytes(part)
+    let text = unescape_bytes(part)
         .ok()
         .and_then(|bytes| String::from_utf8(bytes).ok());
-    bytes.ok_or_else(|| Failure::invalid(name, "expected percent-encoded UTF-8"))
+    text.ok_or_else(|| Failure::invalid(name, "expected percent-encoded UTF-8"))
 }
 
 #[cfg(test)]

@@ -164,36 +164,27 @@ fn parameters(endpoint: &Endpoint) -> Vec<Value> {
 }
 
 fn responses(endpoint: &Endpoint, schemas: &mut Schemas) -> Value {
-    let (status, media, schema) = match endpoint.returns {
-        ResponseKind::Single(status, None) => (status, "", Value::Null),
-        ResponseKind::Single(status, Some(schema_of)) => {
-            (status, "application/json", schema_of(schemas))
-        }
-        ResponseKind::List(schema_of) => {
-            (200, "application/json", page::schema(&schema_of(schemas)))
-        }
-        ResponseKind::File(schema_of) => (200, "application/json", schema_of(schemas)),
-        ResponseKind::Document => (200, "application/json", json!({ "type": "object" })),
-        ResponseKind::Content => (
-            200,
-            "application/octet-stream",
-            json!({ "type": "string", "format": "binary" }),
-        ),
-        ResponseKind::Archive => (
-            200,
-            "application/zip",
-            json!({ "type": "string", "format": "binary" }),
-        ),
-        ResponseKind::HtmlPage => (200, "text/html", json!({ "type": "string" })),
-        ResponseKind::Socket => (101, "", Value::Null),
+    let content_of = |media: &str, schema: Value| Some(json!({ media: { "schema": schema } }));
+    let json_of = |schema: Value| content_of("application/json", schema);
+    let binary = json!({ "type": "string", "format": "binary" });
+    let (status, content) = match endpoint.returns {
+        ResponseKind::Single(status, None) => (status, None),
+        ResponseKind::Single(status, Some(schema_of)) => (status, json_of(schema_of(schemas))),
+        ResponseKind::List(schema_of) => (200, json_of(page::schema(&schema_of(schemas)))),
+        ResponseKind::File(schema_of) => (200, json_of(schema_of(schemas))),
+        ResponseKind::Document => (200, json_of(json!({ "type": "object" }))),
+        ResponseKind::Content => (200, content_of("application/octet-stream", binary)),
+        ResponseKind::Archive => (200, content_of("application/zip", binary)),
+        ResponseKind::HtmlPage => (200, content_of("text/html", json!({ "type": "string" }))),
+        ResponseKind::Socket => (101, None),
     };
 
     let reason = StatusCode::from_u16(status)
         .ok()
         .and_then(|status| status.canonical_reason());
     let mut success = json!({ "description": reason.unwrap_or_default() });
-    if !media.is_empty() {
-        success["content"] = json!({ media: { "schema": schema } });
+    if let Some(content) = content {
+        success["content"] = content;
     }
     let problem = json!({ "schema": { "$ref": "#/components/schemas/Problem" } });
     let mut by_status = json!({

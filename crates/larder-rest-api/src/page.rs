@@ -75,6 +75,11 @@ impl<'a> PageRequest<'a> {
         )
     }
 
+    /// Like `from_call`, but for a list that only depends on the URL's path and the user.
+    pub(crate) fn unfiltered(call: &'a ApiCall) -> Result<Self, Failure> {
+        Self::from_call(call, "")
+    }
+
     /// Like `from_call`, but for a request by `user` to `uri`.
     pub(crate) fn new(
         services: Option<&'a Services>,
@@ -119,10 +124,11 @@ impl<'a> PageRequest<'a> {
 
     /// Encodes the position where the next page starts as a `next_cursor`.
     pub(crate) fn encode_cursor(&self, next: Option<&[u8]>) -> Result<Option<String>> {
-        Ok(match (next, self.services) {
-            (Some(next), Some(services)) => Some(services.cipher()?.encrypt(&self.context, next)),
-            _ => next.map(hex::encode),
-        })
+        let Some(next) = next else { return Ok(None) };
+        Ok(Some(match self.services {
+            Some(services) => services.cipher()?.encrypt(&self.context, next),
+            None => hex::encode(next),
+        }))
     }
 
     /// Lowers the page's limit, for lists whose entries are large.

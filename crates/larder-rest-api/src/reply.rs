@@ -53,11 +53,18 @@ impl Reply {
         Self::new(status, Content::Json(text.into()))
     }
 
-    /// Sets the session cookie to `secret`, or deletes the cookie and the browser's cache if it is
-    /// `None`.
-    pub(crate) fn with_cookie(self, secret: Option<String>) -> Self {
+    /// Sets the session cookie to `secret`.
+    pub(crate) fn with_cookie(self, secret: String) -> Self {
         Self {
-            cookie: Some(SessionCookie(secret)),
+            cookie: Some(SessionCookie(Some(secret))),
+            ..self
+        }
+    }
+
+    /// Deletes the session cookie and the browser's cache.
+    pub(crate) fn with_cleared_cookie(self) -> Self {
+        Self {
+            cookie: Some(SessionCookie(None)),
             ..self
         }
     }
@@ -173,7 +180,8 @@ impl Reply {
             response.extensions_mut().insert(token);
         }
         if let Some(cookie) = self.cookie {
-            if cookie.0.is_none() {
+            let is_logout = cookie.0.is_none();
+            if is_logout {
                 // Browsers cache thumbnails without revalidating them, so they would outlive the
                 // session.
                 response
@@ -188,10 +196,11 @@ impl Reply {
 
 impl Content {
     fn into_response(self) -> Response<Body> {
-        let (mut response, is_page) = match self {
+        let is_page = matches!(self, Content::Html(_));
+        let mut response = match self {
             Content::Empty => return response::empty(StatusCode::NO_CONTENT),
-            Content::Json(text) => (response::bytes(response::JSON, text), false),
-            Content::Html(text) => (response::bytes("text/html", text), true),
+            Content::Json(text) => response::bytes(response::JSON, text),
+            Content::Html(text) => response::bytes("text/html", text),
         };
         // Responses are specific to one user and quickly become stale.
         response

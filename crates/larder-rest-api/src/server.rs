@@ -5,6 +5,7 @@ use crate::call::ApiCall;
 use crate::people::identities::PROVIDER_LOGIN_PATH;
 use crate::reply::{HandlerResult, Reply};
 use crate::values::health::{ActivitySample, HealthWarning, ScrubSummary, describe_space};
+use crate::{HealthSource, NetworkUrlSource};
 use larder_core::Error;
 use larder_rest_proto::{SpaceUsage, time, words};
 use larder_services::{Services, VisibleProject};
@@ -110,18 +111,21 @@ pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller().ok();
     let network_url = if caller.is_some()
         && let Some(api) = &call.api
-        && let Some(source) = &api.0.deps.network_url
+        && let Some(NetworkUrlSource(current_url)) = &api.state.deps.network_url
     {
-        source.0()
+        current_url()
     } else {
         None
     };
+
+    // Without a public URL, `url_for` returns just the path.
+    let public_url = Some(services.url_for("")).filter(|url| !url.is_empty());
 
     Ok(Reply::ok(&ServerDescription {
         name: "Larder".to_owned(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         provider,
-        public_url: Some(services.url_for("")).filter(|url| !url.is_empty()),
+        public_url,
         network_url,
         first_run: services.accounts().has_initial_password()?,
         user: caller.map(|caller| caller.user.clone()),
@@ -130,9 +134,13 @@ pub(crate) fn describe(call: &ApiCall) -> HandlerResult {
 
 /// Returns the health of the server.
 pub(crate) fn status(call: &ApiCall) -> HandlerResult {
-    let source = call.api.as_ref().and_then(|api| api.0.deps.health.as_ref());
-    let source = source.ok_or_else(|| Error::unsupported("only a running server has a status"))?;
-    let report = source.0()?;
+    let source = call
+        .api
+        .as_ref()
+        .and_then(|api| api.state.deps.health.as_ref());
+    let HealthSource(read_report) =
+        source.ok_or_else(|| Error::unsupported("only a running server has a status"))?;
+    let report = read_report()?;
 
     let visible_projects = call
         .services

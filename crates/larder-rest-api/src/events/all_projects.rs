@@ -39,7 +39,7 @@ pub(crate) async fn follow_all(
     head: &request::Parts,
 ) -> Result<Response<Body>, Failure> {
     let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
-    let api = &rest.0.api;
+    let api = &rest.state.api;
     let slot = Arc::new(api.acquire_slot(&caller)?);
 
     let (sender, messages) = mpsc::channel(MAX_QUEUED_MESSAGES);
@@ -88,7 +88,7 @@ impl AllProjectsStream {
     async fn update(&mut self) -> larder_core::Result<bool> {
         // Reap the tasks that have finished.
         while self.tasks.try_join_next().is_some() {}
-        let projects = self.rest.0.api.enter_all(&self.caller).await?;
+        let projects = self.rest.state.api.enter_all(&self.caller).await?;
         let is_same = |project: &ProjectHandle, followed: &FollowedProject| {
             (project.number, project.role) == (followed.number, followed.role)
                 && !followed.task.is_finished()
@@ -163,18 +163,16 @@ impl AllProjectsStream {
     /// Updates the followed projects if the caller's access has changed, and tells the client to
     /// resync.
     async fn refresh_access(&mut self, socket: &mut Socket) -> Result<(), CloseReason> {
-        let services = self.rest.0.api.services().clone();
+        let services = self.rest.state.api.services().clone();
         let caller = self.caller.clone();
-        let updated = match self
-            .queue
-            .call(move || services.callers().revalidate(&caller))
-            .await
-        {
+        let revalidate = move || services.callers().revalidate(&caller);
+        let is_still_valid = self.queue.call(revalidate).await;
+        let has_changed = match is_still_valid {
             Ok(true) => self.update().await,
             Ok(false) => return Err(CloseReason::Close(CloseCode::Away)),
             Err(error) => Err(error),
         };
-        match updated {
+        match has_changed {
             Ok(true) => socket.send(Message::text(RESYNC)).await,
             Ok(false) => Ok(()),
             Err(error) => {
@@ -188,8 +186,10 @@ impl AllProjectsStream {
 /// Sends the events of a project, until the caller loses access.
 async fn follow(mut listener: Listener, mut feed: EventFeed, sender: mpsc::Sender<String>) {
     while let Ok(Some(action)) = listener.wait().await {
-        let mut is_behind = matches!(action, StreamAction::Commit);
-        while is_behind {
+        if matches!(action, StreamAction::Heartbeat) {
+            continue;
+        }
+        loop {
             let Ok(page) = feed.next().await else { return };
             if !page.is_empty() {
                 let Ok(text) = feed.message_without_cursor(&page) else {
@@ -199,9 +199,9 @@ async fn follow(mut listener: Listener, mut feed: EventFeed, sender: mpsc::Sende
                     return;
                 }
             }
-            is_behind = page.more;
-            if !is_behind {
+            if !page.more {
                 listener.mark_read(page.commit_count);
+                break;
             }
         }
     }

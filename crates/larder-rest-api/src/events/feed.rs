@@ -75,15 +75,15 @@ impl EventReader {
     /// apply.
     pub(crate) fn new(rest: &Rest, caller: &Caller, handle: &ProjectHandle) -> Result<Self> {
         Ok(Self {
-            access: Arc::new(rest.0.api.read_access(caller, handle)?),
-            pages: rest.0.pages.clone(),
+            access: Arc::new(rest.state.api.read_access(caller, handle)?),
+            pages: rest.state.pages.clone(),
             drive: rules::filtered_drive(&handle.drive, caller)?,
             project: handle.id.clone(),
             context: format!("{}\n{}\nevents", caller.user, handle.number),
             // This queue name cannot collide with a user's queue, because user names contain no
             // spaces.
             shared_queue: rest
-                .0
+                .state
                 .api
                 .pool()
                 .queue(&format!("events of {}", handle.number)),
@@ -146,7 +146,7 @@ impl EventReader {
 
             if !changes.is_empty() {
                 // Use the position right after the last change, which is the same for all readers.
-                next = catalog.changes(after, end)?.1;
+                (_, next) = catalog.changes(after, end)?;
             }
             // A rename may extend the page up to the last entry that was read.
             let more = end < changes.len() || changes.len() == requested;
@@ -266,7 +266,9 @@ impl EventFeed {
     pub(super) async fn next(&mut self) -> Result<Arc<EventPage>> {
         let page = self.page().await?;
         self.position = page.next.clone();
-        self.has_caught_up |= !page.more;
+        if !page.more {
+            self.has_caught_up = true;
+        }
         Ok(page)
     }
 
@@ -296,7 +298,8 @@ impl EventFeed {
             shared_queue,
             ..
         } = &*self.reader;
-        if !Arc::ptr_eq(drive, &access.drive) {
+        let is_filtered = !Arc::ptr_eq(drive, &access.drive);
+        if is_filtered {
             return self.read(&access.queue).await;
         }
 
@@ -339,11 +342,8 @@ impl EventSource for EventFeed {
         loop {
             let page = self.next().await.map_err(stream_ended)?;
             if !page.is_empty() {
-                socket
-                    .send(Message::text(
-                        page.message(&self.cursor().map_err(stream_ended)?),
-                    ))
-                    .await?;
+                let cursor = self.cursor().map_err(stream_ended)?;
+                socket.send(Message::text(page.message(&cursor))).await?;
             }
             if !page.more {
                 listener.mark_read(page.commit_count);

@@ -92,7 +92,9 @@ pub(super) fn page_end(changes: &[CatalogChange], limit: usize) -> usize {
     let mut end = limit.min(changes.len());
     let mut index = end.saturating_sub(MAX_RENAME_SPAN);
     while index < end {
-        end = end.max(rename_end(changes, index).map_or(0, |to| to + 1));
+        if let Some(second_half) = rename_end(changes, index) {
+            end = end.max(second_half + 1);
+        }
         index += 1;
     }
     end
@@ -239,6 +241,8 @@ impl ChangeDescriber<'_> {
         Ok(events)
     }
 
+    /// Returns the event for a node's new name. If the node was renamed, `old` is the change that
+    /// removed its previous name.
     fn named_event(
         &self,
         parent: NodeId,
@@ -301,9 +305,10 @@ impl ChangeDescriber<'_> {
         let Some(name) = &node.name else {
             return Ok(None);
         };
-        let path = self.path(node.parent, name, node.kind)?;
-        path.map(|path| self.file_event(kind, &path, &node))
-            .transpose()
+        let Some(path) = self.path(node.parent, name, node.kind)? else {
+            return Ok(None);
+        };
+        self.file_event(kind, &path, &node).map(Some)
     }
 
     /// Returns who last changed a node.

@@ -80,16 +80,16 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
         .collect::<Result<_, _>>()?;
     let selection = normalize_selection(paths)
         .ok_or_else(|| Failure::invalid("paths", "expected files and folders"))?;
-    let api = call.api.as_ref();
-    let api = api.ok_or_else(|| Error::unsupported("archives are available over HTTP only"))?;
+    let rest = call.api.as_ref();
+    let rest = rest.ok_or_else(|| Error::unsupported("archives are available over HTTP only"))?;
     let mut id = [0; ID_BYTES];
-    (api.0.api.settings().random)(&mut id);
+    (rest.state.api.settings().random)(&mut id);
     let id = hex::encode(&id);
     let address = format!(
         "/api/projects/{}/archives/{id}",
         percent::encoded(call.param("project"))
     );
-    api.0.archives.add(id, selection);
+    rest.state.archives.add(id, selection);
     Ok(Reply::ok(&ArchiveLink { address }))
 }
 
@@ -106,6 +106,8 @@ pub(crate) fn not_found(_: &ApiCall) -> HandlerResult {
 fn normalize_selection(mut paths: Vec<DrivePath>) -> Option<ArchiveSelection> {
     paths.sort();
     paths.dedup_by(|path, previous| previous.contains(path));
+
+    // Find the deepest folder that contains all paths.
     let (mut folder, _) = paths.first()?.split()?;
     while !paths.iter().all(|path| folder.contains(path)) {
         (folder, _) = folder.split()?;

@@ -16,11 +16,13 @@ pub(super) fn apply(
     actor: &Actor,
     changes: &[Change<'_>],
 ) -> Result<Vec<AppliedChange>> {
-    let planned = changes
-        .iter()
-        .map(|change| stop::step().and_then(|()| change.plan()))
-        .collect::<Result<Vec<_>>>()?;
+    let mut planned = Vec::with_capacity(changes.len());
+    for change in changes {
+        stop::step()?;
+        planned.push(change.plan()?);
+    }
     check_disjoint(&planned)?;
+
     let expect = planned
         .iter()
         .flat_map(|change| change.expect.clone())
@@ -43,8 +45,14 @@ fn check_disjoint(planned: &[PlannedChange]) -> Result<()> {
     let mut paths = Vec::new();
     for PlannedChange { path, to, .. } in planned {
         paths.push(path);
-        paths.extend(to.iter().filter(|to| *to != path));
+        if let Some(to) = to
+            && to != path
+        {
+            paths.push(to);
+        }
     }
+
+    // A folder sorts directly before its contents, so comparing neighbors is enough.
     paths.sort_unstable();
     match paths.windows(2).find(|pair| pair[0].contains(pair[1])) {
         Some(pair) => Err(

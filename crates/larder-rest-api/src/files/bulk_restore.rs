@@ -99,8 +99,7 @@ fn list_recursive(call: &ApiCall, query: &Query<'_>) -> HandlerResult {
         let next = match items.last() {
             Some(last) if items.len() == limit => {
                 let deletion = &last.entry.deletion;
-                let fields = [deletion.at.0.to_be_bytes(), deletion.node.0.to_be_bytes()];
-                Some(RecordCursor(fields.concat()))
+                Some(encode_cursor(deletion.at, deletion.node))
             }
             _ => None,
         };
@@ -138,6 +137,10 @@ pub(crate) fn restore(call: &ApiCall) -> HandlerResult {
             .collect(),
         problems: describe_problems(&restored.problems, MAX_PAGE_TEXT_BYTES),
     }))
+}
+
+fn encode_cursor(at: Timestamp, node: NodeId) -> RecordCursor {
+    RecordCursor([at.0.to_be_bytes(), node.0.to_be_bytes()].concat())
 }
 
 /// Decodes a cursor to the position of the previous page's last entry.

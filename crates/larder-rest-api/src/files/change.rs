@@ -88,6 +88,11 @@ impl AppliedChange {
         }
     }
 
+    /// Adds the node's current version.
+    fn with_current_version(self, drive: &Drive) -> Self {
+        self.with_version(drive, |_| true)
+    }
+
     /// Adds the version of the node that was just changed, if `is_unchanged` confirms that the node
     /// still reflects this change. Errors are ignored, because the change has already been made.
     fn with_version(self, drive: &Drive, is_unchanged: impl Fn(&Node) -> bool) -> Self {
@@ -270,11 +275,12 @@ impl<'a> Change<'a> {
             ops,
             path,
             to,
-            from,
+            from: (parent, name),
             node,
             ..
         } = planned;
         if let Some(to) = to {
+            // A rename increments the node's version, unless there was nothing to do.
             let version = if ops.is_empty() {
                 node.version
             } else {
@@ -288,7 +294,7 @@ impl<'a> Change<'a> {
             services, handle, ..
         } = self.writer;
         // There is no deletion record in a project that keeps no history.
-        let deletions = self.drive.catalog().deleted(from.0, Some(&from.1))?;
+        let deletions = self.drive.catalog().deleted(*parent, Some(name))?;
         let deleted_id = match deletions.iter().rfind(|deletion| deletion.node == node.id) {
             Some(deletion) => Some(trash::encrypted_id(services, handle, deletion)?),
             None => None,
@@ -323,9 +329,10 @@ impl<'a> Change<'a> {
     fn plan_deletion(&self, path: DrivePath) -> Result<PlannedChange> {
         let (from, node) = self.resolve_existing(&path)?;
         let expect = self.preconditions(&from, &node);
+        let (parent, name) = from.clone();
         let op = Op::Unlink {
-            parent: from.0,
-            name: from.1.clone(),
+            parent,
+            name,
             mode: Unlink::Tree,
         };
         Ok(PlannedChange {
@@ -360,7 +367,7 @@ impl<'a> Change<'a> {
         let id = self
             .drive
             .make_folder_at(&with_root_owner(self.drive, self.actor)?, target)?;
-        Ok(AppliedChange::new(201, &dest.path, id).with_version(self.drive, |_| true))
+        Ok(AppliedChange::new(201, &dest.path, id).with_current_version(self.drive))
     }
 
     fn plan_rename(&self, path: DrivePath, to: &DrivePath) -> Result<PlannedChange> {
@@ -379,20 +386,22 @@ impl<'a> Change<'a> {
 
         let dest = self.new_location(self.writer.handle, to)?;
         expect.push(dest.precondition());
+        let (source_folder, _) = from;
         let mut ops = Vec::new();
         let replace = match dest.existing_node.map(|old| old.id) {
             None => Replace::Nothing,
             // Renaming onto another hard link to the same file would keep both names, so unlink the
             // target first.
             Some(old) if old == node.id => {
+                let (parent, name) = dest.location.clone();
                 ops.push(Op::Unlink {
-                    parent: dest.location.0,
-                    name: dest.location.1.clone(),
+                    parent,
+                    name,
                     mode: Unlink::File,
                 });
                 Replace::Nothing
             }
-            Some(old) if is_within(self.drive.catalog(), from.0, old)? => {
+            Some(old) if is_within(self.drive.catalog(), source_folder, old)? => {
                 return Err(Error::invalid(format!("{to} contains {path}")));
             }
             Some(_) => Replace::Tree,
@@ -471,7 +480,7 @@ impl<'a> Change<'a> {
                 return Err(error);
             }
         }
-        Ok(applied.with_version(&dest_project.drive, |_| true))
+        Ok(applied.with_current_version(&dest_project.drive))
     }
 
     /// Opens the destination project.
@@ -548,12 +557,12 @@ impl<'a> Change<'a> {
 
     /// Returns the preconditions for a commit that changes `node`.
     fn preconditions(&self, location: &Location, node: &Node) -> Vec<Expect> {
-        let version = self
-            .request
-            .if_version
-            .map(|version| Expect::Version(node.id, version));
-        let name = Expect::Name(location.0, location.1.clone(), Some(node.id));
-        [name].into_iter().chain(version).collect()
+        let (parent, name) = location.clone();
+        let mut expect = vec![Expect::Name(parent, name, Some(node.id))];
+        if let Some(version) = self.request.if_version {
+            expect.push(Expect::Version(node.id, version));
+        }
+        expect
     }
 
     /// Stores the content. The result includes the file's version, unless someone else has replaced
@@ -565,10 +574,10 @@ impl<'a> Change<'a> {
         location: Location,
         expect: Vec<Expect>,
     ) -> Result<AppliedChange> {
-        let (parent, name) = location.clone();
+        let (parent, name) = location;
         let target = WriteTarget {
             parent,
-            name,
+            name: name.clone(),
             expect,
             mtime: self.mtime,
             mode: FILE_MODE,
@@ -590,7 +599,7 @@ impl<'a> Change<'a> {
             };
             let published = services.uploads().publish_partial(caller, id, &to)?;
 
-            let current = self.drive.lookup(location.0, &location.1).ok();
+            let current = self.drive.lookup(parent, &name).ok();
             return Ok(AppliedChange {
                 status,
                 version: Some(published.version),

@@ -1,7 +1,7 @@
 //! Finds files and folders across all of a caller's projects: by words in their name, by recency,
 //! or because the caller has starred them.
 
-use super::{actor, open_named_project, open_project};
+use super::{actor, open_named_project, open_project, past};
 use crate::call::ApiCall;
 use crate::page::PageRequest;
 use crate::parameters::Parameter;
@@ -45,12 +45,13 @@ pub(crate) const PARAMETERS: [Parameter; 5] = [
         Time,
         "Only return entries that changed since this time.",
     ),
-    (
-        "limit",
-        Count(MAX_LIMIT),
-        "The maximum number of entries, up to 1,000. Defaults to 50.",
-    ),
+    LIMIT_PARAMETER,
 ];
+pub(crate) const LIMIT_PARAMETER: Parameter = (
+    "limit",
+    Count(MAX_LIMIT),
+    "The maximum number of entries, up to 1,000. Defaults to 50.",
+);
 
 /// A file or folder, with its project.
 #[derive(Serialize, ToSchema)]
@@ -95,13 +96,8 @@ impl Filter {
                 format_args!("expected one of {}", KINDS.join(", ")),
             ));
         }
-        let since = query
-            .text("changed_since")?
-            .map(|text| time::parse("changed_since", &text));
-        Ok(Self {
-            kind,
-            since: since.transpose()?,
-        })
+        let since = past::parse_time(&query, "changed_since")?;
+        Ok(Self { kind, since })
     }
 
     fn accepts(&self, hit: &SearchHit) -> bool {
@@ -161,9 +157,9 @@ pub(crate) fn search(call: &ApiCall) -> HandlerResult {
 
     let mut handles = Vec::with_capacity(projects.len());
     let mut found = Vec::new();
-    for project in &projects {
+    for (project_index, project) in projects.iter().enumerate() {
         let project = open_named_project(&call.services, caller, project, ProjectAction::Read)?;
-        add_matches(&project, &text, &filter, handles.len(), &mut found)?;
+        add_matches(&project, &text, &filter, project_index, &mut found)?;
         handles.push(project);
         if found.len() > MAX_MATCHES {
             break;
@@ -227,13 +223,14 @@ pub(crate) fn recent(call: &ApiCall) -> HandlerResult {
     let mut found = Vec::new();
     for project in call.services.access().visible_projects(caller)?.iter() {
         let project = open_named_project(&call.services, caller, &project.id, ProjectAction::Read)?;
+        let project_index = handles.len();
         for hit in project.drive.search().recent(limit)? {
-            found.push((handles.len(), hit));
+            found.push((project_index, hit));
         }
         handles.push(project);
         // Truncate after each project, because keeping all results for many projects would take too
         // much memory.
-        found.sort_by_key(|(_, found)| Reverse(found.node.ctime));
+        found.sort_by_key(|(_, hit)| Reverse(hit.node.ctime));
         found.truncate(limit);
     }
 
@@ -259,8 +256,8 @@ fn describe(
         .iter()
         .map(|project| FileDescriber::new(&call.services, project, caller))
         .collect();
-    let to_entry = |(project_index, found): &(usize, SearchHit)| -> Result<PlacedEntry> {
-        let entry = describers[*project_index].entry(&found.path, &found.node)?;
+    let to_entry = |(project_index, hit): &(usize, SearchHit)| -> Result<PlacedEntry> {
+        let entry = describers[*project_index].entry(&hit.path, &hit.node)?;
         Ok(PlacedEntry {
             project: handles[*project_index].id.clone(),
             arrived_at: None,
@@ -281,7 +278,7 @@ pub(crate) fn starred(call: &ApiCall) -> HandlerResult {
             |project, after, limit| starred_in(&call.services, caller, &project.id, after, limit),
         )
     };
-    PageRequest::from_call(call, "")?.fill(read, |(project, entry)| {
+    PageRequest::unfiltered(call)?.fill(read, |(project, entry)| {
         Ok(PlacedEntry {
             project: project.id,
             arrived_at: None,

@@ -94,14 +94,14 @@ impl MountUser<'_> {
     pub(super) fn check_location(&self, drive: &Drive, path: &DrivePath) -> Result<Option<Node>> {
         let mut current = path.clone();
         let found = loop {
-            match (
-                drive.resolve(&current),
-                current.split().map(|(parent, _)| parent),
-            ) {
-                (Ok(found), _) => break found,
-                (Err(_), Some(parent)) => current = parent,
-                (Err(error), None) => return Err(error),
-            }
+            let error = match drive.resolve(&current) {
+                Ok(found) => break found,
+                Err(error) => error,
+            };
+            let Some((parent, _)) = current.split() else {
+                return Err(error);
+            };
+            current = parent;
         };
         if found.id != self.node {
             return Err(requires_root_error(
@@ -113,13 +113,13 @@ impl MountUser<'_> {
 
     /// Checks that the user may list what was deleted from the folder that is, or was, at `path`.
     pub(super) fn check_deleted(&self, drive: &Drive, path: &DrivePath) -> Result<()> {
-        let is_allowed = self.check_location(drive, path)?.is_some()
-            || drive
-                .history()
-                .versions(path)?
-                .iter()
-                .all(|state| (self.may_read)(&state.node));
-        if is_allowed {
+        let folder_exists = self.check_location(drive, path)?.is_some();
+        if folder_exists {
+            return Ok(());
+        }
+
+        let versions = drive.history().versions(path)?;
+        if versions.iter().all(|state| (self.may_read)(&state.node)) {
             Ok(())
         } else {
             Err(private_content_error())
@@ -145,9 +145,8 @@ impl MountUser<'_> {
         }
 
         let state = drive.history().state_to_restore(path, point)?;
-        if current
-            .is_some_and(|node| node.id != state.node.id && (node.nlink > 1 || !node.is_file()))
-        {
+        let is_link = |node: &Node| node.nlink > 1 || !node.is_file();
+        if current.is_some_and(|node| node.id != state.node.id && is_link(&node)) {
             // The user may only be allowed to write to the file, but this restore would change its
             // folder.
             return Err(requires_root_error("only root may replace a link"));

@@ -158,11 +158,13 @@ pub(crate) fn list_below(
     };
 
     let offset = query.number("offset")?;
-    let from = query
-        .non_empty("from")?
-        .map(|from| Name::new(name_text::decode(&from)))
-        .transpose()
-        .map_err(|error| Failure::invalid("from", error))?;
+    let from = match query.non_empty("from")? {
+        Some(text) => {
+            let name = Name::new(name_text::decode(&text));
+            Some(name.map_err(|error| Failure::invalid("from", error))?)
+        }
+        None => None,
+    };
     if from.is_some() && sort_by != SortBy::Name {
         return Err(Failure::invalid("from", "requires sorting by name"));
     }

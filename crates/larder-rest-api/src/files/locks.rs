@@ -34,12 +34,13 @@ pub(crate) fn acquire(call: &ApiCall) -> HandlerResult {
 
     let actor = actor(&handle, caller);
     let is_held = match find_user_lock(drive, file.id, &caller.user) {
-        Some(lock) if lock.timeout_s == LOCK_TIMEOUT_SECS => {
+        Some(lock) if is_editor_lock(&lock) => {
             let refreshed = drive
                 .locks()
                 .refresh(&actor, &lock.token, LOCK_TIMEOUT_SECS);
             existing(refreshed)?.is_some()
         }
+        // Another of the user's applications has locked the file.
         Some(_) => true,
         None => false,
     };
@@ -69,8 +70,9 @@ pub(crate) fn release(call: &ApiCall) -> HandlerResult {
     let drive = &handle.drive;
     let file = drive.resolve(&parse_url_path(call.param("path"))?)?;
     if let Some(lock) = find_user_lock(drive, file.id, &caller.user)
-        .filter(|lock| lock.timeout_s == LOCK_TIMEOUT_SECS)
+        && is_editor_lock(&lock)
     {
+        // The lock may have expired in the meantime.
         existing(drive.locks().release(&actor(&handle, caller), &lock.token))?;
     }
     Ok(Reply::empty())
@@ -117,9 +119,15 @@ pub(crate) fn break_all_on_drive(call: &DriveCall<'_>) -> HandlerResult {
     Ok(Reply::ok(&ReleasedLocks { locks }))
 }
 
+/// Returns true for a lock taken by [`acquire`], which is recognized by its timeout.
+fn is_editor_lock(lock: &Lock) -> bool {
+    lock.timeout_s == LOCK_TIMEOUT_SECS
+}
+
 /// Returns the lock that `user` holds on a file, if it is of the kind that lets all of that user's
 /// clients keep writing.
 fn find_user_lock(drive: &Drive, file: NodeId, user: &str) -> Option<Lock> {
+    // One lock is enough, because `on_node` prefers the locks that `user` holds.
     drive
         .locks()
         .on_node(file, user, 1)

@@ -79,17 +79,19 @@ pub(crate) fn metadata(call: &ApiCall) -> HandlerResult {
     let query = call.query()?;
     query.flag("meta")?;
     query.flag("zip")?;
-    let state = past::parse_restore_point(&query)?;
+    let restore_point = past::parse_restore_point(&query)?;
+
     let handle = open_project(call, ProjectAction::Read)?;
     let path = parse_url_path(call.param("path"))?;
     let describer = FileDescriber::new(&call.services, &handle, call.require_caller()?);
-    Ok(Reply::ok(&match state {
+    let entry = match restore_point {
         None => describer.with_total_size(&path, &handle.drive.resolve(&path)?)?,
-        Some(state) => describer.entry(
-            &path,
-            &handle.drive.history().state_to_restore(&path, state)?.node,
-        )?,
-    }))
+        Some(point) => {
+            let state = handle.drive.history().state_to_restore(&path, point)?;
+            describer.entry(&path, &state.node)?
+        }
+    };
+    Ok(Reply::ok(&entry))
 }
 
 /// Opens the project named in the path, or a view of its past. For a device with selective sync,

@@ -53,9 +53,9 @@ pub(crate) struct FolderMoment {
 /// # Errors
 /// `Invalid` for an unknown parameter or an invalid value. The REST API reports the details.
 pub fn requested_state(uri: &Uri) -> Result<Option<RestorePoint>> {
-    let query = Query::from_uri(uri)
-        .and_then(|query| crate::check_query("GET", uri.path(), &query).map(|()| query));
-    Ok(query.and_then(|query| parse_restore_point(&query))?)
+    let query = Query::from_uri(uri)?;
+    crate::check_query("GET", uri.path(), &query)?;
+    Ok(parse_restore_point(&query)?)
 }
 
 /// Returns the past state that a query selects, or `None` for the current state.
@@ -64,23 +64,26 @@ pub fn requested_state(uri: &Uri) -> Result<Option<RestorePoint>> {
 /// 400 if the version or time is invalid, or if both are given.
 pub(super) fn parse_restore_point(query: &Query<'_>) -> Result<Option<RestorePoint>, Failure> {
     let at = parse_time(query, "at")?;
-    let number = query.text("version")?.map(|text| {
-        let number = text
-            .parse::<u32>()
-            .ok()
-            .filter(|number| *number > 0)
-            .map(u64::from);
-        number.ok_or_else(|| Failure::invalid("version", "expected a number of at least 1"))
-    });
-    match (at, number.transpose()?) {
-        (Some(_), Some(_)) => Err(Failure::invalid(
+    let Some(text) = query.text("version")? else {
+        return Ok(at.map(RestorePoint::At));
+    };
+
+    let number = match text.parse::<u32>() {
+        Ok(number) if number > 0 => u64::from(number),
+        _ => {
+            return Err(Failure::invalid(
+                "version",
+                "expected a number of at least 1",
+            ));
+        }
+    };
+    if at.is_some() {
+        return Err(Failure::invalid(
             "version",
             "cannot be combined with a time",
-        )),
-        (at, number) => Ok(at
-            .map(RestorePoint::At)
-            .or(number.map(RestorePoint::Version))),
+        ));
     }
+    Ok(Some(RestorePoint::Version(number)))
 }
 
 /// Parses a query parameter as a time.

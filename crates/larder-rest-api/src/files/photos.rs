@@ -65,9 +65,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         Ok(RecordPage { items, next: None })
     };
 
-    PageRequest::from_call(call, "")?
-        .single_read()
-        .fill(read, Ok)
+    PageRequest::unfiltered(call)?.single_read().fill(read, Ok)
 }
 
 /// Returns up to `limit` positions that follow `after`, each with the index of its project in
@@ -81,11 +79,12 @@ fn merge_timelines(
     for (index, handle) in handles.iter().enumerate() {
         let end = match after {
             None => (Timestamp(i64::MAX), NodeId(u64::MAX)),
-            // A file in another project can have the same date and node id.
-            Some((date, id, project)) => (
-                *date,
-                NodeId(id.0.saturating_add(u64::from(handle.id < *project))),
-            ),
+            // A file in another project can have the same date and node id. If that project sorts
+            // lower, its file has not been listed yet, so move the exclusive bound past the file.
+            Some((date, id, project)) if handle.id < *project => {
+                (*date, NodeId(id.0.saturating_add(1)))
+            }
+            Some((date, id, _)) => (*date, *id),
         };
         for (date, id) in handle.drive.timeline().before(end, limit)? {
             newest.push(((date, id, handle.id.clone()), index));

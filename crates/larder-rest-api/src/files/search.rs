@@ -37,7 +37,8 @@ pub(crate) fn find(call: &ApiCall) -> HandlerResult {
 
 /// Encodes the position where a page ends: the big-endian folder ID, followed by the name.
 fn encode_cursor(location: &Location) -> Vec<u8> {
-    [&location.0.0.to_be_bytes()[..], location.1.as_bytes()].concat()
+    let (NodeId(folder), name) = location;
+    [&folder.to_be_bytes()[..], name.as_bytes()].concat()
 }
 
 fn decode_cursor(bytes: &[u8]) -> Result<Location> {

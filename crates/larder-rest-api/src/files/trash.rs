@@ -192,9 +192,8 @@ pub(super) fn find_deleted(
         .services
         .cipher()?
         .decrypt(&encryption_context(handle), id);
-    Ok(decode_deletion(&decrypted.ok_or_else(|| {
-        Error::not_found("no deleted file has this ID")
-    })?)?)
+    let bytes = decrypted.ok_or_else(|| Error::not_found("no deleted file has this ID"))?;
+    Ok(decode_deletion(&bytes)?)
 }
 
 fn encryption_context(handle: &ProjectHandle) -> String {
@@ -215,10 +214,9 @@ fn encode_deletion(deletion: &Deleted) -> Vec<u8> {
 
 fn decode_deletion(bytes: &[u8]) -> Result<Deleted> {
     let parse = || {
-        let (numbers, rest) = bytes.split_at_checked(24)?;
-        let [parent, node, at] = numbers.as_chunks::<8>().0 else {
-            return None;
-        };
+        let (parent, rest) = bytes.split_first_chunk::<8>()?;
+        let (node, rest) = rest.split_first_chunk::<8>()?;
+        let (at, rest) = rest.split_first_chunk::<8>()?;
         let (had_other_links, name) = rest.split_first()?;
         Some(Deleted {
             parent: NodeId(u64::from_be_bytes(*parent)),

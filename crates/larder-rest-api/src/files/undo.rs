@@ -50,6 +50,8 @@ pub(crate) fn revert(call: &ApiCall) -> HandlerResult {
 }
 
 fn describe(report: &UndoReport) -> UndoResult {
+    // The list of changes and the list of problems each get half of the response.
+    let max_list_bytes = MAX_PAGE_TEXT_BYTES / 2;
     let mut changes = Vec::new();
     let mut text_bytes = 0;
     for change in &report.changes {
@@ -63,7 +65,7 @@ fn describe(report: &UndoReport) -> UndoResult {
         let from = change.from.as_ref().map(|from| from.to_text());
 
         text_bytes += path.len() + from.as_ref().map_or(0, String::len);
-        if text_bytes > MAX_PAGE_TEXT_BYTES / 2 {
+        if text_bytes > max_list_bytes {
             break;
         }
         changes.push(UndoneChange { action, path, from });
@@ -77,7 +79,7 @@ fn describe(report: &UndoReport) -> UndoResult {
         removed: report.removed,
         changes,
         problem_count: report.problems.count,
-        problems: describe_problems(&report.problems, MAX_PAGE_TEXT_BYTES / 2),
+        problems: describe_problems(&report.problems, max_list_bytes),
     }
 }
 

@@ -114,10 +114,11 @@ impl FileResult {
 
 /// Applies the changes in the request.
 pub(crate) fn update(call: &ApiCall) -> HandlerResult {
+    // An invalid body is only reported after the caller's access has been checked.
     let changes = call.json::<FileChanges>();
 
-    // Copying out only reads this project. Its past, which `Access::open_project` rejects, is not a
-    // source.
+    // A batch that only copies files out of this project needs no more than read access. That does
+    // not apply to a view of the project's past, which `Access::open_project` rejects.
     let mut action = ProjectAction::Write;
     if let Ok(changes) = &changes
         && !changes.deltas.is_empty()
@@ -263,14 +264,15 @@ impl Batch<'_> {
             handle,
             caller,
         } = self.writer;
-        if !is_copy_out(delta) {
+        if is_copy_out(delta) {
+            let access = services.access();
+            if !access.still_permits(caller, handle.number, ProjectAction::Read) {
+                return Err(Error::denied("this user may no longer read files"));
+            }
+        } else {
             self.writer.check_access(handle)?;
-        } else if !services
-            .access()
-            .still_permits(caller, handle.number, ProjectAction::Read)
-        {
-            return Err(Error::denied("this user may no longer read files"));
         }
+
         let actor = Actor {
             op_id,
             ..actor(handle, caller)

@@ -188,10 +188,13 @@ pub(crate) fn purge_all(call: &ApiCall) -> HandlerResult {
     let history = handle.drive.history();
     let purged = history.purge_versions(&actor(&handle, caller), &file);
     // A purge that was interrupted may have deleted some versions.
-    if file.is_file() && !matches!(purged, Ok(0)) {
+    let may_have_purged = file.is_file() && !matches!(purged, Ok(0));
+    if may_have_purged {
         call.services.audit().record_purge(caller, &handle);
     }
     let purged = purged?;
+
+    // The path's history still has the versions of other files that were once at this path.
     let kept = history
         .versions(&path)?
         .iter()
@@ -202,7 +205,7 @@ pub(crate) fn purge_all(call: &ApiCall) -> HandlerResult {
 
 /// Returns a version's end time in nanoseconds, or `i64::MAX` for the current version.
 fn end_ns(state: &VersionEntry) -> i64 {
-    state.until.map_or(i64::MAX, |end_ns| end_ns.0)
+    state.until.map_or(i64::MAX, |until| until.0)
 }
 
 /// Decodes a cursor to the end time of the last version listed.

@@ -40,9 +40,12 @@ pub(crate) struct LinkedLogin {
 /// Returns the provider.
 pub(crate) fn provider(call: &ApiCall) -> HandlerResult {
     let label = call.services.oidc_provider_name().map(str::to_owned);
-    let url = label
-        .is_some()
-        .then(|| call.services.url_for(PROVIDER_LOGIN_PATH));
+    let is_configured = label.is_some();
+    let url = if is_configured {
+        Some(call.services.url_for(PROVIDER_LOGIN_PATH))
+    } else {
+        None
+    };
     Ok(Reply::ok(&LoginProvider { label, url }))
 }
 
@@ -70,12 +73,12 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         })
     };
     let key = |linked: &LinkedIdentity| key_by_time(linked.linked_at, &linked.id);
-    PageRequest::from_call(call, "")?.fill_from(identities, key, to_entry)
+    PageRequest::unfiltered(call)?.fill_from(identities, key, to_entry)
 }
 
 /// Unlinks an identity from the calling user.
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
-    call.json::<CurrentPassword>()?;
+    CurrentPassword::check_format(call)?;
     call.services
         .logins()
         .unlink_identity(call.require_caller()?, call.param("id"))?;

@@ -173,7 +173,7 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let passkeys = call.services.logins().passkeys(call.require_caller()?)?;
     let key = |passkey: &Passkey| key_by_time(passkey.created_at, &passkey.id);
-    PageRequest::from_call(call, "")?
+    PageRequest::unfiltered(call)?
         .fill_from(passkeys, key, |passkey| Ok(PasskeyEntry::from(passkey)))
 }
 

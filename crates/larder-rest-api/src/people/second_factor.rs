@@ -36,7 +36,7 @@ pub(crate) struct RecoveryCodes {
 /// Generates a secret for an authenticator app. It does not take effect until the first code is
 /// confirmed.
 pub(crate) fn begin(call: &ApiCall) -> HandlerResult {
-    call.json::<CurrentPassword>()?;
+    CurrentPassword::check_format(call)?;
     let TotpSecret { secret, uri } = call
         .services
         .logins()
@@ -62,7 +62,7 @@ pub(crate) fn confirm(call: &ApiCall) -> HandlerResult {
 
 /// Disables two-factor authentication.
 pub(crate) fn remove(call: &ApiCall) -> HandlerResult {
-    call.json::<CurrentPassword>()?;
+    CurrentPassword::check_format(call)?;
     call.services
         .logins()
         .remove_second_factor(call.require_caller()?)

@@ -3,6 +3,7 @@
 use crate::call::ApiCall;
 use crate::page::{PageRequest, key_by_time};
 use crate::reply::{HandlerResult, Reply};
+use larder_api_common::Failure;
 use larder_rest_proto::{TokenUse, time};
 use larder_services::{BrowserSession, SessionInfo};
 use serde::{Deserialize, Serialize};
@@ -33,6 +34,14 @@ pub(crate) struct CurrentPassword {
     /// A two-factor code or passkey signature, if the user's login requires one.
     #[serde(rename = "current_code")]
     _code: Option<String>,
+}
+
+impl CurrentPassword {
+    /// Rejects a body that has other fields. The server has already verified the password itself.
+    pub(super) fn check_format(call: &ApiCall) -> Result<(), Failure> {
+        call.json::<Self>()?;
+        Ok(())
+    }
 }
 
 /// The result of a successful login. The response sets a cookie with the session's secret.
@@ -85,7 +94,7 @@ pub(super) fn login_reply(session: BrowserSession, secret: String) -> Reply {
         session: id,
         csrf_token,
     })
-    .with_cookie(Some(secret))
+    .with_cookie(secret)
 }
 
 /// Revokes the session that sent the request, if any, and clears its cookie.
@@ -94,7 +103,7 @@ pub(crate) fn log_out(call: &ApiCall) -> HandlerResult {
     if let Some(session) = caller.session() {
         call.services.logins().revoke_session(caller, &session.id)?;
     }
-    Ok(Reply::empty().with_cookie(None))
+    Ok(Reply::empty().with_cleared_cookie())
 }
 
 /// Lists the calling user's sessions, oldest first.
@@ -112,7 +121,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
         })
     };
     let key = |info: &SessionInfo| key_by_time(info.session.created_at, &info.session.id);
-    PageRequest::from_call(call, "")?.fill_from(
+    PageRequest::unfiltered(call)?.fill_from(
         call.services.logins().sessions(caller)?,
         key,
         to_entry,
@@ -132,5 +141,5 @@ pub(crate) fn remove_all(call: &ApiCall) -> HandlerResult {
     call.services
         .logins()
         .revoke_all_sessions(call.require_caller()?)?;
-    Ok(Reply::empty().with_cookie(None))
+    Ok(Reply::empty().with_cleared_cookie())
 }

@@ -86,10 +86,8 @@ pub(crate) fn rename(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let id = services.tokens().matching(caller, call.param("id"))?.id;
     services.tokens().rename(caller, &id, &name)?;
-    Ok(Reply::ok(&describe(
-        services,
-        &services.tokens().find(caller, &id)?.record,
-    )?))
+    let renamed = services.tokens().find(caller, &id)?.record;
+    Ok(Reply::ok(&describe(services, &renamed)?))
 }
 
 /// Revokes a token. A device can refer to its own token as `current`.

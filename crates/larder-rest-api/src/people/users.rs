@@ -1,7 +1,7 @@
 //! Users: the current user, changing that user's password, and account administration.
 
 use crate::call::ApiCall;
-use crate::conditional_update::{change, denied_as_conflict};
+use crate::conditional_update::{denied_as_conflict, update_record};
 use crate::create::create;
 use crate::page::PageRequest;
 use crate::reply::{HandlerResult, Reply};
@@ -164,7 +164,7 @@ pub(crate) fn set_password(call: &ApiCall) -> HandlerResult {
 /// Lists the users, sorted by name.
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let services = &call.services;
-    PageRequest::from_call(call, "")?.fill(
+    PageRequest::unfiltered(call)?.fill(
         |after, limit| services.accounts().list(after, limit),
         |account| describe(services, account),
     )
@@ -229,7 +229,7 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
     let name = call.param("name");
     services.accounts().check_change(caller, name, &request)?;
     let read = || services.records().user(name);
-    let changed = change(request.if_version, read, |current| {
+    let changed = update_record(request.if_version, read, |current| {
         services.accounts().change(caller, current, request.clone())
     })?;
     Ok(Reply::ok(&with_version(services, changed)?))

@@ -14,7 +14,7 @@ use larder_services::{AcceptedInvite, SignUp};
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let project = call.param("project");
-    PageRequest::from_call(call, "")?.fill(
+    PageRequest::unfiltered(call)?.fill(
         |after, limit| call.services.invites().list(caller, project, after, limit),
         |invite| Ok(describe(&invite)),
     )
@@ -81,7 +81,8 @@ pub(crate) fn accept(call: &ApiCall) -> HandlerResult {
         password,
     } = call.json()?;
 
-    if name.is_none() && password.is_none() {
+    let is_sign_up = name.is_some() || password.is_some();
+    if !is_sign_up {
         let caller = call
             .require_caller()
             .map_err(|failure| failure.hint("or send a name and a password to sign up"))?;

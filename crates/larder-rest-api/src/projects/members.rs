@@ -13,7 +13,7 @@ use larder_rest_proto::{Member, MemberChange, NewMember, NewOwner, time};
 pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let project = call.param("project");
-    PageRequest::from_call(call, "")?.fill(
+    PageRequest::unfiltered(call)?.fill(
         |after, limit| call.services.members().list(caller, project, after, limit),
         |member| Ok(describe(call, &member)),
     )

@@ -6,7 +6,7 @@ pub(super) mod members;
 pub(super) mod shares;
 
 use crate::call::ApiCall;
-use crate::conditional_update::change;
+use crate::conditional_update::update_record;
 use crate::create::{create, run_idempotent};
 use crate::page::PageRequest;
 use crate::reply::{HandlerResult, Reply};
@@ -87,7 +87,7 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
             .info(caller, &id)
             .map(|info| info.project)
     };
-    change(request.if_version, read, |current| {
+    update_record(request.if_version, read, |current| {
         services.projects().change(caller, current, request.clone())
     })?;
     Ok(Reply::ok(&describe(services.projects().info(caller, &id)?)))

@@ -16,7 +16,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     let project = call.param("project");
     // Read only once, because the service deliberately returns fewer links if their paths are long.
-    PageRequest::from_call(call, "")?.single_read().fill(
+    PageRequest::unfiltered(call)?.single_read().fill(
         |after, limit| call.services.shares().list(caller, project, after, limit),
         Ok,
     )
@@ -25,7 +25,7 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
 /// Lists the share links that the caller has created, across all projects.
 pub(crate) fn list_own(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
-    PageRequest::from_call(call, "")?.single_read().fill(
+    PageRequest::unfiltered(call)?.single_read().fill(
         |after, limit| call.services.shares().list_own(caller, after, limit),
         Ok,
     )

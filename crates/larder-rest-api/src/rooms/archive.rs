@@ -66,12 +66,11 @@ impl Archive {
             directory: 0..0,
         };
         let start = archive.entries().last().map_or(0, |last| last.end_offset());
-        archive.directory = start
-            ..start
-                + archive
-                    .entries()
-                    .map(|entry| entry.directory_record().len() as u64)
-                    .sum::<u64>();
+        let directory_bytes: u64 = archive
+            .entries()
+            .map(|entry| entry.directory_record().len() as u64)
+            .sum();
+        archive.directory = start..start + directory_bytes;
         archive
     }
 
@@ -89,12 +88,13 @@ impl Archive {
     /// Returns the first records for a range that starts at `position`, when the content is read
     /// starting at `content_offset`.
     pub(super) fn first_records(&self, position: u64, content_offset: u64) -> FirstRecords {
-        let [entry, directory_entry] = [FilePosition::default(); 2];
         let mut first = FirstRecords {
-            entry,
-            directory_entry,
+            entry: FilePosition::default(),
+            directory_entry: FilePosition::default(),
             directory_offset: self.directory.start,
         };
+
+        // Skip the files that end before the range, and whose content will not be read.
         for entry in self.entries() {
             if entry.end_offset() > position
                 || first.entry.content_bytes + entry.size_bytes > content_offset
@@ -103,6 +103,8 @@ impl Archive {
             }
             first.entry.advance(&entry);
         }
+
+        // Skip the central directory records that end before the range.
         for entry in self.entries() {
             let end = first.directory_offset + entry.directory_record().len() as u64;
             if end > position {
@@ -196,12 +198,12 @@ impl ArchiveWriter {
             let skipped_bytes = self.content_offset.min(file_end).saturating_sub(file_start);
             output.offset += zip::encoded_length(skipped_bytes);
 
-            while self.content_offset < file_end && output.offset < output.range.end {
+            while self.content_offset < file_end && !output.is_complete() {
                 let offset = self.content_offset - file_start;
                 let (header, block) = entry.block(offset);
                 if offset == block.start {
                     output.add(header.into()).await;
-                    if output.offset >= output.range.end {
+                    if output.is_complete() {
                         break;
                     }
                 }
@@ -227,7 +229,7 @@ impl ArchiveWriter {
                 output.add(bytes).await;
             }
 
-            if output.offset >= output.range.end {
+            if output.is_complete() {
                 output.flush().await;
                 return Ok(());
             }
@@ -245,7 +247,7 @@ impl ArchiveWriter {
             .entries_from(directory_entry)
             .zip(directory_entry.index..)
         {
-            if output.offset >= output.range.end {
+            if output.is_complete() {
                 break;
             }
             entry.crc = self.checksums.lock().per_file.get(index).copied();
@@ -263,13 +265,13 @@ impl ArchiveWriter {
 /// Adds the part of `bytes` that has not been checksummed yet to the file's checksum. The bytes
 /// belong to a single file, and start at offset `offset` in the content.
 fn update_checksum(checksums: &mut Checksums, file: usize, offset: u64, bytes: &[u8]) {
-    let Some(unhashed) = checksums
-        .covered_bytes
-        .checked_sub(offset)
-        .and_then(|already_hashed| bytes.get(already_hashed as usize..))
-    else {
+    let Some(already_hashed) = checksums.covered_bytes.checked_sub(offset) else {
         return;
     };
+    let Some(unhashed) = bytes.get(already_hashed as usize..) else {
+        return;
+    };
+
     if checksums.per_file.len() <= file {
         checksums.per_file.resize(file + 1, 0);
     }
@@ -280,10 +282,17 @@ fn update_checksum(checksums: &mut Checksums, file: usize, offset: u64, bytes: &
 }
 
 impl Output<'_> {
+    /// Returns true once the end of the range has been reached.
+    fn is_complete(&self) -> bool {
+        self.offset >= self.range.end
+    }
+
     async fn add(&mut self, bytes: Bytes) {
         // Yield to the runtime now and then. Bytes before the range are discarded without awaiting
         // anything, and there can be many of them while the checksums catch up.
         tokio::task::coop::consume_budget().await;
+
+        // `bytes[from..to]` is the part that falls within the range.
         let [from, to] = [self.range.start, self.range.end]
             .map(|edge| edge.saturating_sub(self.offset).min(bytes.len() as u64) as usize);
         self.offset += bytes.len() as u64;

@@ -77,7 +77,7 @@ fn download(
         };
         *response.body_mut() = abortable_body(
             source.map_err(room_failure)?,
-            rest.0.api.streams().shutdown_signal(),
+            rest.state.api.streams().shutdown_signal(),
         );
     }
 
@@ -97,7 +97,8 @@ fn download(
 
 /// Computes the layout of a transfer's zip archive.
 fn archive_layout(receiver: &Participant, transfer: &RoomTransfer) -> Result<Archive, Failure> {
-    if transfer.sealed || transfer.file_count == 0 {
+    let has_file_list = transfer.file_count > 0;
+    if transfer.sealed || !has_file_list {
         return Err(Failure::invalid(
             "as",
             "only an unencrypted transfer of several files can be downloaded as an archive",
@@ -180,8 +181,16 @@ fn requested_range(
     etag: &str,
     size: u64,
 ) -> Result<Option<Range<u64>>, Failure> {
-    let range = ranges::header_for(headers, etag).filter(|range| !range.contains(','));
-    match range.map_or(RequestedRange::Whole, |range| ranges::parse(range, size, 1)) {
+    let Some(range) = ranges::header_for(headers, etag) else {
+        return Ok(None);
+    };
+    let has_several_ranges = range.contains(',');
+    if has_several_ranges {
+        return Ok(None);
+    }
+
+    let max_ranges = 1;
+    match ranges::parse(range, size, max_ranges) {
         RequestedRange::Whole => Ok(None),
         RequestedRange::Parts(mut parts) => Ok(parts.pop()),
         RequestedRange::Unsatisfiable => {

@@ -67,7 +67,10 @@ impl RoomService {
             let rooms = Arc::downgrade(&self.registry);
             let room_opened = self.room_opened.clone();
             tokio::spawn(async move {
-                while let Some(is_any_open) = rooms.upgrade().map(|rooms| rooms.sweep()) {
+                while let Some(registry) = rooms.upgrade() {
+                    let is_any_open = registry.sweep();
+                    // Do not keep the rooms alive while waiting.
+                    drop(registry);
                     if is_any_open {
                         tokio::time::sleep(SWEEP_INTERVAL).await
                     } else {
@@ -89,7 +92,7 @@ fn room_service(call: &ApiCall) -> Result<&RoomService> {
         .api
         .as_ref()
         .ok_or_else(|| Error::unsupported("rooms need an HTTP connection"))?;
-    Ok(&rest.0.rooms)
+    Ok(&rest.state.rooms)
 }
 
 /// Converts a caller to a room user. As soon as the caller's session, device or app password is

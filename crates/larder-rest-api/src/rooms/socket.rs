@@ -42,7 +42,7 @@ pub(crate) fn open(
 ) -> Result<Response<Body>, Failure> {
     let upgrade = Upgrade::from_request(head)?.ok_or_else(upgrade_required)?;
     let rest = call.api.as_ref().ok_or_else(upgrade_required)?;
-    let api = rest.0.api.clone();
+    let api = rest.state.api.clone();
     let browser_address = match &call.room_token {
         Some(token) if token.is_cookie => call.request_client().map(|client| client.address),
         _ => None,
@@ -93,7 +93,7 @@ async fn serve(
 ) -> Result<Infallible, CloseReason> {
     socket.limit_silence(connection.silence_timeout());
     let mut feed = person.chunk_feed(&connection);
-    let mut pushing: Option<PushedChunk> = None;
+    let mut pending_chunk: Option<PushedChunk> = None;
     let mut next_allowed_at = Instant::now();
 
     loop {
@@ -105,7 +105,7 @@ async fn serve(
                 socket.send(Message::text(text)).await?;
                 continue;
             }
-            event = next_event(socket, &mut feed, &person, pushing.as_ref()) => event?,
+            event = next_event(socket, &mut feed, &person, pending_chunk.as_ref()) => event?,
         };
 
         let frame = match event {
@@ -119,7 +119,7 @@ async fn serve(
                 is_binary: true,
             },
             Event::Pushed(result) => {
-                let transfer_id = pushing.take().map(|chunk| chunk.transfer_id);
+                let transfer_id = pending_chunk.take().map(|chunk| chunk.transfer_id);
                 if let Err(error) = result {
                     socket
                         .send(error_message(room_failure(error), transfer_id))
@@ -133,7 +133,8 @@ async fn serve(
             }
         };
 
-        let message = json::<ParticipantMessage>(frame.split().0);
+        let (object, _) = frame.split();
+        let message = json::<ParticipantMessage>(object);
         let transfer_id = message
             .as_ref()
             .ok()
@@ -143,11 +144,11 @@ async fn serve(
             .call_checked(move || handle_message(&call, &message?, &frame))
             .await
         {
-            Ok(chunk) => pushing = chunk,
+            Ok(chunk) => pending_chunk = chunk,
             Err(failure) => socket.send(error_message(failure, transfer_id)).await?,
         }
 
-        let is_bulk = pushing
+        let is_bulk = pending_chunk
             .as_ref()
             .is_some_and(|chunk| chunk.bytes.len() >= MIN_BULK_BYTES);
         if !is_bulk {
@@ -163,10 +164,10 @@ async fn next_event(
     socket: &mut Socket,
     feed: &mut ChunkFeed,
     person: &Participant,
-    pushing: Option<&PushedChunk>,
+    pending_chunk: Option<&PushedChunk>,
 ) -> Result<Event, CloseReason> {
     let incoming = async {
-        let Some(chunk) = pushing else {
+        let Some(chunk) = pending_chunk else {
             return socket.receive().await.map(Event::Received);
         };
         tokio::select! {
@@ -210,30 +211,30 @@ fn handle_message(
     frame: &Frame,
 ) -> Result<Option<PushedChunk>, Failure> {
     let (text, raw) = frame.split();
-    let sender = participant(call)?;
+    let person = participant(call)?;
     let id = message.transfer_id.as_deref().unwrap_or_default();
 
     let result = match message.kind.as_deref().unwrap_or(CHUNK_TYPE) {
         CHUNK_TYPE => return frames::decode(text, raw).map(Some),
-        "FILE_SHARE_OFFER" => sender.offer(json(text)?).map(drop),
-        "FILE_SHARE_ACCEPT" => sender
+        "FILE_SHARE_OFFER" => person.offer(json(text)?).map(drop),
+        "FILE_SHARE_ACCEPT" => person
             .accept(id, &json(text)?)
-            .and_then(|_| sender.prefer_socket(id)),
-        "FILE_SHARE_REJECT" => sender
+            .and_then(|_| person.prefer_socket(id)),
+        "FILE_SHARE_REJECT" => person
             .reject(id, json::<RoomReject>(text)?.reason.as_deref())
             .map(drop),
-        "FILE_SHARE_PROGRESS" => sender.report(id, &json(text)?).map(drop),
+        "FILE_SHARE_PROGRESS" => person.report(id, &json(text)?).map(drop),
         // Ignore this message if it comes from the file's sender, because only the server and the
         // receiver can tell when everything has arrived.
-        "FILE_SHARE_COMPLETE" if sender.check_readable(id).is_err() => {
-            sender.transfer(id).map(drop)
+        "FILE_SHARE_COMPLETE" if person.check_readable(id).is_err() => {
+            person.transfer(id).map(drop)
         }
         "FILE_SHARE_COMPLETE" => {
             let report = RoomReport {
                 verified: true,
                 ..json(text)?
             };
-            sender.report(id, &report).map(drop)
+            person.report(id, &report).map(drop)
         }
         "SIGNAL" if text.len() > MAX_SIGNAL_BYTES => {
             return Err(Failure::invalid(
@@ -241,7 +242,7 @@ fn handle_message(
                 format_args!("more than {MAX_SIGNAL_BYTES} bytes"),
             ));
         }
-        "SIGNAL" => sender.signal(message.to.as_deref().unwrap_or_default(), json(text)?),
+        "SIGNAL" => person.signal(message.to.as_deref().unwrap_or_default(), json(text)?),
         _ => return Err(Failure::invalid("type", "unknown message")),
     };
     result.map(|()| None).map_err(room_failure)

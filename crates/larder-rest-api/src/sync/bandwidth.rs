@@ -77,16 +77,11 @@ pub(crate) fn set(call: &ApiCall) -> HandlerResult {
         return show(call);
     };
     let UserLimits { up, down } = limiter(call)?.limits(call.require_caller()?, None, None)?;
-    get_or_set_limits(
-        call,
-        Some(with_enabled(
-            UserLimits {
-                up: up.enabled(),
-                down: down.enabled(),
-            },
-            is_enabled,
-        )),
-    )
+    let enabled = UserLimits {
+        up: up.enabled(),
+        down: down.enabled(),
+    };
+    get_or_set_limits(call, Some(disable_unless(enabled, is_enabled)))
 }
 
 /// Removes the limits of a user who was just removed.
@@ -109,12 +104,12 @@ pub(super) fn limiter(call: &ApiCall) -> Result<&UserLimitsHandle> {
     let found = call
         .api
         .as_ref()
-        .and_then(|api| api.0.deps.user_limiter.as_ref());
+        .and_then(|api| api.state.deps.user_limiter.as_ref());
     found.ok_or_else(|| Error::unsupported("user limits are only available from a running server"))
 }
 
 /// Disables the limits unless `is_enabled` is true.
-fn with_enabled(limits: UserLimits, is_enabled: bool) -> UserLimits {
+fn disable_unless(limits: UserLimits, is_enabled: bool) -> UserLimits {
     let UserLimits { up, down } = limits;
     if is_enabled {
         UserLimits { up, down }
@@ -179,10 +174,8 @@ impl NewBandwidthLimits {
 
         let up = limit("upload_speed_limit", self.upload_speed_limit)?;
         let down = limit("download_speed_limit", self.download_speed_limit)?;
-        Ok(with_enabled(
-            UserLimits { up, down },
-            self.throttle_enabled != Some(false),
-        ))
+        let is_enabled = self.throttle_enabled.unwrap_or(true);
+        Ok(disable_unless(UserLimits { up, down }, is_enabled))
     }
 }
 
@@ -191,6 +184,7 @@ impl BandwidthLimits {
         let UserLimits { up, down } = limits;
         let speed = |limit: &Timetable| limit.enabled().lowest_rate().map(Rate::bytes_per_s);
 
+        // There is only one list of windows, so the limited directions have to agree on it.
         let enabled_limits = [up.enabled(), down.enabled()];
         let mut window_lists = enabled_limits
             .iter()

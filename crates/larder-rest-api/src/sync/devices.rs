@@ -98,11 +98,10 @@ pub(crate) fn list(call: &ApiCall) -> HandlerResult {
     let caller = call.require_caller()?;
     caller.require_all_projects()?;
     let requested_user = call.query()?.non_empty("user")?;
-    if requested_user
+    let is_other_user = requested_user
         .as_ref()
-        .is_some_and(|user| *user != caller.user)
-        && !caller.manages_all_tokens()
-    {
+        .is_some_and(|user| *user != caller.user);
+    if is_other_user && !caller.manages_all_tokens() {
         return Err(Error::denied("only admins may list the devices of other users").into());
     }
     let user = if caller.manages_all_tokens() {
@@ -210,7 +209,9 @@ fn device(call: &ApiCall) -> Result<Token, Failure> {
 
 /// Returns the registry of online devices, or `None` for a command on the server's machine.
 fn online(call: &ApiCall) -> Option<&OnlineDevices> {
-    call.api.as_ref().map(|api| &api.0.api.streams().devices)
+    call.api
+        .as_ref()
+        .map(|api| &api.state.api.streams().devices)
 }
 
 fn describe(call: &ApiCall, caller: &Caller, device: Token) -> Result<Device> {

@@ -144,6 +144,7 @@ pub(crate) fn folders(call: &ApiCall) -> HandlerResult {
         by: SortBy::Name,
         is_descending: false,
     };
+    // Folders are listed before files, so the first page has them all, up to the limit.
     let mut found = drive
         .listing()
         .page(folder, order, ListStart::First, MAX_FOLDERS)?

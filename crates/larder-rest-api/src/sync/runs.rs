@@ -13,17 +13,11 @@ pub(crate) fn claim(call: &ApiCall) -> HandlerResult {
         .services
         .schedules()
         .claim_run(Some(call.require_caller()?))?;
-    let run = run.map(
-        |ClaimedRun {
-             lease,
-             deadline,
-             schedule,
-         }| DueRun {
-            lease,
-            ends_at: deadline.map(time::rfc3339),
-            schedule: describe(&schedule),
-        },
-    );
+    let run = run.map(|claimed: ClaimedRun| DueRun {
+        lease: claimed.lease,
+        ends_at: claimed.deadline.map(time::rfc3339),
+        schedule: describe(&claimed.schedule),
+    });
     Ok(Reply::ok(&NextRun {
         run,
         next_at: next_due_at.map(time::rfc3339),

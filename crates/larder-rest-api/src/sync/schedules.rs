@@ -29,7 +29,8 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
     let request: NewSchedule = call.json()?;
     let caller = call.require_caller()?;
     call.services.schedules().require_manager(caller)?;
-    if request.task.is_some() {
+    let is_server_task = request.task.is_some();
+    if is_server_task {
         caller.require_admin()?;
     }
     let timing = timing(&request)?;
@@ -37,14 +38,14 @@ pub(crate) fn add(call: &ApiCall) -> HandlerResult {
         .time_zone
         .clone()
         .unwrap_or_else(|| "UTC".to_owned());
-    let request = larder_services::ScheduleSpec {
+    let spec = larder_services::ScheduleSpec {
         task: scheduled_task(request, call)?,
         timing,
         time_zone,
     };
     create(
         call,
-        || call.services.schedules().create(caller, &request),
+        || call.services.schedules().create(caller, &spec),
         |schedule| Reply::json(StatusCode::CREATED, &describe(schedule)),
     )
 }

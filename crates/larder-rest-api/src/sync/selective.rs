@@ -82,8 +82,10 @@ pub(crate) fn configure(call: &ApiCall) -> HandlerResult {
         .into_iter()
         .map(SelectedFolder::parse)
         .collect::<Result<Vec<_>, Failure>>()?;
-    if !folders.is_empty() && !folders.contains(&root(true)) && !folders.contains(&root(false)) {
-        folders.insert(0, root(false));
+    // A selection hides the folders that it does not list, which takes a rule for the root.
+    let has_root = folders.contains(&shown_root()) || folders.contains(&hidden_root());
+    if !folders.is_empty() && !has_root {
+        folders.insert(0, hidden_root());
     }
 
     let (device, handle) = device_and_project(call, &device_id, project.as_deref())?;
@@ -126,27 +128,36 @@ pub(super) fn device_and_project(
     Ok((device, handle))
 }
 
-/// Returns the setting for the whole project.
-fn root(is_shown: bool) -> SyncFolder {
+/// Returns the setting that shows the whole project.
+fn shown_root() -> SyncFolder {
     SyncFolder {
         path: DrivePath::default(),
-        is_shown,
+        is_shown: true,
         include_subfolders: true,
+    }
+}
+
+/// Returns the setting that hides the whole project.
+fn hidden_root() -> SyncFolder {
+    SyncFolder {
+        is_shown: false,
+        ..shown_root()
     }
 }
 
 fn describe(device: &Token, record: &RulesRecord, removed: &[Rule]) -> Result<Selection> {
     let mut list = Rules::parse_stored(&record.text)?.folders()?;
-    // Rules show what they do not mention, whereas a selection hides it.
-    if list.folders.len() > 1 && list.folders.contains(&root(false)) {
-        list.folders.retain(|folder| *folder != root(false));
-    } else if !list.folders.is_empty()
-        && list
-            .folders
-            .iter()
-            .all(|folder| !folder.path.names().is_empty())
-    {
-        list.folders.insert(0, root(true));
+
+    // Rules show unlisted folders, whereas a selection hides them. A selection therefore leaves out
+    // a hidden root, and has to list a root that is shown.
+    let has_root = list
+        .folders
+        .iter()
+        .any(|folder| folder.path.names().is_empty());
+    if list.folders.len() > 1 && list.folders.contains(&hidden_root()) {
+        list.folders.retain(|folder| *folder != hidden_root());
+    } else if !list.folders.is_empty() && !has_root {
+        list.folders.insert(0, shown_root());
     }
     let texts = |rules: &[Rule]| rules.iter().map(Rule::to_string).collect();
     Ok(Selection {

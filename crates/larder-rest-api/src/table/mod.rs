@@ -110,7 +110,9 @@ const REQUEST_FILE: Endpoint = Endpoint::new(
 .returns::<messages::RequestedDownload>(200)
 .idempotent();
 
+/// All endpoints: the four lists, concatenated at compile time.
 pub(super) static ENDPOINTS: &[Endpoint] = &{
+    // The initial value is a placeholder that is overwritten below.
     let mut all = [SYNC_ENDPOINTS[0];
         GENERAL_ENDPOINTS.len()
             + LOGIN_ENDPOINTS.len()
@@ -495,7 +497,7 @@ const GENERAL_ENDPOINTS: &[Endpoint] = &[
         .large_response(),
     Endpoint::new("GET", "/api/recent", User, cross_project::recent)
         .summary("Returns the files that recently arrived or changed in any project, newest first.")
-        .query(&[cross_project::PARAMETERS[4]])
+        .query(&[cross_project::LIMIT_PARAMETER])
         .returns::<cross_project::FoundFiles>(200)
         .large_response(),
     Endpoint::new("GET", "/api/photos", User, files::photos::list)

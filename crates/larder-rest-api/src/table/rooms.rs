@@ -5,7 +5,6 @@ use crate::endpoint::Endpoint;
 use crate::files::events::needs_socket;
 use crate::parameters::ParameterFormat::{OneOf, Text};
 use crate::rooms::{self, content};
-use larder_api_common::MAX_BODY_BYTES;
 use larder_rest_proto::{
     JoinedRoom, NewRoom, OpenedRoom, RoomAccept, RoomEntry, RoomFiles, RoomJoin, RoomOffer,
     RoomReject, RoomReport, RoomTransfer, RoomTransfers,
@@ -61,7 +60,7 @@ pub(super) const ROOM_ENDPOINTS: &[Endpoint] = &[
     )
     .summary("Offers a file or folder to one participant, or to everyone.")
     .takes::<RoomOffer>()
-    .body_limit(MAX_BODY_BYTES, FILE_LIST_MEMORY_BYTES)
+    .reserves_bytes(FILE_LIST_MEMORY_BYTES)
     .returns::<RoomTransfer>(201),
     Endpoint::new(
         "POST",
@@ -120,7 +119,7 @@ pub(super) const ROOM_ENDPOINTS: &[Endpoint] = &[
         .summary("Cancels a transfer, or an offer with all its transfers."),
     Endpoint::new("GET", transfer_path!("/files"), Participant, rooms::files)
         .summary("Lists the files of an offer.")
-        .body_limit(MAX_BODY_BYTES, FILE_LIST_MEMORY_BYTES)
+        .reserves_bytes(FILE_LIST_MEMORY_BYTES)
         .returns::<RoomFiles>(200),
     Endpoint::streamed("GET", transfer_path!("/content"), Participant, content::get)
         .summary(
@@ -145,5 +144,5 @@ pub(super) const ROOM_ENDPOINTS: &[Endpoint] = &[
     )
     .streams(content::MEDIA)
     // The transfer has already reserved the memory for the body.
-    .body_limit(0, 0),
+    .reserves_bytes(0),
 ];

@@ -37,7 +37,8 @@ pub(crate) fn update(call: &ApiCall) -> HandlerResult {
         .transfers()
         .change(caller, &handle, id, &input)
         .map_err(update_failure)?;
-    if !matches!(input, TransferInput::Arrived(_)) {
+    let is_progress_report = matches!(input, TransferInput::Arrived(_));
+    if !is_progress_report {
         wake_receiver(call, &changed.transfer);
     }
     Ok(Reply::ok(&describe(changed)))

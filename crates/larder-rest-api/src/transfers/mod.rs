@@ -100,7 +100,7 @@ pub(crate) fn get(call: &ApiCall) -> HandlerResult {
 /// Lists the events of a transfer.
 pub(crate) fn events(call: &ApiCall) -> HandlerResult {
     let handle = files::open_project(call, ProjectAction::Read)?;
-    let page_request = PageRequest::from_call(call, "")?;
+    let page_request = PageRequest::unfiltered(call)?;
     let TransferStatus { transfer, .. } =
         call.services
             .transfers()

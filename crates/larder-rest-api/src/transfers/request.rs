@@ -70,7 +70,8 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
     let device = match &device_id {
         Some(id) => {
             let device = call.services.tokens().resolve_device(caller, id)?;
-            if priority.is_some() && device.user != caller.user {
+            let makes_device_fetch = priority.is_some();
+            if makes_device_fetch && device.user != caller.user {
                 return Err(
                     Error::denied("only a device's own user may make it fetch files").into(),
                 );
@@ -124,6 +125,7 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
         || call.services.transfers().request(&transfer),
         |requested| {
             let mut response = request.response(&requested.transfer);
+            // Return the path in the same form as the client sent it.
             if file_path.starts_with('/') {
                 response.file.path.insert(0, '/');
             }
@@ -138,8 +140,12 @@ pub(crate) fn request(call: &ApiCall) -> HandlerResult {
 
 /// Tells the device that fetches a transfer's file, if there is one, that the transfer has changed.
 pub(super) fn wake_receiver(call: &ApiCall, transfer: &Transfer) {
-    if let (Some(rest), Some(device), Some(_)) = (&call.api, &transfer.device, transfer.priority) {
-        rest.0
+    // A device only fetches a file on its own if the file was requested with a priority.
+    if transfer.priority.is_some()
+        && let Some(rest) = &call.api
+        && let Some(device) = &transfer.device
+    {
+        rest.state
             .api
             .streams()
             .devices

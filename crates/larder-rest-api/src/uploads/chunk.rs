@@ -91,7 +91,7 @@ async fn receive_chunk(streamed: StreamedCall) -> Result<Response<Body>, Failure
         Some(_) => (None, &[HashFunction::Sha256, HashFunction::Blake3]),
         None => match content_digest(&headers)? {
             None => (None, &[]),
-            hash => (hash, &[HashFunction::Sha256]),
+            Some(hash) => (Some(hash), &[HashFunction::Sha256]),
         },
     };
 
@@ -180,6 +180,7 @@ impl IncomingChunk {
                     FormEvent::Bytes(bytes) if field == CHUNK_FILE => self.push(bytes).await?,
                     FormEvent::Bytes(bytes) if field == CHUNK_HASH => {
                         let digits = hash.get_or_insert_default();
+                        // Stop buffering a field that is already too long for a hash.
                         if digits.len() <= HASH_DIGITS {
                             digits.extend_from_slice(&bytes);
                         }

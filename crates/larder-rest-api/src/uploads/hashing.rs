@@ -73,9 +73,12 @@ impl HashedPart {
     /// Returns the part, or `None` if `expected` is given and no hash matches it.
     pub(super) fn verify(self, expected: Option<&[u8]>) -> Option<PartWriter> {
         let Self { part, hashers } = self;
-        expected
-            .is_none_or(|expected| hashers.any_matches(expected))
-            .then_some(part)
+        if let Some(expected) = expected
+            && !hashers.any_matches(expected)
+        {
+            return None;
+        }
+        Some(part)
     }
 }
 

@@ -15,6 +15,8 @@ const MAX_BOUNDARY_BYTES: usize = 70;
 const MAX_HEADER_BYTES: usize = 8 << 10;
 /// Maximum number of parts in a form.
 const MAX_PARTS: usize = 1000;
+/// The empty line that ends a part's headers.
+const HEADERS_END: &[u8] = b"\r\n\r\n";
 
 /// An incremental parser for a multipart form.
 pub struct Multipart {
@@ -93,14 +95,15 @@ impl Multipart {
                     if is_content && !bytes.is_empty() {
                         return Ok(Some(FormEvent::Bytes(bytes)));
                     }
-                    if self.state != ParserState::Headers {
+                    let found_delimiter = self.state == ParserState::Headers;
+                    if !found_delimiter {
                         return Ok(None);
                     }
                 }
                 ParserState::Headers => match self.headers()? {
                     Some(name) => return Ok(Some(FormEvent::Part(name))),
-                    None if self.state == ParserState::Headers => return Ok(None),
-                    None => {}
+                    None if self.is_complete() => {}
+                    None => return Ok(None),
                 },
                 ParserState::End => {
                     self.buffer.clear();
@@ -131,8 +134,9 @@ impl Multipart {
             return bytes;
         }
         // Hold back the last bytes, which could be the start of a delimiter.
+        let held_back = length - 1;
         self.buffer
-            .split_to((self.buffer.len() + 1).saturating_sub(length))
+            .split_to(self.buffer.len().saturating_sub(held_back))
             .freeze()
     }
 
@@ -144,14 +148,14 @@ impl Multipart {
             return Ok(None);
         }
 
-        let end = memmem::find(&self.buffer, b"\r\n\r\n");
+        let end = memmem::find(&self.buffer, HEADERS_END);
         if end.unwrap_or(self.buffer.len()) > MAX_HEADER_BYTES {
             let message = format!("body: the headers of a part exceed {MAX_HEADER_BYTES} bytes");
             return Err(Error::invalid(message));
         }
         let Some(end) = end else { return Ok(None) };
 
-        let headers = self.buffer.split_to(end + 4);
+        let headers = self.buffer.split_to(end + HEADERS_END.len());
         let headers = String::from_utf8_lossy(&headers);
         let mut lines = headers.split("\r\n");
         // Only white space may follow a boundary.
@@ -202,7 +206,10 @@ fn unquote(text: &str) -> Option<(String, &str)> {
     while let Some((at, character)) = characters.next() {
         match character {
             '"' => return Some((plain, &text[at + 1..])),
-            '\\' => plain.push(characters.next()?.1),
+            '\\' => {
+                let (_, escaped) = characters.next()?;
+                plain.push(escaped);
+            }
             _ => plain.push(character),
         }
     }

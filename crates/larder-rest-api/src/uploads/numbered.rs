@@ -43,6 +43,7 @@ pub fn receive_part(
             })
             .await?;
 
+        // There is no expected hash for a numbered part, so no hash function is needed.
         let mut writer = BodyWriter::new(&queue, HashedPart::new(part, &[]));
         while let Some(frame) = body.frame().await {
             let frame = frame.map_err(|error| Error::invalid(format!("request body: {error}")))?;

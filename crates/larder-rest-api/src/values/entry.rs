@@ -19,6 +19,8 @@ const READ_AND_WRITE: &[&str] = &["read", "write"];
 const COUNT_BUDGET: usize = 10_000;
 /// Maximum number of entries read to compute a folder's size. Reading that many takes about 0.1 s.
 const MAX_SUMMED_ENTRIES: usize = 20_000;
+/// An entry names only one lock holder.
+const LOCKS_PER_ENTRY: usize = 1;
 
 /// Describes files as one caller sees them.
 pub(crate) struct FileDescriber<'a> {
@@ -137,7 +139,7 @@ impl<'a> FileDescriber<'a> {
         Ok(self
             .drive
             .locks()
-            .inherited_from(folder, self.user, 1)?
+            .inherited_from(folder, self.user, LOCKS_PER_ENTRY)?
             .pop())
     }
 
@@ -148,7 +150,10 @@ impl<'a> FileDescriber<'a> {
         node: &Node,
         inherited_lock: Option<&Lock>,
     ) -> Result<FileEntry> {
-        let node_locks = self.drive.locks().on_node(node.id, self.user, 1);
+        let node_locks = self
+            .drive
+            .locks()
+            .on_node(node.id, self.user, LOCKS_PER_ENTRY);
         self.describe(path, node, node_locks.first().or(inherited_lock))
     }
 
@@ -243,11 +248,14 @@ impl<'a> FileDescriber<'a> {
                     .entries
                     .iter()
                     .filter(|entry| !is_clutter(entry.name.as_bytes()));
-                page.next.is_none().then(|| listed.count())
+                let has_more = page.next.is_some();
+                if has_more { None } else { Some(listed.count()) }
             }
         };
-        self.count_budget
-            .set(self.count_budget.get() - count.unwrap_or(limit).min(limit));
+
+        // A folder that was too large to count has used up the whole limit.
+        let spent = count.unwrap_or(limit).min(limit);
+        self.count_budget.set(self.count_budget.get() - spent);
         Ok(count)
     }
 }
@@ -262,6 +270,7 @@ pub(crate) fn media_type(name: &str) -> &'static str {
 fn describe_media(info: MediaInfo) -> MediaDetails {
     let mut taken_at = info.taken_at.map(time::rfc3339);
     if info.is_local_time {
+        // The camera recorded no time zone, so do not mark the time as UTC.
         taken_at = taken_at.map(|text| text.replace('Z', ""));
     }
     let (width, height) = info.dimensions.unzip();

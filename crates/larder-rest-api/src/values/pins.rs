@@ -69,19 +69,19 @@ impl DevicePins {
 
     /// Returns the devices that pin `path`, sorted by name.
     pub(super) fn devices_pinning(&self, path: &DrivePath, kind: NodeKind) -> Vec<PinningDevice> {
-        let is_pinned = |rules: &Rules| {
-            self.comparisons.set(
-                self.comparisons
-                    .get()
-                    .saturating_add(rules.cost() * path.names().len()),
-            );
-            self.comparisons.get() <= MAX_COMPARISONS
-                && rules.placement(path, kind).placement == Placement::Pinned
-        };
-        self.devices
-            .iter()
-            .filter(|(_, rules)| is_pinned(rules))
-            .map(|(device, _)| device.clone())
-            .collect()
+        let mut pinning = Vec::new();
+        for (device, rules) in &self.devices {
+            let cost = rules.cost() * path.names().len();
+            let comparisons = self.comparisons.get().saturating_add(cost);
+            self.comparisons.set(comparisons);
+            if comparisons > MAX_COMPARISONS {
+                break;
+            }
+
+            if rules.placement(path, kind).placement == Placement::Pinned {
+                pinning.push(device.clone());
+            }
+        }
+        pinning
     }
 }

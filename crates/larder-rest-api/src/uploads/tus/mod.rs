@@ -155,8 +155,8 @@ async fn create_upload(streamed: StreamedCall) -> Result<Response<Body>, Failure
             };
             request.store(0, checksum).await
         }
-        // An earlier request with the same Idempotency-Key has already sent data. The client
-        // resumes after it.
+        // Either there is nothing to store, or an earlier request with the same Idempotency-Key has
+        // already sent data, after which the client resumes.
         (status, _) => status,
     };
 
@@ -182,7 +182,8 @@ async fn start(
     let call = call.clone();
     let started = queue.call_checked(move || {
         let caller = call.require_caller()?;
-        if caller.link().is_none() {
+        let is_guest = caller.link().is_some();
+        if !is_guest {
             call.services
                 .access()
                 .check(caller, &spec.project, ProjectAction::Write)?;
@@ -337,6 +338,7 @@ impl AppendRequest {
             let part = HashedPart::new(part.await?, function.as_slice());
             let mut writer = BodyWriter::new(&self.queue, part);
             let end = match self.fill(&mut writer, max_length).await? {
+                // An incomplete body cannot be verified, so none of it is stored.
                 PartEnd::Broken(failure) if checksum.is_some() => return Err(failure),
                 end => end,
             };

@@ -87,20 +87,19 @@ impl CreationRequest {
 
         let concat = text(headers, UPLOAD_CONCAT)?;
         let is_partial = concat == Some("partial");
-        let partial_ids: Vec<String> = match concat.and_then(|concat| concat.strip_prefix("final;"))
-        {
-            Some(urls) => urls.split_whitespace().map(id_from_url).collect(),
-            None if concat.is_none() || is_partial => Vec::new(),
-            None => {
-                return Err(Failure::invalid(
-                    UPLOAD_CONCAT,
-                    "expected partial, or final and its parts",
-                ));
+        let partial_ids: Vec<String> = match concat {
+            None | Some("partial") => Vec::new(),
+            Some(value) => {
+                let urls = value.strip_prefix("final;").ok_or_else(|| {
+                    Failure::invalid(UPLOAD_CONCAT, "expected partial, or final and its parts")
+                })?;
+                urls.split_whitespace().map(id_from_url).collect()
             }
         };
 
         let size_bytes = match number(headers, UPLOAD_LENGTH)? {
             Some(bytes) => bytes,
+            // The size of a concatenation is determined later, from its parts.
             None if !partial_ids.is_empty() => 0,
             None => {
                 return Err(Failure::invalid(
