@@ -21,9 +21,11 @@ impl AccountCheck {
     /// # Errors
     /// `Denied` if either has been removed or has lost a permission that the request needs.
     pub fn check(&self) -> Result<()> {
-        if self.0.as_ref().is_none_or(|has_access| has_access()) {
-            return Ok(());
+        if let Some(has_access) = &self.0
+            && !has_access()
+        {
+            return Err(Error::denied("this user or device no longer has access"));
         }
-        Err(Error::denied("this user or device no longer has access"))
+        Ok(())
     }
 }

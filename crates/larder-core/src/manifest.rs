@@ -77,7 +77,8 @@ impl ManifestRoot {
     /// content.
     pub fn digest(&self) -> [u8; 16] {
         // All bytes are hashed in one call, because the state of an incremental hasher takes 2 KB.
-        let mut bytes = Vec::with_capacity(9 + self.extents.len() * EXTENT_BYTES);
+        let header_bytes = size_of_val(&self.size_bytes) + size_of_val(&self.depth);
+        let mut bytes = Vec::with_capacity(header_bytes + self.extents.len() * EXTENT_BYTES);
         bytes.extend_from_slice(&self.size_bytes.to_le_bytes());
         bytes.push(self.depth);
         encode_into(&mut bytes, &self.extents);

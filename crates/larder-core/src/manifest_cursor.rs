@@ -113,7 +113,8 @@ impl ManifestCursor {
                 return Ok(None);
             };
             located.start += level.start;
-            if self.levels.len() > usize::from(self.depth) {
+            let is_bottom_level = self.levels.len() > usize::from(self.depth);
+            if is_bottom_level {
                 return Ok(Some(ManifestEntry::Extent(located)));
             }
 
@@ -158,8 +159,10 @@ pub(crate) fn fuzz_check(page: &[u8]) {
         let Ok(mut lazy) = LazyManifest::new(&root) else {
             return;
         };
-        if (0..depth).any(|_| lazy.expand_pages(&(0..u64::MAX), read).is_err()) {
-            return;
+        for _ in 0..depth {
+            if lazy.expand_pages(&(0..u64::MAX), read).is_err() {
+                return;
+            }
         }
         let mut cursor = ManifestCursor::new(&root).expect("the other reader accepts it");
         for entry in lazy.locate(0) {

@@ -327,6 +327,7 @@ impl Claim {
         let mut state = self.account.state.lock();
         let ticket = state.next_ticket;
         state.next_ticket += 1;
+        // `wait_for` replaces this placeholder with the task's waker.
         let waker = Waker::noop().clone();
         state.waiters.insert(ticket, Waiter { bytes, waker });
         self.bytes = bytes;
@@ -349,7 +350,8 @@ impl Drop for Claim {
             Some(ticket) => state.waiters.remove(&ticket),
             None => None,
         };
-        if canceled.is_none() {
+        let was_granted = canceled.is_none();
+        if was_granted {
             state.used_bytes -= self.bytes;
         }
         self.account.serve_waiters(state);

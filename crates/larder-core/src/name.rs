@@ -85,17 +85,19 @@ impl Name {
     /// too long.
     fn insert_before_extension(bytes: &[u8], infix: &str) -> Result<Self> {
         let dot = bytes.iter().rposition(|byte| *byte == b'.');
+        // A leading dot marks a hidden file, not an extension.
         let dot = dot.filter(|at| *at > 0 && bytes.len() - at <= MAX_EXTENSION_BYTES);
         let (stem, extension) = bytes.split_at(dot.unwrap_or(bytes.len()));
-        let text = std::str::from_utf8(bytes).ok();
-        let mut len = stem
-            .len()
-            .min(MAX_NAME_BYTES.saturating_sub(infix.len() + extension.len()));
-        // Cutting a character in half would make the name invalid UTF-8.
-        while text.is_some_and(|text| !text.is_char_boundary(len)) {
-            len -= 1;
+
+        let max_stem_len = MAX_NAME_BYTES.saturating_sub(infix.len() + extension.len());
+        let mut stem_len = stem.len().min(max_stem_len);
+        if let Ok(text) = std::str::from_utf8(bytes) {
+            // Cutting a character in half would make the name invalid UTF-8.
+            while !text.is_char_boundary(stem_len) {
+                stem_len -= 1;
+            }
         }
-        Self::new([&stem[..len], infix.as_bytes(), extension].concat())
+        Self::new([&stem[..stem_len], infix.as_bytes(), extension].concat())
     }
 }
 

@@ -110,7 +110,8 @@ impl Node {
     /// Returns true if a purge has deleted the node or some of its contents since the state
     /// `before`. If so, everything known about the node and its descendants is stale.
     pub fn was_purged_since(&self, before: &Self) -> bool {
-        (1..MAX_PURGE_OFFSET_NS).contains(&self.btime.0.saturating_sub(before.btime.0))
+        let btime_advance_ns = self.btime.0.saturating_sub(before.btime.0);
+        (1..MAX_PURGE_OFFSET_NS).contains(&btime_advance_ns)
     }
 
     /// Returns the file's manifest root, or `None` if this is not a regular file.

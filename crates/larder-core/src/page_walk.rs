@@ -74,7 +74,8 @@ impl PageWalk {
         while should_continue && let Some((page, level)) = stack.pop() {
             stop::check()?;
             // The same page may be referenced more than once.
-            if !self.seen.insert((page.id, level)) {
+            let is_first_visit = self.seen.insert((page.id, level));
+            if !is_first_visit {
                 continue;
             }
 
@@ -88,7 +89,8 @@ impl PageWalk {
         Ok(())
     }
 
-    /// Pushes the unvisited pages among `extents` onto `stack`.
+    /// Pushes the unvisited pages among `extents` onto `stack`, so that they pop in file order. At
+    /// level 0, the extents are chunks and holes, and nothing is pushed.
     fn push_unvisited(&self, extents: &[Extent], level: u8, stack: &mut Vec<(Extent, u8)>) {
         if level > 0 {
             let is_unvisited =

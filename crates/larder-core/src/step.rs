@@ -138,10 +138,13 @@ impl OutboxStep {
                 Some((replaced, _)) => (vec![from, to], vec![*node, *replaced]),
                 None => (vec![from, to], vec![*node]),
             },
-            OutboxStep::Exchange { a, b } => (vec![&a.0, &b.0], vec![a.1, b.1]),
+            OutboxStep::Exchange {
+                a: (at_a, node_a),
+                b: (at_b, node_b),
+            } => (vec![at_a, at_b], vec![*node_a, *node_b]),
         };
 
-        nodes.extend(names.iter().map(|location| location.0));
+        nodes.extend(names.iter().map(|(folder, _)| *folder));
         nodes.sort_unstable();
         nodes.dedup();
         Touched {
@@ -208,7 +211,8 @@ impl OutboxStep {
         let OutboxStep::Create { at, node } = self else {
             return false;
         };
-        (node.node.parent, node.node.name.as_ref()) != (at.0, Some(&at.1))
+        let (folder, name) = at;
+        node.node.parent != *folder || node.node.name.as_ref() != Some(name)
     }
 
     /// Returns the content that the step sets.

@@ -30,7 +30,11 @@ struct WorkContext {
 
 impl WorkContext {
     fn is_cancelled(&self) -> bool {
-        self.stop.is_set() && !(self.is_finishing && self.stop.may_finish())
+        if !self.stop.is_set() {
+            return false;
+        }
+        let may_continue = self.is_finishing && self.stop.may_finish();
+        !may_continue
     }
 }
 
@@ -82,6 +86,8 @@ impl Stop {
     /// be reset.
     pub fn set(&self) {
         self.0.is_set.store(true, Ordering::Release);
+        // A `pause` that has just seen the flag unset holds the lock until it waits. Taking the
+        // lock ensures that it receives the notification.
         drop(self.0.pause_lock.lock());
         self.0.wakeup.notify_all();
     }
@@ -93,11 +99,11 @@ impl Stop {
             .pause_lock
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        drop(
-            self.0
-                .wakeup
-                .wait_timeout_while(pause_lock, duration, |()| !self.is_set()),
-        );
+        let relocked = self
+            .0
+            .wakeup
+            .wait_timeout_while(pause_lock, duration, |()| !self.is_set());
+        drop(relocked);
         !self.is_set()
     }
 

@@ -25,8 +25,10 @@ pub fn encode(bytes: &[u8]) -> Cow<'_, str> {
     let mut text = String::with_capacity(2 * bytes.len());
     for chunk in bytes.utf8_chunks() {
         let mut parts = chunk.valid().split(ESCAPE);
-        text.extend(parts.next());
+        text.push_str(parts.next().unwrap_or_default());
         for part in parts {
+            // A literal `ESCAPE` precedes this part. It is escaped only if `decode` would otherwise
+            // mistake it for the start of an escaped byte.
             if parse_escaped_byte(part).is_some() {
                 push_escaped(ESCAPE_BYTES, &mut text);
             } else {
@@ -80,12 +82,15 @@ fn push_escaped(bytes: &[u8], text: &mut String) {
 /// or a dot has only one encoding.
 fn parse_escaped_byte(text: &str) -> Option<u8> {
     let digits = text.get(..2)?;
-    let is_upper = digits
+    let is_uppercase_hex = digits
         .bytes()
         .all(|digit| matches!(digit, b'0'..=b'9' | b'A'..=b'F'));
+    if !is_uppercase_hex {
+        return None;
+    }
     u8::from_str_radix(digits, 16)
         .ok()
-        .filter(|byte| is_upper && !byte.is_ascii())
+        .filter(|byte| !byte.is_ascii())
 }
 
 #[cfg(test)]
