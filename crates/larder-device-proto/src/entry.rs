@@ -53,9 +53,11 @@ impl WireOutboxEntry {
     /// # Errors
     /// `Corrupt` for anything that a Larder device would not send.
     pub fn decode(&self) -> Result<OutboxEntry> {
-        let is_id = self.op.len() == 32 && self.op.bytes().all(|digit| digit.is_ascii_hexdigit());
+        // `from_str_radix` alone would also accept fewer digits, or a leading `+`.
+        let is_well_formed =
+            self.op.len() == 32 && self.op.bytes().all(|digit| digit.is_ascii_hexdigit());
         let op_id = match u128::from_str_radix(&self.op, 16) {
-            Ok(id) if is_id => OpId(id),
+            Ok(id) if is_well_formed => OpId(id),
             _ => return Err(invalid_input("an invalid operation id")),
         };
         if self.steps.is_empty() || self.steps.len() > MAX_STEPS {

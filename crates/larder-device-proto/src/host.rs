@@ -154,12 +154,14 @@ pub struct ChunkCall {
 }
 
 impl ChunkCall {
+    /// Size in bytes of the request number and the file id.
+    const HEADER_BYTES: usize = 4 + 8;
     /// Maximum encoded size in bytes.
-    pub const MAX_BYTES: usize = 12 + MAX_FETCH_CHUNKS * CHUNK_ID_BYTES;
+    pub const MAX_BYTES: usize = Self::HEADER_BYTES + MAX_FETCH_CHUNKS * CHUNK_ID_BYTES;
 
     /// Encodes the request.
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(12 + self.ids.len() * CHUNK_ID_BYTES);
+        let mut bytes = Vec::with_capacity(Self::HEADER_BYTES + self.ids.len() * CHUNK_ID_BYTES);
         bytes.extend_from_slice(&self.number.to_le_bytes());
         bytes.extend_from_slice(&self.node.0.to_le_bytes());
         for id in &self.ids {

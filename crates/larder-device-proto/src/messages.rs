@@ -158,8 +158,7 @@ pub struct WirePushResponse {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "refused")]
     pub rejected: Option<WireRejection>,
-    /// The current state of everything that the applied entries, and the rejected entry if there is
-    /// one, touch.
+    /// The current state of everything touched by the applied entries and the rejected entry.
     pub changes: Vec<WireChange>,
     /// A change feed position after the applied entries. If none were applied, it only identifies
     /// the run of the server.

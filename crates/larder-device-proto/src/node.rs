@@ -15,6 +15,9 @@ use larder_core::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// The maximum length of a symlink target: Linux's `PATH_MAX` without the terminating NUL.
+const MAX_TARGET_BYTES: usize = 4095;
+
 /// The JSON form of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireNode {
@@ -148,8 +151,13 @@ impl WireNode {
         };
 
         let is_root = node.id == NodeId::ROOT;
-        // The root, and only the root, is its own parent.
-        if is_root != (node.parent == node.id) || (is_root && !node.is_folder()) {
+        let is_own_parent = node.parent == node.id;
+        let is_in_tree = if is_root {
+            is_own_parent && node.is_folder()
+        } else {
+            !is_own_parent
+        };
+        if !is_in_tree {
             return Err(invalid_input("a node outside the tree"));
         }
 
@@ -187,7 +195,7 @@ impl WireNode {
             (NodeKind::File, Some(root), None, None) => NodeContent::File(root.decode()?),
             (NodeKind::Symlink, None, Some(target), None) => {
                 let target = unescape_bytes(target)?;
-                if target.is_empty() || target.len() > 4095 || target.contains(&0) {
+                if target.is_empty() || target.len() > MAX_TARGET_BYTES || target.contains(&0) {
                     return Err(invalid_input("an invalid symlink target"));
                 }
                 NodeContent::Target(target)
@@ -257,16 +265,16 @@ const KINDS: [(NodeKind, &str); 7] = [
 fn kind_name(kind: NodeKind) -> &'static str {
     KINDS
         .iter()
-        .find(|entry| entry.0 == kind)
+        .find(|(listed, _)| *listed == kind)
+        .map(|(_, name)| *name)
         .expect("every kind is listed")
-        .1
 }
 
 fn parse_kind(text: &str) -> Result<NodeKind> {
     KINDS
         .iter()
-        .find(|entry| entry.1 == text)
-        .map(|entry| entry.0)
+        .find(|(_, name)| *name == text)
+        .map(|(kind, _)| *kind)
         .ok_or_else(|| invalid_input("an unknown node kind"))
 }
 

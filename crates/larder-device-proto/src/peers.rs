@@ -86,6 +86,7 @@ impl WireListener {
     /// fingerprint is invalid.
     pub fn validated(mut self, is_allowed: &dyn Fn(IpAddr) -> bool) -> Option<Self> {
         self.addresses.retain(|address| is_allowed(address.ip()));
+        // Unlike `truncate`, this also frees the memory of an overlong list.
         self.addresses = self.addresses.iter().copied().take(MAX_ADDRESSES).collect();
         let digits = self.fingerprint.as_bytes();
         let is_fingerprint =
@@ -118,7 +119,8 @@ pub fn is_local(address: IpAddr) -> bool {
     match address.to_canonical() {
         IpAddr::V4(address) => {
             let [first, second, ..] = address.octets();
-            let is_shared = first == 100 && second & 0b1100_0000 == 64;
+            // The shared address space, 100.64.0.0/10.
+            let is_shared = first == 100 && (64..128).contains(&second);
             address.is_private() || address.is_loopback() || is_shared
         }
         IpAddr::V6(address) => address.is_unique_local() || address.is_loopback(),

@@ -39,7 +39,7 @@ pub struct SliceRequest<'a> {
 }
 
 impl<'a> SliceRequest<'a> {
-    /// Size in bytes of the header that precedes the Bloom filters.
+    /// Size in bytes of the header that precedes the Bloom filters: `node`, `file_id` and `count`.
     pub const HEADER_BYTES: usize = 8 + 32 + 2;
 
     /// Encodes the request body.
@@ -62,7 +62,10 @@ impl<'a> SliceRequest<'a> {
         let (count, filters) = rest.split_first_chunk()?;
         let count = usize::from(u16::from_le_bytes(*count));
         let node = NodeId(u64::from_le_bytes(*node));
-        (count <= MAX_FETCH_CHUNKS).then_some(Self {
+        if count > MAX_FETCH_CHUNKS {
+            return None;
+        }
+        Some(Self {
             node,
             file_id: *file_id,
             count,

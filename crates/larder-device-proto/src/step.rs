@@ -110,12 +110,18 @@ pub enum WireRemoval {
 }
 
 impl WireLocation {
-    fn new((parent, name): &Location, node: Option<NodeId>) -> Self {
-        let node = node.map(|node| node.to_string());
+    fn new((parent, name): &Location) -> Self {
         Self {
             parent: parent.to_string(),
             name: escape_bytes(name.as_bytes()),
-            node,
+            node: None,
+        }
+    }
+
+    fn with_node(location: &Location, node: NodeId) -> Self {
+        Self {
+            node: Some(node.to_string()),
+            ..Self::new(location)
         }
     }
 
@@ -151,7 +157,7 @@ impl WireStep {
 
         match step {
             OutboxStep::Create { at, node } => WireStep::Create {
-                at: WireLocation::new(at, None),
+                at: WireLocation::new(at),
                 node: Box::new(WireNode::new(&node.node, &node.xattrs)),
             },
             OutboxStep::Content {
@@ -181,7 +187,7 @@ impl WireStep {
             },
             OutboxStep::Link { node, at } => WireStep::Link {
                 node: node.to_string(),
-                at: WireLocation::new(at, None),
+                at: WireLocation::new(at),
             },
             OutboxStep::Unlink {
                 at,
@@ -189,7 +195,7 @@ impl WireStep {
                 was,
                 what,
             } => WireStep::Unlink {
-                at: WireLocation::new(at, Some(*node)),
+                at: WireLocation::with_node(at, *node),
                 was: encode_root(was),
                 what: match what {
                     Removal::File => WireRemoval::File,
@@ -203,20 +209,23 @@ impl WireStep {
                 to,
                 over,
             } => WireStep::Rename {
-                from: WireLocation::new(from, Some(*node)),
-                to: WireLocation::new(to, None),
+                from: WireLocation::with_node(from, *node),
+                to: WireLocation::new(to),
                 over: over.as_ref().map(|(node, root)| WireReplacedNode {
                     node: node.to_string(),
                     was: encode_root(root),
                 }),
             },
-            OutboxStep::Exchange { a, b } => WireStep::Exchange {
-                a: WireLocation::new(&a.0, Some(a.1)),
-                b: WireLocation::new(&b.0, Some(b.1)),
+            OutboxStep::Exchange {
+                a: (at_a, node_a),
+                b: (at_b, node_b),
+            } => WireStep::Exchange {
+                a: WireLocation::with_node(at_a, *node_a),
+                b: WireLocation::with_node(at_b, *node_b),
             },
             OutboxStep::Undelete { node, to } => WireStep::Undelete {
                 node: node.to_string(),
-                to: WireLocation::new(to, None),
+                to: WireLocation::new(to),
             },
         }
     }

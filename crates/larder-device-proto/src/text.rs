@@ -46,13 +46,11 @@ pub fn parse_name(text: &str) -> Result<Name> {
 /// # Errors
 /// `Corrupt` if the id is invalid.
 pub(super) fn parse_node_id(text: &str) -> Result<NodeId> {
-    parse_number(text).map(NodeId).and_then(|id| {
-        if id.0 == 0 {
-            Err(invalid_input("an invalid node id"))
-        } else {
-            Ok(id)
-        }
-    })
+    let id = NodeId(parse_number(text)?);
+    if id == NodeId::NOWHERE {
+        return Err(invalid_input("an invalid node id"));
+    }
+    Ok(id)
 }
 
 /// Decodes a hex-encoded hash.
