@@ -80,13 +80,12 @@ impl FolderConflict {
             // The copy may itself be in the trash, under the name that the file would normally get
             // there.
             let old = root.trash_entry(&path)?;
-            copy.replace(&target, &old, &expected).inspect_err(|_| {
-                // After a concurrent change, the copy is left under the trash name, so move it
-                // back.
-                if copy.stat().is_err() {
-                    let _ = old.rename(&copy);
-                }
-            })
+            let outcome = copy.replace(&target, &old, &expected);
+            // After a concurrent change, the copy is left under the trash name, so move it back.
+            if outcome.is_err() && copy.stat().is_err() {
+                let _ = old.rename(&copy);
+            }
+            outcome
         };
         replace().map_err(|e| LocalRoot::io_error(&path, e))
     }
@@ -151,7 +150,8 @@ pub fn folder_conflicts(data: &Path, folder: &Path, now: Timestamp) -> Vec<Folde
             continue;
         };
 
-        let is_current = if conflict.copy.is_empty() {
+        let is_in_server_history = conflict.copy.is_empty();
+        let is_current = if is_in_server_history {
             now.0.saturating_sub(conflict.found_at.0) < LISTING_TTL_NS
         } else {
             conflict
@@ -203,6 +203,7 @@ impl Round<'_> {
         for path in paths.iter().filter(|path| conflicts.contains(*path)) {
             let copy = match side {
                 Side::Local => self.root.trash_path(path).unwrap_or_default(),
+                // An empty path means that the losing content is in the server's history.
                 Side::Remote => TreePath::new(),
             };
             self.record_conflict(path, &copy)?;
@@ -267,10 +268,10 @@ impl Round<'_> {
             .collect();
         // If the server's file is about to replace a local folder, forget the folder's contents
         // now. Once a file occupies the path, no scan would notice that they are gone.
-        let is_file = !row
+        let is_remote_folder = row
             .content(Side::Remote)
             .is_some_and(ItemContent::is_folder);
-        if is_file {
+        if !is_remote_folder {
             gone.extend(self.rows.range(below(path)));
         }
         let forgotten = gone

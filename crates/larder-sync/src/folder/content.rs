@@ -200,7 +200,9 @@ impl<'scope, 'env> ChunkBatch<'scope, 'env> {
 
     fn send_in_background(&mut self) -> Result<()> {
         let max_threads = (MAX_THREADS / self.active.load(Ordering::Relaxed)).max(1);
+        // Make room for the thread that is about to start.
         self.wait_for_all_but(max_threads - 1)?;
+
         let pending = std::mem::take(&mut self.pending);
         self.pending_bytes = 0;
         let Self { origin, report, .. } = *self;
@@ -261,7 +263,9 @@ fn send(origin: &dyn Origin, chunks: Vec<(ChunkId, Bytes)>, report: &dyn Fn(u64)
     let mut missing = missing(origin, chunks.iter().map(|(id, _)| *id).collect())?;
     let mut bodies = Vec::new();
     for (id, body) in chunks {
-        if missing.remove(&id) {
+        // Removing the id ensures that a repeated chunk is sent only once.
+        let is_missing = missing.remove(&id);
+        if is_missing {
             bodies.push(body);
         }
     }

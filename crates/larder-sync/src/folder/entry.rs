@@ -252,9 +252,12 @@ impl LocalEntry {
             name,
         };
         self.rename(&temporary)?;
-        temporary
-            .rename(to)
-            .or_else(|error| temporary.rename(self).and(Err(error)))
+        let outcome = temporary.rename(to);
+        if outcome.is_err() {
+            // Give the item its old name back.
+            temporary.rename(self)?;
+        }
+        outcome
     }
 
     /// Renames the item to `to` if it matches `expected`. Otherwise the rename is undone and this
@@ -282,9 +285,11 @@ impl LocalEntry {
         old: &LocalEntry,
         expected: &ChangeToken,
     ) -> Result<()> {
+        // Park the new item at `old`, so that one exchange puts both items where they belong.
         self.rename(old)?;
         match old.rename_with(to, RenameFlags::EXCHANGE) {
             Ok(()) if old.matches_after_move(expected) => Ok(()),
+            // The replaced item has changed, so swap it back.
             Ok(()) => {
                 old.rename_with(to, RenameFlags::EXCHANGE)?;
                 Err(ErrorKind::NotFound.into())
@@ -343,6 +348,12 @@ impl LocalEntry {
             AtFlags::SYMLINK_NOFOLLOW,
         )?)
     }
+}
+
+/// Returns true if `id` identifies an item. Local items have no id if their file system does not
+/// record birth times.
+pub(super) fn is_known_id(id: ItemId) -> bool {
+    id.number != 0
 }
 
 /// Sets the attributes of an open file.

@@ -114,7 +114,8 @@ impl Filter {
 
     /// Returns true if `path` or any of its ancestors is excluded.
     pub(super) fn excludes_with_ancestors(&self, path: &[u8], is_folder: bool) -> bool {
-        self.excludes(path, is_folder) || ancestors(path).any(|folder| self.excludes(folder, true))
+        let excludes_folder = |folder: &[u8]| self.excludes(folder, true);
+        self.excludes(path, is_folder) || ancestors(path).any(excludes_folder)
     }
 
     /// Drops the common state of newly excluded items, so that they do not look deleted if they are
@@ -149,7 +150,9 @@ pub(super) fn is_ignore_file(path: &[u8]) -> bool {
 /// `Invalid` for a bad pattern, invalid UTF-8 or a symlink. `TooLarge` for more than 1 MiB. Any
 /// local I/O error.
 pub(super) fn check_patterns(path: &Path) -> Result<()> {
-    compile(&read_ignore_file(path)?, "").map(drop)
+    let no_user_patterns = "";
+    compile(&read_ignore_file(path)?, no_user_patterns)?;
+    Ok(())
 }
 
 /// Reads the file at `path`, treating a missing file as empty. Symlinks are not followed, because
@@ -229,7 +232,7 @@ pub(super) fn sync_ignore_file_first(
         | SyncAction::SetAside { path, .. } => is_ignore_file(path),
         _ => false,
     };
-    let is_missing = |row: &Row| {
+    let is_only_on_server = |row: &Row| {
         row.base.is_none() && !row.exists_on(Side::Local) && row.exists_on(Side::Remote)
     };
 
@@ -238,7 +241,8 @@ pub(super) fn sync_ignore_file_first(
         .iter()
         .any(|path| is_ignore_file(path));
     let goes_first = if has_failed {
-        rows.get(IGNORE_FILE.as_bytes()).is_some_and(is_missing)
+        rows.get(IGNORE_FILE.as_bytes())
+            .is_some_and(is_only_on_server)
     } else {
         plan.actions.iter().any(changes_patterns)
     };

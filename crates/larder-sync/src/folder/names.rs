@@ -61,9 +61,10 @@ impl Round<'_> {
                     self.set_alias(path, None)?;
                     return Ok(entry);
                 }
-                Err(e) if e.kind() != AlreadyExists => return Err(io_error(e)),
-                Err(_) => {}
+                Err(e) if e.kind() == AlreadyExists => {}
+                Err(e) => return Err(io_error(e)),
             }
+            // An alias is used only if the item in the way is spelled differently.
             let (_, names) = self.root.names(parent(path)).map_err(io_error)?;
             if names.iter().any(|name| name == real_name) {
                 return Err(name_taken_error());

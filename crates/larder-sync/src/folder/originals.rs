@@ -58,8 +58,9 @@ pub(super) fn read_back(
         return Ok(vec![false; originals.len()]);
     }
     let (first, second) = originals.split_at(originals.len() / 2);
-    let mut is_equal = read_back(origin, root, first, &|_| {})?;
-    is_equal.extend(read_back(origin, root, second, &|_| {})?);
+    let ignore_progress = |_: u64| {};
+    let mut is_equal = read_back(origin, root, first, &ignore_progress)?;
+    is_equal.extend(read_back(origin, root, second, &ignore_progress)?);
     Ok(is_equal)
 }
 
@@ -137,6 +138,7 @@ pub(super) fn delete(root: &LocalRoot, originals: &mut [Original<'_>], index: us
         Error::denied(format!("it was uploaded, but cannot be deleted: {error}"))
     };
     let entry = root.entry(absolute).map_err(failed)?;
+    // Keep a hard-linked file open, so that its ctime can be read after the deletion.
     let linked = if stat.is_linked {
         entry.open().ok()
     } else {

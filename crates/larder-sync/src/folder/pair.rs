@@ -120,7 +120,10 @@ impl FolderDeps {
         let marker = root.read_marker()?;
         let recorded_pair = journal.pair();
         let local = self.local.display();
-        if recorded_pair.marker.is_empty() || (marker.is_none() && journal.counts().items == 0) {
+        // A missing marker file is harmless as long as nothing has been synced.
+        let is_first_run =
+            recorded_pair.marker.is_empty() || (marker.is_none() && journal.counts().items == 0);
+        if is_first_run {
             return match marker {
                 None => Ok(true),
                 Some(_) => mismatch_error(format!(
@@ -147,7 +150,8 @@ impl FolderDeps {
         root: &LocalRoot,
         current_pair: &Pair,
     ) -> Result<bool> {
-        if self.check_local(journal, root)? {
+        let is_first_run = self.check_local(journal, root)?;
+        if is_first_run {
             return Ok(true);
         }
 

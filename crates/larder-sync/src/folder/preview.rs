@@ -15,11 +15,13 @@ impl FolderSync {
     /// # Errors
     /// Same as [`FolderSync::run`].
     pub fn preview(&self) -> Result<SyncPlan> {
-        let root = self.open_root(String::new())?;
+        let unused_trash_name = String::new();
+        let root = self.open_root(unused_trash_name)?;
         let filter = Filter::load(&self.deps, &self.settings)?;
         let silent = |_: &TaskProgress| {};
         let tracker = RunTracker::new(&silent);
 
+        // A dry run does not create a missing folder.
         let folder = self.deps.remote_folder(|_, _| Ok(None))?;
         let is_first_run = self.cursor().is_none();
         let is_new_pair = match &folder {
@@ -36,7 +38,10 @@ impl FolderSync {
         let mut rows = self
             .compare(&root, &filter, folder.as_ref(), &tracker)?
             .rows;
-        rows.retain(|path, _| !filter.excludes_with_ancestors(path, false));
+        let is_excluded_as_file = |path: &[u8]| filter.excludes_with_ancestors(path, false);
+        rows.retain(|path, _| !is_excluded_as_file(path));
+
+        // Leave renamed items out of the plan, so that they are reported only as renames.
         let renamed = detect_renames(&rows);
         for action in &renamed {
             if let SyncAction::Rename {

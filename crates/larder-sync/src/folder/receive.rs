@@ -81,7 +81,7 @@ impl ReceiveControl for RoundControl<'_, '_> {
 type FlushFn<'a> = &'a dyn Fn(&File) -> std::io::Result<()>;
 
 impl Round<'_> {
-    /// Copies the items at `paths` from the server to this device: files, symlinks, and the
+    /// Copies the `planned` items from the server to this device: files, symlinks, and the
     /// attributes of folders.
     pub(super) fn receive(&self, planned: Vec<TreePath>) -> Result<()> {
         let mut paths = Vec::new();
@@ -104,19 +104,26 @@ impl Round<'_> {
                 .find_hard_link(item.id, path, |link| link.remote.content == item.content)
                 .is_some()
         };
-        paths.retain(|path| match self.rows[path].remote_item() {
-            Some(item) if item.has_hard_links && !has_local_link(path, item) => {
-                linked.insert(item.id)
+        let mut to_download = Vec::new();
+        for path in paths {
+            if let Some(item) = self.rows[&path].remote_item()
+                && item.has_hard_links
+                && !has_local_link(&path, item)
+            {
+                let is_first_link = linked.insert(item.id);
+                if !is_first_link {
+                    continue;
+                }
             }
-            _ => true,
-        });
+            to_download.push(path);
+        }
 
         let size = |path: &TreePath| {
             self.rows[path]
                 .content(Side::Remote)
                 .map_or(0, ItemContent::size_bytes)
         };
-        let groups = group_by_size(paths, size, MAX_BATCH_FILES);
+        let groups = group_by_size(to_download, size, MAX_BATCH_FILES);
         // A single large file may use all connections.
         let connections = (MAX_THREADS / groups.len().max(1)).max(1);
         parallel_map(groups, |group| self.receive_group(group, connections)).map(drop)
@@ -224,6 +231,7 @@ impl Round<'_> {
     /// responding.
     fn record_download_failure(&self, path: &[u8], mut error: Error) -> Result<()> {
         if is_server_failure(&error) && self.origin.project().is_ok() {
+            // Change the kind, so that the error no longer counts as a server failure.
             error = Error::new(ErrorKind::Locked, error.to_string());
         }
         self.tracker.record_failure(path, error)
@@ -243,17 +251,19 @@ impl Round<'_> {
     /// attributes would also affect paths that should stay unchanged.
     fn is_linked_only_locally(&self, path: &TreePath) -> bool {
         let is_linked = || self.root.entry(path)?.stat().map(|found| found.is_linked);
-        !self.rows[path]
+        let is_linked_on_server = self.rows[path]
             .remote_item()
-            .is_some_and(|remote| remote.has_hard_links)
-            && is_linked().unwrap_or(false)
+            .is_some_and(|remote| remote.has_hard_links);
+        !is_linked_on_server && is_linked().unwrap_or(false)
     }
 
     /// Returns the attributes to apply to a local item. The ignore file always stays readable,
     /// because every run has to read it.
     fn local_attributes(&self, path: &TreePath) -> Attributes {
         let mut wanted = self.rows[path].wanted_attributes(Side::Local);
-        wanted.mode |= if is_ignore_file(path) { 0o400 } else { 0 };
+        if is_ignore_file(path) {
+            wanted.mode |= 0o400;
+        }
         wanted
     }
 
@@ -325,6 +335,7 @@ impl Round<'_> {
         match &remote.content {
             ItemContent::File(_) if is_linked => {}
             ItemContent::File(manifest_root) => {
+                // The name depends on the content, so that only the same version is resumed.
                 staged.name = format!("{path_hash:016x}-{}", &manifest_root.etag()[..16]).into();
                 // An interrupted run may have completed the file and made it read-only.
                 let open = || PartFile::open_in(&staged.folder, &staged.name);
@@ -414,6 +425,7 @@ impl Round<'_> {
             return false;
         };
 
+        // A link with this name may be left over from an interrupted run.
         let _ = staged.remove();
         let linked = self.root.entry(link).and_then(|link| {
             // Ignore the ctime, which changes with every new link.

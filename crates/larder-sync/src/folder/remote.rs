@@ -55,7 +55,8 @@ pub(super) struct RemoteTree<'a> {
     pub(super) with_xattrs: bool,
 }
 
-/// Maps each node to its paths as of the journal's feed position.
+/// Maps each node to its paths as of the journal's feed position. The pairs of node id and path are
+/// sorted for binary search.
 struct NodePaths<'a>(Vec<(u64, &'a [u8])>);
 
 impl<'a> NodePaths<'a> {
@@ -174,6 +175,7 @@ impl RemoteTree<'_> {
             cursor,
             ..RemoteState::default()
         };
+        // Every item counts as gone until the listing finds it.
         self.record_gone_below(&[], &mut state.changes);
         self.list(vec![(TreePath::new(), self.folder)], &mut state)?;
         Ok(state)
@@ -259,9 +261,10 @@ impl RemoteTree<'_> {
         let mut corrected: HashSet<&[u8]> = HashSet::new();
         let mut new_folders = Vec::new();
         for (path, item) in reported {
-            let folder = item
-                .as_ref()
-                .filter(|item| item.content.is_folder() && !self.is_excluded(path, true));
+            let folder = item.as_ref().filter(|item| {
+                let is_folder = item.content.is_folder();
+                is_folder && !self.is_excluded(path, is_folder)
+            });
             let id = folder.map(|folder| NodeId(folder.id.number));
             let is_same = folder.is_some_and(|folder| self.known_id(path) == Some(folder.id));
             if is_same || ancestors(path).any(|ancestor| corrected.contains(ancestor)) {
@@ -360,12 +363,11 @@ impl RemoteTree<'_> {
                 .journal
                 .all()
                 .find(|(_, synced)| synced.remote.id == item.id);
-            let kept = base
-                .map(|(_, synced)| &synced.remote.attributes.xattrs)
-                .into_iter()
-                .flatten();
-            let kept = kept.filter(|(name, _)| node_with_xattrs.damaged.contains(name));
-            item.attributes.xattrs.extend(kept.cloned());
+            if let Some((_, synced)) = base {
+                let last_known = synced.remote.attributes.xattrs.iter();
+                let kept = last_known.filter(|(name, _)| node_with_xattrs.damaged.contains(name));
+                item.attributes.xattrs.extend(kept.cloned());
+            }
             item.attributes.xattrs.sort_unstable();
         }
         Some(item)
@@ -438,6 +440,7 @@ fn list_batch(
         }
     }
 
+    // Spread the remaining folders over all threads.
     let batch_len = remaining
         .len()
         .div_ceil(MAX_THREADS)

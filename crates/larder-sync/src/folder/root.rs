@@ -6,7 +6,7 @@
 //! Sync never crosses a file system boundary, so mounting or unmounting a disk below the folder has
 //! no effect.
 
-use super::entry::{EntryStat, LocalEntry};
+use super::entry::{EntryStat, LocalEntry, is_known_id};
 use crate::chunks::disk_error;
 use crate::part_file::{PART_SUFFIX, supports_syncfs};
 use larder_core::{Error, ErrorKind, Result, Timestamp};
@@ -136,8 +136,9 @@ impl LocalRoot {
     pub(super) fn is_same_file_system(&self, stat: &EntryStat) -> bool {
         // On overlayfs, a file reports the device number of the layer that stores it, whereas a
         // folder reports the overlay's device number. For files, compare the mount id too.
-        let is_in_layer = stat.kind != FileType::Directory && stat.mount_id == self.stat.mount_id;
-        stat.device == self.stat.device || is_in_layer && stat.mount_id != 0
+        let has_mount_id = stat.mount_id != 0;
+        let is_same_mount = has_mount_id && stat.mount_id == self.stat.mount_id;
+        stat.device == self.stat.device || (stat.kind != FileType::Directory && is_same_mount)
     }
 
     /// Translates a server path to the on-disk path.
@@ -167,18 +168,26 @@ impl LocalRoot {
         let names = disk_path
             .split(|byte| *byte == b'/')
             .filter(|name| !name.is_empty());
-        Some(names.fold(TreePath::new(), |folder, name| {
-            let listed = aliases.resolve_listing(&folder, &[name.to_vec()]);
-            join(
-                &folder,
-                listed.by_alias.get(name).map_or(name, Vec::as_slice),
-            )
-        }))
+        let mut path = TreePath::new();
+        for disk_name in names {
+            let listed = aliases.resolve_listing(&path, &[disk_name.to_vec()]);
+            let real_name = listed
+                .by_alias
+                .get(disk_name)
+                .map_or(disk_name, Vec::as_slice);
+            path = join(&path, real_name);
+        }
+        Some(path)
     }
 
     /// Opens the folder `path` with `O_PATH`, without following a symlink.
     pub(super) fn folder(&self, path: &[u8]) -> io::Result<OwnedFd> {
         self.open_folder(&self.disk_path(path))
+    }
+
+    /// Opens the synced folder itself with `O_PATH`.
+    pub(super) fn top_folder(&self) -> io::Result<OwnedFd> {
+        self.folder(b"")
     }
 
     /// Returns the id of the folder `path`.
@@ -252,9 +261,9 @@ impl LocalRoot {
 
     /// Records that this run renamed an item whose change token was `expected`. Its other hard
     /// links now show the new ctime too, and must not count as changed.
-    pub(super) fn record_rename(&self, expected: &ChangeToken, renamed_ctimes: &LocalEntry) {
-        if expected.id.number != 0
-            && let Ok(stat) = renamed_ctimes.stat()
+    pub(super) fn record_rename(&self, expected: &ChangeToken, renamed: &LocalEntry) {
+        if is_known_id(expected.id)
+            && let Ok(stat) = renamed.stat()
             && stat.is_linked
         {
             self.renamed_ctimes
@@ -339,7 +348,7 @@ impl LocalRoot {
         self.trashed_bytes.load(Ordering::Relaxed)
     }
 
-    /// Returns an unused trash entry for the item at `path`.
+    /// Returns an unused trash entry for the item at `path`, and counts the item's size as trashed.
     pub(super) fn trash_entry(&self, path: &[u8]) -> io::Result<LocalEntry> {
         let stat = self.entry(path).and_then(|entry| entry.stat());
         self.trashed_bytes.fetch_add(
@@ -360,7 +369,7 @@ impl LocalRoot {
             return Ok(folder);
         }
 
-        let mut folder = self.folder(b"")?;
+        let mut folder = self.top_folder()?;
         for name in path
             .split(|byte| *byte == b'/')
             .filter(|name| !name.is_empty())

@@ -1,7 +1,7 @@
 //! The main loop of folder sync, which repeats rounds of comparing and syncing until nothing
 //! differs.
 
-use super::conflicts::CONFLICTS_DIR as CONFLICTS;
+use super::conflicts::CONFLICTS_DIR;
 use super::content::{ComparedFile, known_chunks};
 use super::filter::{Filter, sync_ignore_file_first};
 use super::journal::{FeedPosition, Journal, JournalRecord, Pair};
@@ -175,7 +175,7 @@ impl FolderSync {
             tracker: &tracker,
             rows: &Rows::new(),
             options: &options,
-            conflicts_dir: &self.deps.data_dir.join(CONFLICTS),
+            conflicts_dir: &self.deps.data_dir.join(CONFLICTS_DIR),
             with_xattrs: self.settings.with_xattrs,
             boot_id: &self.deps.clock.boot_id().unwrap_or_default(),
             now: &|| self.now(),
@@ -188,7 +188,8 @@ impl FolderSync {
             return Err(error);
         }
 
-        if summary.received + summary.deleted > 0 {
+        let may_have_trashed = summary.received + summary.deleted > 0;
+        if may_have_trashed {
             self.trash
                 .lock()
                 .clean(&root, &self.deps.data_dir, &self.deps.clock);
@@ -217,14 +218,15 @@ impl FolderSync {
 
             let mut comparison = self.compare(round.root, filter, folder, round.tracker)?;
             let Some(commits_before) = self.follow_renames(&round, filter, &mut comparison)? else {
+                // Something was renamed, so the comparison is out of date.
                 continue;
             };
 
             let mut plan = plan(&comparison.rows, round.options);
-            let mut held_back = Vec::new();
+            let mut deletion_warnings = Vec::new();
             if !comparison.rows.is_empty() {
                 let base_counts = self.journal.lock().counts();
-                held_back = self.settings.max_delete.hold_back(
+                deletion_warnings = self.settings.max_delete.hold_back(
                     &comparison.rows,
                     &mut plan,
                     &base_counts,
@@ -242,7 +244,7 @@ impl FolderSync {
             if !round.tracker.take_round_request() {
                 round.tracker.update(|summary| {
                     summary.kept = kept;
-                    summary.warnings.extend(held_back);
+                    summary.warnings.extend(deletion_warnings);
                 });
                 let is_watched = self.watcher.get().is_some();
                 return round.sync_times(is_watched.then_some(&self.times_delay));

@@ -3,7 +3,7 @@
 //! A folder for which the watcher reported no change is assumed to be unchanged. Later scans
 //! therefore read only the reported folders, and the folders that still had differences.
 
-use super::entry::{EntryStat, LocalEntry};
+use super::entry::{EntryStat, LocalEntry, is_known_id};
 use super::filter::Filter;
 use super::journal::Journal;
 use super::root::{CrossFolderChange, LocalRoot};
@@ -78,6 +78,14 @@ enum Subfolder {
     Changed,
 }
 
+/// Which subfolders a visit to a folder descends into.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Descend {
+    All,
+    /// Only the subfolders that are new, have changed, or were not being watched.
+    AsNeeded,
+}
+
 impl Scanner<'_> {
     /// Scans the changed folders and any new folders inside them. Falls back to a full scan on
     /// finding a change that may affect other folders, unless an earlier scan in this run already
@@ -118,11 +126,12 @@ impl Scanner<'_> {
     }
 
     fn visit_all(&self, changed: &ChangedFolders) -> Result<Scan> {
+        // An inaccessible top folder fails the scan, whereas other folders are only reported.
         self.root
-            .folder(b"")
+            .top_folder()
             .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
         let start_folders = match changed {
-            ChangedFolders::All => vec![(TreePath::new(), true)],
+            ChangedFolders::All => vec![(TreePath::new(), Descend::All)],
             ChangedFolders::Some(folders) => {
                 let paths = folders
                     .iter()
@@ -130,13 +139,13 @@ impl Scanner<'_> {
                 // New folders are found through their parent, which has also changed.
                 paths
                     .filter(|path| self.is_known_folder(path))
-                    .map(|path| (path, false))
+                    .map(|path| (path, Descend::AsNeeded))
                     .collect()
             }
         };
 
-        let folder_scans = walk_levels(start_folders, |(folder, recursive): (TreePath, bool)| {
-            let (subfolders, mut folder_scan) = self.visit(&folder, recursive);
+        let folder_scans = walk_levels(start_folders, |(folder, descend): (TreePath, Descend)| {
+            let (subfolders, mut folder_scan) = self.visit(&folder, descend);
             if !folder_scan.changes.is_empty()
                 || !folder_scan.unreadable.is_empty()
                 || !folder_scan.busy_files.is_empty()
@@ -185,17 +194,18 @@ impl Scanner<'_> {
     /// Watches a folder. Returns true if it was not already watched, in which case changes below it
     /// may have been missed.
     fn watch(&self, folder: &[u8]) -> bool {
-        self.watcher
-            .is_some_and(|watcher| watcher.watch(&self.root.absolute(folder)))
+        let Some(watcher) = self.watcher else {
+            return false;
+        };
+        watcher.watch(&self.root.absolute(folder))
     }
 
-    /// Compares the entries of a folder, and returns the subfolders to visit next: all of them if
-    /// `recursive` is set, and otherwise only the subfolders whose changes are unknown.
-    fn visit(&self, folder: &[u8], recursive: bool) -> (Vec<(TreePath, bool)>, Scan) {
+    /// Compares the entries of a folder, and returns the subfolders to visit next.
+    fn visit(&self, folder: &[u8], descend: Descend) -> (Vec<(TreePath, Descend)>, Scan) {
         let mut scan = Scan::default();
         // Watch before reading, so that no change is missed.
         let is_newly_watched = self.watch(folder);
-        let recursive = recursive || is_newly_watched;
+        let recursive = descend == Descend::All || is_newly_watched;
         let (dir, names) = match self.root.names(folder) {
             Ok(listed) => listed,
             Err(e) => {
@@ -243,10 +253,11 @@ impl Scanner<'_> {
                 None => false,
                 Some(Subfolder::Changed) => true,
                 Some(Subfolder::Unchanged) if recursive => true,
+                // If the subfolder was not watched until now, changes in it may have been missed.
                 Some(Subfolder::Unchanged) => self.watch(&path()),
             };
             if should_visit {
-                folders.push((path(), true));
+                folders.push((path(), Descend::All));
             }
         }
 
@@ -343,7 +354,7 @@ impl Scanner<'_> {
         }
         if !is_folder && self.is_busy(entry, &stat) {
             scan.busy_files.insert(path());
-            if stat.change_token.id.number != 0 {
+            if is_known_id(stat.change_token.id) {
                 scan.busy_ids.insert(stat.change_token.id);
             }
             return None;
@@ -367,8 +378,7 @@ impl Scanner<'_> {
     /// Returns true if a file may still be being written.
     fn is_busy(&self, entry: &LocalEntry, stat: &EntryStat) -> bool {
         let change_token = &stat.change_token;
-        let is_recent =
-            u128::from(change_token.ctime.0.abs_diff(self.now.0)) < MAX_OPEN_AGE.as_nanos();
+        let is_recent = time_between(change_token.ctime, self.now) < MAX_OPEN_AGE;
         if stat.kind == FileType::RegularFile && is_recent && entry.has_writer() {
             return true;
         }
@@ -380,8 +390,7 @@ impl Scanner<'_> {
         } else {
             self.quiet_period
         };
-        !self.quiet_period.is_zero()
-            && u128::from(changed_at.0.abs_diff(self.now.0)) < limit.as_nanos()
+        !self.quiet_period.is_zero() && time_between(changed_at, self.now) < limit
     }
 
     /// Compares a folder's mtime with the last recorded value.
@@ -426,7 +435,7 @@ impl Scan {
             .map(|(_, _, change_token)| change_token.ctime)
             .max()
             .unwrap_or_default();
-        if u128::from(last.0.abs_diff(now.0)) < CLOCK_TICK.as_nanos() {
+        if time_between(last, now) < CLOCK_TICK {
             std::thread::sleep(CLOCK_TICK);
         }
     }
@@ -438,6 +447,11 @@ impl Scan {
             self.unreadable.push((path, error));
         }
     }
+}
+
+/// Returns the distance between two times, regardless of their order.
+fn time_between(one: Timestamp, other: Timestamp) -> Duration {
+    Duration::from_nanos(one.0.abs_diff(other.0))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! committed per request.
 
 use super::content::{ChunkBatch, ComparedFile};
+use super::entry::is_known_id;
 use super::journal::JournalRecord;
 use super::round::Round;
 use super::steps::ServerChange;
@@ -28,15 +29,20 @@ impl Round<'_> {
         // The other links are created in the next round.
         paths.sort_by_key(|path| self.rows[path].remote_item().is_none());
         let mut linked = HashSet::new();
-        paths.retain(|path| match &self.rows[path].local {
-            SideState::Present(item) if item.has_hard_links && item.id.number != 0 => {
-                if self.synced_hard_link(path).is_some() {
-                    return true;
+        let mut to_upload = Vec::new();
+        for path in paths {
+            if let SideState::Present(item) = &self.rows[&path].local
+                && item.has_hard_links
+                && is_known_id(item.id)
+                && self.synced_hard_link(&path).is_none()
+            {
+                let is_first_link = linked.insert(item.id);
+                if !is_first_link {
+                    continue;
                 }
-                linked.insert(item.id)
             }
-            _ => true,
-        });
+            to_upload.push(path);
+        }
 
         let size = |path: &TreePath| {
             self.rows[path]
@@ -45,7 +51,7 @@ impl Round<'_> {
         };
         // If a hard link now refers to a different file, unlink it on the server before modifying
         // the old file.
-        let (replaced, others): (Vec<_>, Vec<_>) = paths
+        let (replaced, others): (Vec<_>, Vec<_>) = to_upload
             .into_iter()
             .partition(|path| Self::would_affect_other_links(&self.rows[path]));
 

@@ -225,7 +225,10 @@ pub(super) fn display_path(path: &[u8]) -> String {
 
 /// Returns why something failed, without its path.
 fn reason(error: &Error) -> String {
-    std::error::Error::source(error).map_or_else(|| error.message().to_owned(), ToString::to_string)
+    match std::error::Error::source(error) {
+        Some(source) => source.to_string(),
+        None => error.message().to_owned(),
+    }
 }
 
 #[cfg(test)]

@@ -46,8 +46,8 @@ impl TimesDelay {
         self.held_back_since.lock().is_some()
     }
 
-    /// Returns true if a run should hold back its mtimes. `has_only_times` is true if the run has
-    /// mtimes to send and has sent nothing else.
+    /// Returns true if a run should hold back its mtimes, and starts or resets the delay to match.
+    /// `has_only_times` is true if the run has mtimes to send and has sent nothing else.
     fn holds_back(&self, has_only_times: bool) -> bool {
         let now = self.clock.monotonic();
         let mut held_back_since = self.held_back_since.lock();
@@ -173,6 +173,7 @@ impl Round<'_> {
                 if let Some(record) = self.apply_local_time(&entry, node) {
                     records.push(record);
                 }
+                // `sync_names` flushes the parent of each path, so this flushes the folder itself.
                 paths_to_flush.push(join(&path, b"."));
             }
         }

@@ -52,8 +52,8 @@ impl Trash {
         let is_recent = self
             .cleaned_ns
             .is_some_and(|at_ns| uptime_ns - at_ns < DAY_NS);
-        let is_small = added_bytes == 0 || self.bytes.is_some_and(|bytes| bytes <= MAX_BYTES);
-        if is_recent && is_small {
+        let may_be_too_large = added_bytes > 0 && self.bytes.is_none_or(|bytes| bytes > MAX_BYTES);
+        if is_recent && !may_be_too_large {
             return;
         }
 
@@ -108,6 +108,7 @@ impl TrashAges {
         let boot_id = clock.boot_id();
         let allowed_jump_ns = max_jump_ns(RETENTION_NS);
 
+        // Continue on the known clock that is closest to the current time.
         let last = self
             .clocks
             .iter()
@@ -186,6 +187,7 @@ fn remove_expired(root: &LocalRoot, ages: &mut TrashAges) -> Vec<PathBuf> {
         ages.ages_ns.insert(name, age_ns);
     }
 
+    // Among runs of the same age, the one that was modified last comes first.
     runs.sort_unstable();
     runs.into_iter()
         .map(|(_, Reverse((_, path)))| path)
@@ -201,9 +203,13 @@ fn remove_oldest(root: &LocalRoot, runs: Vec<PathBuf>) -> u64 {
         // measure it.
         let bytes = if is_full { 0 } else { tree_size(&path) };
         is_full |= kept_bytes + bytes > MAX_BYTES;
-        if !is_full || !remove(root, &path) {
-            kept_bytes += bytes;
+        if is_full {
+            let is_removed = remove(root, &path);
+            if is_removed {
+                continue;
+            }
         }
+        kept_bytes += bytes;
     }
     kept_bytes
 }
@@ -262,15 +268,19 @@ fn remove_stale_downloads(
     }
 }
 
-/// Returns the total size of the files under a folder.
+/// Returns the total size of the files under a folder, skipping anything that cannot be read.
 fn tree_size(folder: &Path) -> u64 {
     let mut folders = vec![folder.to_owned()];
     let mut bytes = 0;
     while let Some(folder) = folders.pop() {
-        for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
+        let Ok(entries) = std::fs::read_dir(folder) else {
+            continue;
+        };
+        for entry in entries.flatten() {
             match entry.metadata() {
                 Ok(found) if found.is_dir() => folders.push(entry.path()),
-                found => bytes += found.map_or(0, |found| found.len()),
+                Ok(found) => bytes += found.len(),
+                Err(_) => {}
             }
         }
     }

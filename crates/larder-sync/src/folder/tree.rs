@@ -1,7 +1,7 @@
 //! Lists and reads a published folder. Symlinks are not followed, and other file systems are
 //! skipped because they may be Larder's own mounts.
 
-use super::entry::{self, EntryStat};
+use super::entry::{self, EntryStat, is_known_id};
 use super::root::LocalRoot;
 use crate::parallel_chunker::KnownChunks;
 use larder_core::{ChunkId, Error, ManifestBuilder, ManifestRoot, Name, Result};
@@ -113,7 +113,8 @@ impl LocalTree {
     /// # Errors
     /// `NotFound`, `NotADirectory`, or any other local I/O error.
     pub(crate) fn open(path: &Path) -> Result<Self> {
-        let root = LocalRoot::open(path, String::new(), Arc::default())?;
+        let unused_trash_name = String::new();
+        let root = LocalRoot::open(path, unused_trash_name, Arc::default())?;
         Ok(Self {
             root,
             excluded: Vec::new(),
@@ -132,17 +133,20 @@ impl LocalTree {
         let io_error = |e| Error::io(path.display().to_string(), e);
         let opened = tree
             .root
-            .folder(b"")
+            .top_folder()
             .and_then(|top| File::from(top).metadata())
             .map_err(io_error)?;
 
         for ancestor in path.ancestors() {
             let found = ancestor.symlink_metadata().map_err(io_error)?;
             let is_trusted = if found.is_symlink() {
-                [0, rustix::process::geteuid().as_raw()].contains(&found.uid())
-            } else {
+                let is_owned_by_root = found.uid() == 0;
+                is_owned_by_root || found.uid() == rustix::process::geteuid().as_raw()
+            } else if ancestor == path {
                 // The folder may have been a symlink at the moment when it was opened.
-                ancestor != path || (found.dev(), found.ino()) == (opened.dev(), opened.ino())
+                (found.dev(), found.ino()) == (opened.dev(), opened.ino())
+            } else {
+                true
             };
             if !is_trusted {
                 return Err(Error::denied(format!(
@@ -182,7 +186,7 @@ impl LocalTree {
 
     /// Returns the folder's id.
     pub(crate) fn id(&self) -> Result<FolderId> {
-        let found = self.root.folder(b"").and_then(|top| EntryStat::read(&top));
+        let found = self.root.top_folder().and_then(|top| EntryStat::read(&top));
         let EntryStat {
             change_token,
             device,
@@ -190,10 +194,10 @@ impl LocalTree {
         } = found.map_err(|e| LocalRoot::io_error(b".", e))?;
         Ok(FolderId {
             item: change_token.id,
-            device: if change_token.id.number == 0 {
-                device
-            } else {
+            device: if is_known_id(change_token.id) {
                 [0; 2]
+            } else {
+                device
             },
         })
     }
@@ -239,18 +243,22 @@ impl LocalTree {
             };
 
             entry.name = raw_name;
+            let with_xattrs = false;
             let inspected = entry
                 .stat()
-                .and_then(|stat| Ok((stat, entry.item(&stat, false)?)));
+                .and_then(|stat| Ok((stat, entry.item(&stat, with_xattrs)?)));
             let (stat, item) = match inspected {
                 Ok((stat, _)) if self.excluded_inodes.contains(&Inode::new(&stat)) => continue,
                 Ok((stat, item)) if self.root.is_same_file_system(&stat) => (stat, item),
                 Err(e) if e.kind() == ErrorKind::NotFound => continue,
-                found => {
-                    if let Err(e) = found {
-                        let error = LocalRoot::io_error(&path, e);
-                        tracing::warn!(%error, "file cannot be read");
-                    }
+                // Another file system is mounted here.
+                Ok(_) => {
+                    listing.unknown.push(name);
+                    continue;
+                }
+                Err(e) => {
+                    let error = LocalRoot::io_error(&path, e);
+                    tracing::warn!(%error, "file cannot be read");
                     listing.unknown.push(name);
                     continue;
                 }

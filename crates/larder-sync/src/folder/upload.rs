@@ -40,6 +40,9 @@ const MAX_ROUNDS: u32 = 3;
 /// The permission bits that make a file executable.
 const EXECUTABLE: u16 = 0o111;
 
+/// Items are compared without their extended attributes. A move reads those separately.
+const COMPARE_XATTRS: bool = false;
+
 /// The nodes on the server that an upload may touch, by their path in the project.
 type RemoteNodes = HashMap<TreePath, NodeWithXattrs>;
 
@@ -75,6 +78,16 @@ pub struct UploadDeps<'a> {
     pub random: fn(&mut [u8]),
     /// Receives the outcome for each file.
     pub on_event: &'a (dyn Fn(UploadEvent<'_>) + Sync),
+}
+
+/// A local item that has been found, but not inspected yet.
+struct Candidate {
+    /// The path in the project.
+    path: TreePath,
+    shown: PathBuf,
+    absolute: Vec<u8>,
+    /// The mount id of the parent folder, or `None` for an item that the user has named.
+    parent_mount: Option<u64>,
 }
 
 /// A local file or folder to upload.
@@ -150,12 +163,19 @@ impl<'a> Upload<'a> {
         to: &'a DrivePath,
         check: Option<MoveCheck<'_>>,
     ) -> Result<Self> {
-        let root = LocalRoot::open(Path::new("/"), String::new(), Arc::default())?;
+        let unused_trash_name = String::new();
+        let root = LocalRoot::open(Path::new("/"), unused_trash_name, Arc::default())?;
         let is_move = check.is_some();
+        // This is a stack, so the sources are pushed in reverse.
         let mut found = Vec::new();
         for shown in sources.iter().rev() {
             match resolve(shown, to, check) {
-                Ok((path, absolute)) => found.push((path, shown.clone(), absolute, None)),
+                Ok((path, absolute)) => found.push(Candidate {
+                    path,
+                    shown: shown.clone(),
+                    absolute,
+                    parent_mount: None,
+                }),
                 Err(error) if is_move => (deps.on_event)(UploadEvent::Skipped(shown, error)),
                 Err(error) => return Err(error),
             }
@@ -163,7 +183,13 @@ impl<'a> Upload<'a> {
 
         let mut pending: BTreeMap<TreePath, Source> = BTreeMap::new();
         let mut moved_folders = Vec::new();
-        while let Some((path, shown, absolute, parent_mount)) = found.pop() {
+        while let Some(Candidate {
+            path,
+            shown,
+            absolute,
+            parent_mount,
+        }) = found.pop()
+        {
             let checked = match check {
                 Some(check) => check(Path::new(OsStr::from_bytes(&absolute))),
                 None => Ok(()),
@@ -177,19 +203,19 @@ impl<'a> Upload<'a> {
                     continue;
                 }
             };
-            if is_move && parent_mount.is_some_and(|id: u64| id != stat.mount_id) {
+            if is_move && parent_mount.is_some_and(|id| id != stat.mount_id) {
                 let error = Error::unsupported("another file system is mounted here");
                 (deps.on_event)(UploadEvent::Skipped(&shown, error));
                 continue;
             }
 
             for name in names {
-                found.push((
-                    join(&path, &name),
-                    shown.join(OsStr::from_bytes(&name)),
-                    join(&absolute, &name),
-                    Some(stat.mount_id),
-                ));
+                found.push(Candidate {
+                    path: join(&path, &name),
+                    shown: shown.join(OsStr::from_bytes(&name)),
+                    absolute: join(&absolute, &name),
+                    parent_mount: Some(stat.mount_id),
+                });
             }
 
             let source = Source {
@@ -250,7 +276,7 @@ impl<'a> Upload<'a> {
                 let before = done_bytes.fetch_add(bytes, Ordering::Relaxed);
                 report(before.saturating_add(bytes));
             };
-            advance(0);
+            report(done_bytes.load(Ordering::Relaxed));
 
             let (folder, remote) = self.list_remote(&sources)?;
             let UploadDeps {
@@ -401,6 +427,7 @@ impl UploadRound<'_> {
         for (path, outcome) in paths.iter().zip(outcomes) {
             if let Err(error) = outcome {
                 self.folders.remove(path);
+                // If the parent folder failed too, its failure covers this folder.
                 if self.folders.contains_key(parent(path)) {
                     self.fail(path, error)?;
                 }
@@ -446,18 +473,23 @@ impl UploadRound<'_> {
                 .stat
                 .is_linked
                 .then_some(source.stat.change_token.id.number);
+            // All files that fit in one request count as equally large.
             (source.size_bytes().max(MAX_UPLOAD_BYTES as u64), inode)
         };
         files.sort_by_key(|(_, source)| order(source));
         let mut groups = group_by_size(files, |(_, source)| source.size_bytes(), MAX_PUSH_ENTRIES);
-        groups.sort_by_key(|group| (order(group[0].1), group[0].0));
+        groups.sort_by_key(|group| {
+            let (first_path, first_source) = group[0];
+            (order(first_source), first_path)
+        });
 
         let active = AtomicUsize::new(0);
         for mut group in groups {
             let (_, first) = group[0];
             match self.send_group(&group, &active, advance) {
                 Err(error) if error.kind() == ErrorKind::NoSpace => {
-                    // Btrfs, XFS and ZFS release the space of deleted files with a delay.
+                    // Btrfs, XFS and ZFS release the space of deleted files with a delay. Flush the
+                    // file system if possible, and retry the remaining files once.
                     if let Ok(folder) =
                         std::fs::File::open(OsStr::from_bytes(parent(&first.absolute)))
                     {
@@ -478,12 +510,13 @@ impl UploadRound<'_> {
     fn check_not_published(&self, files: &[(&TreePath, &Source)]) -> Result<()> {
         let origin = self.writer.origin;
         for batch in files.chunks(MAX_MISSING_QUERY_IDS) {
+            // Sample one chunk of each file. If the server lacks it, a device may host the file.
             let mut samples = HashMap::new();
             for (path, _) in batch {
                 let remote = self
                     .remote
                     .get(*path)
-                    .and_then(|found| remote_item(found, false));
+                    .and_then(|found| remote_item(found, COMPARE_XATTRS));
                 if let Some(last_chunk) = known_chunks(origin, remote.as_ref())?.ids().last() {
                     samples.insert(last_chunk, &path[..]);
                 }
@@ -587,7 +620,8 @@ impl UploadRound<'_> {
         for (index, is_equal) in verified.into_iter().enumerate() {
             let Original { path, node, .. } = files[index];
             let version = versions.get(&node).copied();
-            let deleted = if is_equal && version.is_some() {
+            let is_still_on_server = version.is_some();
+            let deleted = if is_equal && is_still_on_server {
                 originals::delete(root, files, index)
             } else {
                 Err(Error::conflict(
@@ -635,7 +669,8 @@ impl UploadRound<'_> {
                 continue;
             }
 
-            // `.` stays. So does a mount point, or a folder in a read-only parent.
+            // A source named `.` has no file name, and stays. Errors are ignored, because a mount
+            // point or a folder in a read-only parent cannot be removed.
             if source.shown.file_name().is_some() {
                 let _ = root
                     .entry(&source.absolute)
@@ -684,7 +719,7 @@ impl UploadRound<'_> {
         let io_error = |e| LocalRoot::io_error(absolute, e);
         let entry = root.entry(absolute).map_err(io_error)?;
         let local = entry
-            .item(&stat, false)
+            .item(&stat, COMPARE_XATTRS)
             .map_err(io_error)?
             .map(|item| item.content);
         let symlink = local.filter(|content| matches!(content, ItemContent::Symlink(_)));
@@ -693,7 +728,7 @@ impl UploadRound<'_> {
         if symlink.is_none() && existing.is_some_and(|found| !found.node.is_file()) {
             return Err(Error::unsupported("it is not a regular file on the server"));
         }
-        let remote = existing.and_then(|found| remote_item(found, false));
+        let remote = existing.and_then(|found| remote_item(found, COMPARE_XATTRS));
         let file = ComparedFile {
             root,
             path: absolute,
@@ -737,7 +772,10 @@ impl UploadRound<'_> {
             new_item(ItemContent::File(manifest_root), attributes)
         };
 
-        let (node, mut steps) = self.writer.replace(at, remote.as_ref(), &item, false)?;
+        let needs_new_node = false;
+        let (node, mut steps) = self
+            .writer
+            .replace(at, remote.as_ref(), &item, needs_new_node)?;
         // Commit an unchanged file too, which adds nothing to its history. Only a commit proves
         // that the file still exists, makes its chunks durable, and makes the server keep a copy of
         // a published file.
@@ -805,7 +843,7 @@ impl UploadRound<'_> {
             return Ok(());
         }
         let Some(source) = self.upload.pending.lock().remove(path) else {
-            // The path leads to the destination.
+            // The path is not a source, so it is the destination or one of its ancestors.
             return Err(error.context(String::from_utf8_lossy(name(path))));
         };
         (self.upload.deps.on_event)(UploadEvent::Skipped(&source.shown, error));
@@ -859,7 +897,8 @@ fn inspect(
         .map_err(io_error)?;
     match (stat.kind, rival) {
         (FileType::Directory, _) if rival.is_none_or(Source::is_folder) => {
-            Ok((stat, root.names(path).map_err(io_error)?.1))
+            let (_, names) = root.names(path).map_err(io_error)?;
+            Ok((stat, names))
         }
         (_, Some(rival)) => Err(Error::exists(format!(
             "{} has the same destination",

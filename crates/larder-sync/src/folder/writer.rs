@@ -82,11 +82,13 @@ impl<'a> ServerWriter<'a> {
     /// Same as [`ServerWriter::reserve_id`].
     fn new_id(&self) -> Result<NodeId> {
         self.with_ids(|ids| {
+            let id = NodeId(ids.start);
             ids.start += 1;
-            NodeId(ids.start - 1)
+            id
         })
     }
 
+    /// Calls `take` with the unused ids, after reserving more if there are none.
     fn with_ids<T>(&self, take: impl FnOnce(&mut Range<u64>) -> T) -> Result<T> {
         let mut ids = self.ids.lock();
         if ids.is_empty() {
@@ -100,11 +102,13 @@ impl<'a> ServerWriter<'a> {
         if let Some(reason) = self.id_denial.get() {
             return Err(Error::denied(reason.clone()));
         }
-        self.origin.reserve_id_range().inspect_err(|error| {
-            if matches!(error.kind(), ErrorKind::Denied | ErrorKind::ReadOnly) {
-                self.id_denial.get_or_init(|| error.to_string());
-            }
-        })
+        let range = self.origin.reserve_id_range();
+        if let Err(error) = &range
+            && matches!(error.kind(), ErrorKind::Denied | ErrorKind::ReadOnly)
+        {
+            self.id_denial.get_or_init(|| error.to_string());
+        }
+        range
     }
 
     /// Discards the current range of ids, because they are already in use.
@@ -328,7 +332,9 @@ impl<'a> ServerWriter<'a> {
                 ..
             } = self.origin.push(batch)?;
             changes.into_iter().for_each(&mut observe);
-            self.has_sent.fetch_or(applied > 0, Ordering::Relaxed);
+            if applied > 0 {
+                self.has_sent.store(true, Ordering::Relaxed);
+            }
             outcomes.extend((0..applied).map(|_| Ok(())));
 
             match rejected {
@@ -340,6 +346,7 @@ impl<'a> ServerWriter<'a> {
                     ErrorKind::Unavailable => {
                         outcomes.push(Err(Error::new(ErrorKind::Locked, error.to_string())));
                     }
+                    // The id of a new node may already be in use, so a retry needs fresh ids.
                     ErrorKind::Invalid => {
                         self.drop_ids()?;
                         outcomes.push(Err(error));

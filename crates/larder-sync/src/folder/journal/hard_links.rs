@@ -16,6 +16,7 @@ impl Journal {
         path: &[u8],
         is_wanted: impl Fn(&CommonState) -> bool,
     ) -> Option<(&TreePath, &CommonState)> {
+        // A local file has no id if its file system does not record birth times.
         if id.number == 0 {
             return None;
         }
@@ -34,6 +35,7 @@ impl Journal {
         let others = names
             .filter(|(_, name)| name != path)
             .filter_map(|(_, name)| synced.get_key_value(name));
+        // The index may contain stale entries.
         let links = others.filter(|(_, synced)| synced.local.id == id || synced.remote.id == id);
         links.take(MAX_LINKS).find(|(_, synced)| is_wanted(synced))
     }

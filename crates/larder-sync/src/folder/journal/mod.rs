@@ -179,8 +179,9 @@ impl Journal {
 
     /// Compacts the file if most of it is stale.
     fn compact_if_stale(&mut self) -> Result<()> {
-        let is_mostly_stale =
-            self.record_count > 2 * (self.synced.len() + self.times.len()) + STALE_RECORD_SLACK;
+        let live_count = self.synced.len() + self.times.len();
+        let stale_count = self.record_count.saturating_sub(live_count);
+        let is_mostly_stale = stale_count > live_count + STALE_RECORD_SLACK;
         if is_mostly_stale || self.position_bytes > MAX_POSITION_BYTES {
             self.rewrite()
         } else {
@@ -295,7 +296,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Returns a number that grows with each commit.
+    /// Returns a number that grows with each commit that does more than begin or end steps.
     pub(super) fn commit_count(&self) -> u64 {
         self.commit_count
     }
@@ -350,6 +351,7 @@ impl Journal {
 
     /// Returns the entries of `folder` that have a common state, in the order of their names.
     pub(super) fn entries(&self, folder: &[u8]) -> Vec<(&[u8], &CommonState)> {
+        // An entry's name starts after the folder's path and a slash.
         let start = if folder.is_empty() {
             0
         } else {

@@ -1,6 +1,7 @@
 //! Write-ahead intent records for sync steps. After an interruption, they keep the next run from
 //! mistaking this device's own changes for another client's changes.
 
+use crate::folder::entry::is_known_id;
 use crate::folder::journal::{JournalRecord, PendingStep, StepKind};
 use crate::folder::root::TRASH;
 use crate::folder::round::Round;
@@ -117,7 +118,7 @@ impl Round<'_> {
             return false;
         };
         let found = |path: &[u8]| self.root.entry(path).and_then(|entry| entry.stat()).ok();
-        if id.number != 0 && found(path).is_some_and(|found| found.change_token.id == *id) {
+        if is_known_id(*id) && found(path).is_some_and(|found| found.change_token.id == *id) {
             return true;
         }
 
@@ -131,10 +132,11 @@ impl Round<'_> {
             return false;
         }
 
+        // The item has left its old path. Only a replacement can fail after that point.
         let Some(old) = replaces else { return true };
         let still_has_old_item = match found(path) {
-            Some(now) if old.id.number == 0 => now.change_token == *old,
-            Some(now) => now.change_token.id == old.id,
+            Some(current) if is_known_id(old.id) => current.change_token.id == old.id,
+            Some(current) => current.change_token == *old,
             None => false,
         };
         !still_has_old_item && !self.is_trashed(path, *id)
@@ -149,7 +151,7 @@ impl Round<'_> {
             .names(TRASH.as_bytes())
             .map(|(_, names)| names)
             .unwrap_or_default();
-        id.number != 0
+        is_known_id(id)
             && runs.iter().any(|run| {
                 let trash_path = join(&join(TRASH.as_bytes(), run), path);
                 let found = self.root.entry(&trash_path).and_then(|entry| entry.stat());

@@ -32,6 +32,7 @@ impl Round<'_> {
     pub(super) fn execute(&self, plan: SyncPlan) -> Result<()> {
         let mut records = Vec::new();
         let mut creates_and_renames = Vec::new();
+        // These two are indexed by the `Side` that changes: local first, then remote.
         let mut copies = [Vec::new(), Vec::new()];
         let mut deletions = [Vec::new(), Vec::new()];
         for action in plan.actions {
@@ -78,6 +79,7 @@ impl Round<'_> {
         self.delete_remote(linked)?;
 
         let [to_receive, to_send] = copies;
+        // An item that was replaced on one side counts as gone there, like a deleted item.
         self.record_gone(Side::Remote, &to_receive)?;
         self.record_gone(Side::Local, &to_send)?;
         self.send(to_send)?;
@@ -123,7 +125,7 @@ impl Round<'_> {
     }
 
     fn create_and_rename_local(&self, actions: Vec<SyncAction>) -> Result<()> {
-        let mut paths: HashSet<TreePath> = HashSet::new();
+        let mut changed_paths: HashSet<TreePath> = HashSet::new();
         let intents: Vec<JournalRecord> = actions
             .iter()
             .filter_map(|action| self.rename_intent(action))
@@ -137,14 +139,14 @@ impl Round<'_> {
 
         for action in actions {
             let has_folder =
-                |path: &[u8]| paths.contains(parent(path)) || self.has_local_parent(path);
+                |path: &[u8]| changed_paths.contains(parent(path)) || self.has_local_parent(path);
             match action {
                 SyncAction::MakeFolder(Side::Local, path) if has_folder(&path) => {
                     match self.make_local_folder(&path) {
                         Ok(created) => {
                             self.tracker.update(|summary| summary.received += 1);
                             records.extend(created);
-                            paths.insert(path);
+                            changed_paths.insert(path);
                         }
                         Err(error) => self.tracker.record_failure(&path, error)?,
                     }
@@ -159,7 +161,7 @@ impl Round<'_> {
                     if let Ok(renamed) = self.rename_local(&base_path, &from, &to) {
                         self.tracker.update(|summary| summary.renamed += 1);
                         records.extend(renamed);
-                        paths.extend([from, to]);
+                        changed_paths.extend([from, to]);
                     }
                 }
                 _ => {}
@@ -167,7 +169,7 @@ impl Round<'_> {
         }
 
         self.root
-            .sync_names(paths.iter())
+            .sync_names(changed_paths.iter())
             .map_err(|e| LocalRoot::io_error(b"the folder", e))?;
         self.record(records)
     }
@@ -251,6 +253,7 @@ impl Round<'_> {
             number: node.0,
             birth_time: self.writer.now,
         };
+        // A folder's mtime is not part of its common state. The `Times` record below stores it.
         remote.attributes.mtime = Timestamp::default();
         let synced = CommonState {
             local: row.local_change_token().unwrap_or_default(),
@@ -382,6 +385,7 @@ impl Round<'_> {
 
         for (change, outcome) in changes.iter().zip(outcomes) {
             match outcome {
+                // The first record shows what kind of change this was.
                 Ok(()) => self.tracker.update(|summary| match change.on_success[0] {
                     JournalRecord::Moved { .. } => summary.renamed += 1,
                     JournalRecord::Forgotten(_) => summary.deleted += 1,
