@@ -50,6 +50,7 @@ pub(crate) fn hash_mismatch_error() -> Error {
 /// Converts a local I/O error, using `description` as the message. The kind is never
 /// `Unavailable`, which is reserved for server failures.
 pub(crate) fn disk_error(description: impl Into<String>, e: std::io::Error) -> Error {
+    // This temporary error only serves to reuse the mapping of kinds in `Error::io`.
     let kind = match Error::io("", e.kind().into()).kind() {
         ErrorKind::Unavailable => ErrorKind::Unsupported,
         kind => kind,

@@ -89,7 +89,7 @@ impl Stoppable for CrawlTask {
 }
 
 impl CrawlTask {
-    /// Queues the new folders among `changes`.
+    /// Queues every node that gained a name, because `changes` does not say which are folders.
     fn add_folders(&self, changes: &[CatalogChange]) {
         let new_nodes = changes.iter().filter_map(|change| match change {
             CatalogChange::Linked { node, .. } => Some(*node),
@@ -168,7 +168,8 @@ impl CrawlTask {
 
     /// Lists a folder, unless that was done before, and queues the folders in it.
     fn visit(&self, folder: NodeId) -> Result<()> {
-        if !self.state.lock().seen.insert(folder) {
+        let is_first_visit = self.state.lock().seen.insert(folder);
+        if !is_first_visit {
             return Ok(());
         }
         let Err(error) = self.list(folder) else {

@@ -122,7 +122,8 @@ impl<'a> Download<'a> {
 
             missing_bytes += located.extent.len_bytes;
             let index = *index_by_id.entry(id).or_insert(missing.len());
-            if index == missing.len() {
+            let is_first_occurrence = index == missing.len();
+            if is_first_occurrence {
                 missing.push(MissingChunk {
                     id,
                     length,
@@ -249,8 +250,8 @@ impl<'a> Download<'a> {
         })
     }
 
-    /// Returns the file and, after a request has failed, a request's worth of missing chunks. They
-    /// include all that the last failed request did not receive.
+    /// Returns the file's id and the last batch of missing chunks. A failed request puts its chunks
+    /// at the end of the queue, so this batch includes every chunk that the request did not get.
     pub fn interrupted_chunks(&self) -> (NodeId, Vec<ChunkId>) {
         let missing = self.missing.lock();
         let start = missing.len().saturating_sub(CHUNKS_PER_REQUEST);
@@ -263,7 +264,10 @@ impl<'a> Download<'a> {
     fn next_batch(&self) -> Option<Vec<MissingChunk>> {
         let mut missing = self.missing.lock();
         let count = missing.len().min(CHUNKS_PER_REQUEST);
-        (count > 0).then(|| missing.drain(..count).collect())
+        if count == 0 {
+            return None;
+        }
+        Some(missing.drain(..count).collect())
     }
 
     /// Downloads a batch of chunks, and returns the chunks that did not arrive.

@@ -112,6 +112,7 @@ struct ProtectedSet {
     outbox_len: u64,
     fetching_count: usize,
     in_use: HashSet<NodeId>,
+    /// The position in the catalog's change feed just before the set was computed.
     cursor: Cursor,
 }
 
@@ -275,7 +276,8 @@ impl EvictionTask {
         let start = Instant::now();
         let log_bytes = self.store.log_bytes()?;
         let is_requested = reason != EvictionReason::Idle;
-        if !is_requested && (log_bytes <= self.capacity.limit_bytes() || start < last.idle_until) {
+        let is_due = log_bytes > self.capacity.limit_bytes() && start >= last.idle_until;
+        if !is_requested && !is_due {
             return Ok(());
         }
 
@@ -382,6 +384,7 @@ impl EvictionTask {
             evicted.remaining_bytes
         };
         self.capacity.finish_eviction(Some(remaining_bytes));
+        // If eviction is no longer allowed, it may have been cut short.
         Ok(self.may_evict(reason))
     }
 
@@ -393,8 +396,9 @@ impl EvictionTask {
             .catalog()
             .outbox()
             .is_some_and(|outbox| outbox.is_recovering());
-        !self.capacity.is_shut_down()
-            && (!is_recovering || matches!(reason, EvictionReason::DiskFull { .. }))
+        let is_full = matches!(reason, EvictionReason::DiskFull { .. });
+        let waits_for_recovery = is_recovering && !is_full;
+        !self.capacity.is_shut_down() && !waits_for_recovery
     }
 
     fn evict(
@@ -425,6 +429,7 @@ impl EvictionTask {
             return Ok(());
         };
         let Some(changed) = self.changed_since(&protected_set.cursor)? else {
+            // Too much has changed, so wake the pinner, which checks all pinned files.
             self.drive.subscribers().notify_records();
             return Ok(());
         };
@@ -436,8 +441,7 @@ impl EvictionTask {
             }
             let outcome = fetcher.pin(id);
             if !matches!(outcome, Ok(PinOutcome::Local | PinOutcome::Fetching)) {
-                // This notification wakes the pinner, which checks all pinned files and fetches
-                // their missing chunks.
+                // Leave this file and the remaining files to the pinner.
                 self.drive.subscribers().notify_records();
                 return Ok(());
             }

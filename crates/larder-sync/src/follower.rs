@@ -49,8 +49,8 @@ struct FollowTask {
 impl FeedFollower {
     /// Starts applying the server's changes to the drive.
     pub fn start(deps: SyncDeps) -> Result<Self> {
-        let random = deps.drive.clone();
-        let crawler = NamespaceCrawler::start(&deps.mirror, move || random.jitter())?;
+        let drive = deps.drive.clone();
+        let crawler = NamespaceCrawler::start(&deps.mirror, move || drive.jitter())?;
         let disconnects = AtomicU64::new(0);
         let shared = Arc::new(FollowTask {
             deps,
@@ -63,13 +63,19 @@ impl FeedFollower {
             last_id_error: Mutex::default(),
         });
         let worker = Worker::spawn("larder-follow", &shared, FollowTask::run)?;
-        let lacks_ids = shared.deps.mirror.lacks_ids();
-        let id_worker =
-            lacks_ids.then(|| Worker::spawn("larder-ids", &shared, FollowTask::request_ids));
+        let id_worker = if shared.deps.mirror.lacks_ids() {
+            Some(Worker::spawn(
+                "larder-ids",
+                &shared,
+                FollowTask::request_ids,
+            )?)
+        } else {
+            None
+        };
         Ok(Self {
             shared,
             worker,
-            id_worker: id_worker.transpose()?,
+            id_worker,
         })
     }
 
@@ -107,7 +113,9 @@ impl FeedFollower {
     /// Stops the threads and aborts all calls to the server.
     pub fn stop(&self) {
         self.worker.shut_down();
-        self.id_worker.iter().for_each(Worker::shut_down);
+        if let Some(id_worker) = &self.id_worker {
+            id_worker.shut_down();
+        }
     }
 }
 
@@ -175,6 +183,7 @@ impl FollowTask {
             self.refresh_rules()?;
         }
         *self.last_error.lock() = None;
+
         let rules_version = self
             .deps
             .drive
@@ -210,6 +219,7 @@ impl FollowTask {
 
     /// Returns the delay before the next attempt, honoring any `Retry-After` in `error`.
     fn retry_delay(&self, retry: &mut Retry, error: Option<&Error>) -> Duration {
+        // Any starting point will do, because only the distance to the deadline is needed.
         let now = Tick::default();
         retry
             .failed(

@@ -64,7 +64,10 @@ pub fn parallel_for_each<I>(
         }
         run();
     });
-    failure.into_inner().map_or(Ok(()), Err)
+    match failure.into_inner() {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
 }
 
 /// Splits items into groups that are each worth one request: at most `max_count` items, and at most

@@ -114,6 +114,7 @@ impl KnownChunks {
         let Some(ManifestEntry::Extent(known)) = self.manifest.locate(offset).next() else {
             return None;
         };
+        // Skip the whole pieces of a long hole that lie before `offset`.
         let longest = MAX_BYTES as u64;
         let skipped = (offset - known.start) / longest * longest;
         let len_bytes = (known.extent.len_bytes - skipped).min(longest);
@@ -175,7 +176,8 @@ impl<'a> ParallelChunker<'a> {
             return Ok(false);
         }
         let wanted = self.threads * PART_BYTES + LOOKAHEAD_BYTES - self.bytes.len();
-        self.at_eof = stream.take(wanted as u64).read_to_end(&mut self.bytes)? < wanted;
+        let received = stream.take(wanted as u64).read_to_end(&mut self.bytes)?;
+        self.at_eof = received < wanted;
         Ok(true)
     }
 
@@ -194,6 +196,7 @@ impl<'a> ParallelChunker<'a> {
         Ok(())
     }
 
+    /// Searches the parts of the buffer in parallel, and joins their chunks into one sequence.
     fn cuts(&self) -> Result<Vec<ChunkCut>> {
         let limit = if self.at_eof {
             self.bytes.len()
@@ -238,9 +241,11 @@ impl<'a> ParallelChunker<'a> {
     /// itself if there is none.
     fn start_before(&self, offset: usize) -> usize {
         let known_offset = self.shift.wrapping_add(offset as u64);
-        self.known.extent_at(known_offset).map_or(offset, |known| {
-            offset.saturating_sub((known_offset - known.start) as usize)
-        })
+        let Some(known) = self.known.extent_at(known_offset) else {
+            return offset;
+        };
+        let offset_in_chunk = (known_offset - known.start) as usize;
+        offset.saturating_sub(offset_in_chunk)
     }
 
     /// Returns consecutive chunks, starting at the start of `range`. The last chunk ends at or
@@ -312,16 +317,16 @@ impl<'a> ParallelChunker<'a> {
 
         // If the chunk is known at another offset, bytes were inserted or removed before it, and
         // everything after it has shifted too.
-        let known_start = if is_at_expected_offset {
-            None
+        let shift = if !is_at_expected_offset && let Some(known_start) = self.known.offset_of(&id) {
+            known_start.wrapping_sub(offset as u64)
         } else {
-            self.known.offset_of(&id)
+            shift
         };
         ChunkCut {
             offset,
             len,
             id,
-            shift: known_start.map_or(shift, |known_start| known_start.wrapping_sub(offset as u64)),
+            shift,
         }
     }
 }

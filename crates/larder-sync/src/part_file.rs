@@ -116,6 +116,7 @@ impl PartFile {
             OFlags::RDWR
         };
 
+        // `mkdirat` returns no descriptor, so a new folder is opened like an existing one.
         let created = if is_folder {
             fs::mkdirat(&parent, name, Mode::RWXU).map(|()| None)
         } else {

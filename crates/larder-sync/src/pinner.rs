@@ -99,6 +99,7 @@ impl ScanQueue {
 
     fn on_event(&self, event: &CommitEvent<'_>, placements: &Placements) {
         let mut state = self.state.lock();
+        // An event without changes means that records, such as the rules, have changed.
         if event.changes.is_empty() {
             state.needs_full_scan = true;
         } else if placements
@@ -125,9 +126,9 @@ impl ScanQueue {
 
         // Wake the thread only if there is work for it. Waking it for each of thousands of changes
         // would cost as much as the changes themselves.
-        let is_idle = !state.needs_full_scan && state.nodes.is_empty();
+        let has_work = state.needs_full_scan || !state.nodes.is_empty();
         drop(state);
-        if !is_idle {
+        if has_work {
             self.changed.notify_all();
         }
     }
@@ -140,7 +141,8 @@ impl ScanQueue {
             if state.stopped {
                 return None;
             }
-            if std::mem::take(&mut state.needs_full_scan) {
+            if state.needs_full_scan {
+                state.needs_full_scan = false;
                 state.nodes.clear();
                 state.failed.clear();
                 state.retry_at = None;
@@ -256,6 +258,7 @@ impl PinTask {
         while let Some(task) = self.queue.next(&mut pending_folders) {
             let _span = tracing::debug_span!("pin").entered();
             let outcome = match &task {
+                // `next` has already queued the root folder, which starts the scan itself.
                 ScanTask::FullScan => self.cancel_unwanted_fetches(),
                 ScanTask::Node(id) => self.scan_node(*id, &mut pending_folders),
                 ScanTask::Folder(cursor) => self.scan_page(cursor, &mut pending_folders),
@@ -280,9 +283,9 @@ impl PinTask {
         let Some(fetcher) = self.drive.fetcher() else {
             return Ok(());
         };
-        fetcher.retain(|id, is_pinned| match self.placement(id) {
+        fetcher.retain(|id, is_only_for_pin| match self.placement(id) {
             Ok(Placement::Excluded) => false,
-            Ok(Placement::OnDemand) => !is_pinned,
+            Ok(Placement::OnDemand) => !is_only_for_pin,
             Ok(Placement::Pinned) | Err(_) => true,
         })?;
         Ok(())

@@ -84,7 +84,8 @@ impl<'a> Receiver<'a> {
         let mut wanted = Vec::new();
         for (node, root) in files.filter(|(_, root)| root.depth == 0) {
             for &Extent { id, len_bytes } in self.missing_from_batch(root) {
-                if lengths.insert(id, len_bytes).is_none() {
+                let is_first_occurrence = lengths.insert(id, len_bytes).is_none();
+                if is_first_occurrence {
                     wanted.push(FileChunk { node, id });
                 }
             }

@@ -129,7 +129,7 @@ impl ServedChunks {
         let found = self.drive.fetcher()?.slices_for(request)?;
         // Check this last, because the file may be modified in the meantime.
         let queued = MirrorStore::new(self.catalog.clone())
-            .pending_step_count(request.node, None)
+            .pending_step_count(request.node)
             .ok()?;
         (queued == 0).then_some(found)
     }
@@ -147,9 +147,10 @@ impl ServedChunks {
             last_attempt.change_token != self.change_token()
                 && last_attempt.finished_at.elapsed() >= last_attempt.duration * idle_factor
         };
-        self.last_attempt
-            .try_lock()
-            .is_some_and(|last_attempt| last_attempt.is_none_or(is_old))
+        let Some(last_attempt) = self.last_attempt.try_lock() else {
+            return false;
+        };
+        last_attempt.is_none_or(is_old)
     }
 
     /// Rebuilds the list, unless another thread is already doing so. Reads every node in the

@@ -39,16 +39,16 @@ impl SharedIds {
             read => read.map_err(|e| self.io_error(e))?,
         };
 
-        let mut used = UsedBlocks::decode(&saved);
-        let mut ids = used.as_mut().and_then(|used| used.reserve(random));
-        if ids.is_none() {
-            ids = used.insert(UsedBlocks::new(new_range()?)).reserve(random);
+        if let Some(mut used) = UsedBlocks::decode(&saved)
+            && let Some(ids) = used.reserve(random)
+        {
+            self.disk().replace(RANGE_FILE, &used.encode())?;
+            return Ok(ids);
         }
 
-        self.disk().replace(
-            RANGE_FILE,
-            &used.map_or_else(Vec::new, |used| used.encode()),
-        )?;
+        let mut used = UsedBlocks::new(new_range()?);
+        let ids = used.reserve(random);
+        self.disk().replace(RANGE_FILE, &used.encode())?;
         ids.ok_or_else(|| Error::corrupt("a new id range has no free block"))
     }
 

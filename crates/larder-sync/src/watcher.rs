@@ -128,7 +128,7 @@ impl FolderWatcher {
         self.changes.state.lock().watched.remove(folder);
         // A folder that was deleted or replaced by a file shows up as a change to its parent, and
         // so does a folder that becomes readable.
-        let is_gone = match &error.kind {
+        let is_reported_by_parent = match &error.kind {
             ErrorKind::PathNotFound => true,
             ErrorKind::Io(e) => {
                 matches!(
@@ -138,7 +138,7 @@ impl FolderWatcher {
             }
             _ => false,
         };
-        if !is_gone {
+        if !is_reported_by_parent {
             let was_limited = std::mem::replace(&mut *self.is_limited.lock(), true);
             if !was_limited {
                 tracing::warn!(%error, "folders cannot be watched");
@@ -191,13 +191,15 @@ impl FolderChanges {
 
         state.all_changed |= state.folders.len() > MAX_FOLDERS;
         let now = Instant::now();
-        state.times = Some((state.times.map_or(now, |(first, _)| first), now));
+        let first = state.times.map_or(now, |(first, _)| first);
+        state.times = Some((first, now));
         drop(state);
         self.changed.notify_all();
     }
 
     /// Marks `folder` as changed, so that it is compared again.
     pub fn mark_changed(&self, folder: &Path) {
+        // An event marks the parent of its path, so make up an entry inside the folder.
         let paths = vec![folder.join("changed")];
         self.handle_event(Ok(Event {
             kind: EventKind::Any,

@@ -27,23 +27,27 @@ pub(super) fn mergeable_folder(
     created: &NodeWithXattrs,
     remote: &ServerState,
 ) -> Result<Option<NodeWithXattrs>> {
-    if !created.node.is_folder() || !remote.exists(at.0) {
+    let (parent, name) = at;
+    if !created.node.is_folder() || !remote.exists(*parent) {
         return Ok(None);
     }
     let Some(theirs) = remote.lookup(at).and_then(|id| remote.folders.get(&id)) else {
         return Ok(None);
     };
     let id = created.node.id;
-    let local_entry = store.catalog().lookup(at.0, &at.1);
+    let local_entry = store.catalog().lookup(*parent, name);
     if !local_entry.is_ok_and(|node| node.id == id) {
         return Ok(None);
     }
 
     let moves_or_removes_folder = |step: &OutboxStep| match step {
         OutboxStep::Rename { node, over, .. } => {
-            *node == id || over.as_ref().is_some_and(|o| o.0 == id)
+            *node == id || over.as_ref().is_some_and(|(replaced, _)| *replaced == id)
         }
-        OutboxStep::Exchange { a, b } => a.1 == id || b.1 == id,
+        OutboxStep::Exchange {
+            a: (_, a),
+            b: (_, b),
+        } => *a == id || *b == id,
         OutboxStep::Unlink { node, .. } | OutboxStep::Undelete { node, .. } => *node == id,
         _ => false,
     };
@@ -82,7 +86,7 @@ pub(super) fn is_same_file(
 
     // Another client may have moved the server's file to this name. If that file has pending local
     // changes, the two files will not stay identical.
-    if store.pending_step_count(server_id, None)? > 0 {
+    if store.pending_step_count(server_id)? > 0 {
         return Ok(false);
     }
 
@@ -109,7 +113,7 @@ pub(super) fn is_rename_onto_identical(
     else {
         return Ok(false);
     };
-    let Some(Some(file)) = remote.nodes.get(id) else {
+    let Some(file) = remote.node(*id) else {
         return Ok(false);
     };
     if file.is_folder() || file.nlink != 1 || !remote.exists(to.0) {
@@ -121,10 +125,10 @@ pub(super) fn is_rename_onto_identical(
 
     // One pending step on the server's file is allowed if it is the rename itself, replacing that
     // file.
-    let own_step_count = u32::from(over.as_ref().is_some_and(|over| over.0 == server_id));
-    if !local::local_node(store.catalog(), *id)?.is_some_and(|file| is_new(&file))
-        || store.pending_step_count(server_id, None)? > own_step_count
-    {
+    let replaces_server_file = matches!(over, Some((replaced, _)) if *replaced == server_id);
+    let allowed_steps = if replaces_server_file { 1 } else { 0 };
+    let is_new_file = local::local_node(store.catalog(), *id)?.is_some_and(|file| is_new(&file));
+    if !is_new_file || store.pending_step_count(server_id)? > allowed_steps {
         return Ok(false);
     }
 
@@ -151,8 +155,8 @@ fn is_any_queued(
     matches_step: impl Fn(&OutboxStep) -> bool,
 ) -> Result<bool> {
     let step_count = match touching {
-        TouchedItem::Node(id) => store.pending_step_count(id, None)?,
-        TouchedItem::Name((folder, name)) => store.pending_step_count(*folder, Some(name))?,
+        TouchedItem::Node(id) => store.pending_step_count(id)?,
+        TouchedItem::Name((folder, name)) => store.pending_name_step_count(*folder, name)?,
     };
     // Usually no other step touches the item, so avoid scanning the outbox, which may be long.
     if step_count <= 1 {

@@ -43,6 +43,8 @@ pub(super) fn location_of(catalog: &dyn Catalog, node: &Node) -> Result<Location
             }
         }
     }
+
+    // No name is known, so make one up from the node's id.
     Ok((NodeId::ROOT, Name::new(node.id.to_string())?))
 }
 
@@ -100,7 +102,8 @@ pub(super) fn last_known_path(catalog: &dyn Catalog, folder: NodeId) -> Result<V
     let mut current = folder;
     // Two devices may have moved two folders into each other.
     let mut seen = HashSet::new();
-    while current != NodeId::ROOT && seen.insert(current) {
+    while current != NodeId::ROOT && !seen.contains(&current) {
+        seen.insert(current);
         let Some(node) = local_node(catalog, current)? else {
             break;
         };

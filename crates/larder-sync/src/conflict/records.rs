@@ -73,6 +73,7 @@ impl Mirror {
         if count < MAX_RECORDS {
             ops.push(conflict.record_op());
         }
+        // An unrecorded conflict counts too, so that the count reaches the next pruning.
         *cached_count = Some(count + 1);
         Ok(ops)
     }
@@ -84,7 +85,8 @@ pub(super) fn recorded_conflicts(catalog: &dyn Catalog) -> Result<Vec<Conflict>>
         |id| local::local_node(catalog, id).map(|node| node.is_some_and(|node| node.nlink > 0));
     let mut live = Vec::new();
     for record in records(catalog, RawTable::Conflicts) {
-        let conflict = Conflict::decode(&record?.1)?;
+        let (_, value) = record?;
+        let conflict = Conflict::decode(&value)?;
         if is_live(conflict.theirs())? && is_live(conflict.ours)? {
             live.push(conflict);
         }

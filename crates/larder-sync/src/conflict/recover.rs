@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 
 /// Maximum number of ancestor folders to recreate under the recovery folder. If the old path is
 /// deeper, the folders nearest to the recovered node are kept.
-const MAX_PATH_DEPTH: usize = 64;
+const MAX_RECREATED_DEPTH: usize = 64;
 
 /// A rewritten entry that creates its nodes in the recovery folder.
 struct Recovery {
@@ -28,6 +28,7 @@ struct Recovery {
     steps: Vec<OutboxStep>,
     /// The names that the rewritten entry uses.
     used_names: HashMap<Location, NodeId>,
+    /// The id of each old folder, and the folder that receives its contents.
     merged: Vec<(NodeId, Box<NodeWithXattrs>)>,
     redirected: Vec<Redirect>,
     conflicts: Vec<Conflict>,
@@ -53,6 +54,7 @@ impl Mirror {
 
         for step in &entry.steps {
             match step {
+                // The node is already in the recovery folder, and can keep its id.
                 OutboxStep::Create { at, node }
                     if !is_id_taken(&node.node)
                         && self.is_below(at, &recovery.recovery_folder, &entry.steps)? =>
@@ -67,6 +69,7 @@ impl Mirror {
                         node: node.clone(),
                     });
                 }
+                // The folder is already in the recovery folder, but its id is taken.
                 OutboxStep::Create { at, node }
                     if node.node.is_folder()
                         && self.is_below(at, &recovery.recovery_folder, &entry.steps)? =>
@@ -174,7 +177,7 @@ impl Mirror {
                 None => {}
             }
             if recovery.used_names.contains_key(&to) {
-                to.1 = name.with_label(&format!("recovered {id}"))?;
+                to = (parent, name.with_label(&format!("recovered {id}"))?);
             }
             recovery.record_conflict(id, path(&folder_path, name), now);
             recovery.create(local::with_xattrs(self.local(), node.clone())?, to, id);
@@ -377,12 +380,13 @@ impl Mirror {
         let names = names
             .strip_prefix(std::slice::from_ref(&recovery_folder))
             .unwrap_or(names);
-        let names = &names[names.len().saturating_sub(MAX_PATH_DEPTH)..];
+        let names = &names[names.len().saturating_sub(MAX_RECREATED_DEPTH)..];
 
         let mut parent = NodeId::ROOT;
         let mut original = self.local().node(NodeId::ROOT)?;
         for (depth, name) in std::iter::once(&recovery_folder).chain(names).enumerate() {
-            if depth > 0
+            let is_recovery_folder = depth == 0;
+            if !is_recovery_folder
                 && let Some(node) = local::local_entry(self.local(), &(original.id, name.clone()))?
                 && node.is_folder()
             {
@@ -428,18 +432,18 @@ impl Mirror {
             })
         };
 
-        let mut at = at.clone();
+        let (mut parent, mut name) = at.clone();
         for _ in 0..name::MAX_PATH_DEPTH {
-            if at.0 == NodeId::ROOT {
-                return Ok(at.1 == *recovery_folder);
+            if parent == NodeId::ROOT {
+                return Ok(name == *recovery_folder);
             }
-            let local_parent = local::local_node(self.local(), at.0)?;
-            if let Some(location) = created_location(at.0) {
-                at = location;
+            let local_parent = local::local_node(self.local(), parent)?;
+            if let Some(location) = created_location(parent) {
+                (parent, name) = location;
             } else if let Some(folder) = local_parent
-                && let Some(name) = folder.name
+                && let Some(folder_name) = folder.name
             {
-                at = (folder.parent, name);
+                (parent, name) = (folder.parent, folder_name);
             } else {
                 return Ok(false);
             }
@@ -498,7 +502,8 @@ impl Recovery {
         self.used_names.insert(at.clone(), id);
 
         // Omit extended attributes. The server may reject one, and that must not hold up the
-        // content.
+        // content. The mode must then stand in for the ACL. If the ACL cannot be decoded, only the
+        // owner keeps access.
         if let Some((_, acl)) = original.xattrs.iter().find(|(name, _)| name == acl::ACCESS) {
             node.mode = match Acl::decode(acl) {
                 Ok(acl) => acl.mode_for_copy(node.mode),

@@ -23,8 +23,10 @@ impl Replacement<'_> {
         at: Location,
         remote: &mut ServerState,
     ) -> Result<Option<Location>> {
-        if !remote.exists(at.0) {
-            return Ok(self.restore_folders(at.0, remote)?.then_some(at));
+        let (parent, _) = at;
+        if !remote.exists(parent) {
+            let is_restored = self.restore_folders(parent, remote)?;
+            return Ok(if is_restored { Some(at) } else { None });
         }
         let Some(occupant) = remote.lookup(&at).filter(|occupant| *occupant != node) else {
             return Ok(Some(at));
@@ -36,7 +38,8 @@ impl Replacement<'_> {
     }
 
     /// Restores a folder and any ancestors that may have been deleted, topmost first. Restoring an
-    /// existing folder is a no-op. Returns false if one of the folders is unknown locally.
+    /// existing folder is a no-op. Returns false if one of the folders is unknown locally, or if
+    /// there are too many.
     fn restore_folders(&mut self, folder: NodeId, remote: &mut ServerState) -> Result<bool> {
         let mut chain = Vec::new();
         let mut current = folder;

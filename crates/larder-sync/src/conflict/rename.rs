@@ -30,7 +30,9 @@ impl Replacement<'_> {
         };
         let node = *node;
         let occupant = remote.lookup(to);
-        if remote.lookup(from) != Some(node) || occupant == Some(node) || !remote.exists(node) {
+        let has_old_name = remote.lookup(from) == Some(node) && remote.exists(node);
+        let has_new_name = occupant == Some(node);
+        if !has_old_name || has_new_name {
             return Ok(());
         }
 
@@ -40,8 +42,9 @@ impl Replacement<'_> {
             to,
             over: None,
         };
-        let is_expected = |(id, expected_content): &(NodeId, Option<ManifestRoot>)| {
+        let is_expected_file = |(id, expected_content): &(NodeId, Option<ManifestRoot>)| {
             occupant == Some(*id)
+                && remote.node(*id).is_some_and(|node| !node.is_folder())
                 && expected_content
                     .as_ref()
                     .is_none_or(|expected_content| remote.has_content(*id, expected_content))
@@ -53,18 +56,16 @@ impl Replacement<'_> {
                 // The name is free, so the move itself must be impossible, such as moving a folder
                 // into itself.
             }
-            Some(over) if is_expected(over) && remote.nodes.get(&over.0).is_some_and(is_file) => {}
+            Some(over) if is_expected_file(over) => {
+                // The file to replace is unchanged, so here too the move itself must be impossible.
+            }
+            // The file to replace is gone, so a plain rename is enough.
             Some(_) if occupant.is_none() && parent_exists => {
                 self.steps.push(rename_to(to.clone()))
             }
             // Keep the server's identical file, just as when a create of that name is rejected.
             _ if equivalent::is_rename_onto_identical(self.store, step, remote)? => {
-                let expected_content = remote
-                    .nodes
-                    .get(&node)
-                    .and_then(Option::as_ref)
-                    .and_then(Node::manifest_root)
-                    .cloned();
+                let expected_content = remote.node(node).and_then(Node::manifest_root).cloned();
                 let at = from.clone();
                 self.steps.push(OutboxStep::Unlink {
                     at,
@@ -81,8 +82,4 @@ impl Replacement<'_> {
         }
         Ok(())
     }
-}
-
-fn is_file(node: &Option<Node>) -> bool {
-    node.as_ref().is_some_and(|node| !node.is_folder())
 }

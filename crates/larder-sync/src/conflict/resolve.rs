@@ -63,8 +63,10 @@ pub(super) struct Replacement<'a> {
     entry_number: u64,
     pub(super) options: &'a ResolveOptions<'a>,
     pub(super) steps: Vec<OutboxStep>,
+    /// A node that needs a different name, with its intended location and its new location.
     pub(super) moved: Option<(NodeId, Location, Location)>,
     redirected: Option<Redirect>,
+    /// A locally created folder, and the server's folder that receives its contents.
     merged: Option<(NodeId, Box<NodeWithXattrs>)>,
     /// The server's node, the local one, and the subject of the conflict.
     pub(super) conflict: Option<(NodeId, NodeId, ConflictSubject)>,
@@ -135,7 +137,9 @@ impl Mirror {
         let is_unchanged = |steps: &Vec<OutboxStep>| {
             *steps == entry.steps && moved.is_none() && redirected.is_none()
         };
-        if options.stage != RetryStage::Retry && is_unchanged(&steps) {
+        let is_giving_up = options.stage != RetryStage::Retry;
+        if is_giving_up && is_unchanged(&steps) {
+            // Drop the steps that write no content. If none is dropped, the entry is recovered.
             steps.retain(|step| {
                 matches!(
                     step,
@@ -145,7 +149,7 @@ impl Mirror {
                 )
             });
         }
-        if needs_recovery || (options.stage != RetryStage::Retry && is_unchanged(&steps)) {
+        if needs_recovery || (is_giving_up && is_unchanged(&steps)) {
             return self.recover(entry, &ServerState::from_changes(changes), options);
         }
         if is_unchanged(&steps) {
@@ -210,9 +214,9 @@ impl Mirror {
     /// Returns true if the entry depends on an earlier change of this device that the server has
     /// not received. Then there is no conflict, and the entry must wait unchanged.
     pub(crate) fn is_blocked(&self, entry: &QueuedEntry) -> Result<bool> {
-        // Usually the entry is the first in the outbox.
         let mut waiting = DeferredEntries::default();
         let mut number = 0;
+        // Usually the entry is the first in the outbox, so pages start small and then double.
         let mut limit = 1;
         loop {
             let page = self.store.queued(number, limit)?;
@@ -315,9 +319,9 @@ impl Mirror {
             }
 
             if let Some((from, to)) = &replacement.merged {
-                for location in step.locations_mut() {
-                    if location.0 == *from {
-                        location.0 = to.node.id;
+                for (parent, _) in step.locations_mut() {
+                    if *parent == *from {
+                        *parent = to.node.id;
                     }
                 }
             }
@@ -426,7 +430,8 @@ impl Mirror {
         replacement: &mut Replacement<'_>,
     ) -> Result<()> {
         let node = written.node;
-        let Some(server_node) = remote.nodes.get(&node).and_then(Option::as_ref) else {
+        let Some(server_node) = remote.node(node) else {
+            // The file was deleted on the server, so restore it before writing to it.
             let Some(local_node) = local::local_node(self.local(), node)? else {
                 replacement.needs_recovery = true;
                 return Ok(());

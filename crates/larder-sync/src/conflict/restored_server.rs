@@ -85,9 +85,11 @@ struct CachedFiles {
 impl Scan<'_> {
     fn run(&mut self) -> Result<()> {
         while let Some(folder) = self.folders.pop() {
-            if self.visited.insert(folder) {
+            let is_first_visit = self.visited.insert(folder);
+            if is_first_visit {
                 self.search(folder)?;
             }
+            // This belongs inside the loop, because recovering a batch can queue more folders.
             if self.folders.is_empty() {
                 self.recover_batch()?;
             }
@@ -202,10 +204,12 @@ impl Scan<'_> {
                         self.unsent.insert(*node);
                     }
                     // The item may come from a folder that has not been searched yet.
-                    OutboxStep::Rename { to, .. } => {
-                        let was_visited = self.visited.remove(&to.0);
+                    OutboxStep::Rename {
+                        to: (folder, _), ..
+                    } => {
+                        let was_visited = self.visited.remove(folder);
                         if was_visited {
-                            self.folders.push(to.0);
+                            self.folders.push(*folder);
                         }
                     }
                     _ => {}
@@ -224,8 +228,8 @@ impl Scan<'_> {
             return Ok(false);
         };
         let residency = none_if_unreadable(self.deps.drive.contents().residency(node))?;
-        Ok(residency.is_none_or(|residency| residency.bytes > 0)
-            && HostedContent::read(self.deps.mirror.local(), root)?.is_none())
+        let may_be_cached = residency.is_none_or(|residency| residency.bytes > 0);
+        Ok(may_be_cached && HostedContent::read(self.deps.mirror.local(), root)?.is_none())
     }
 
     /// Removes the files whose content the server lists in the same folder. A folder that is

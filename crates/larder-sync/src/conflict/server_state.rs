@@ -49,15 +49,19 @@ impl ServerState {
         remote
     }
 
+    /// Returns the server's node, or `None` if it is deleted.
+    pub(super) fn node(&self, id: NodeId) -> Option<&Node> {
+        self.nodes.get(&id)?.as_ref()
+    }
+
     pub(super) fn exists(&self, id: NodeId) -> bool {
-        self.nodes.get(&id).is_some_and(Option::is_some)
+        self.node(id).is_some()
     }
 
     /// Returns true if the server already has `created`: a node with the same id, kind and creation
     /// time.
     pub(super) fn is_same_node(&self, created: &Node) -> bool {
-        let server_node = self.nodes.get(&created.id).and_then(Option::as_ref);
-        server_node.is_some_and(|server_node| {
+        self.node(created.id).is_some_and(|server_node| {
             (server_node.kind, server_node.btime) == (created.kind, created.btime)
         })
     }
@@ -82,7 +86,7 @@ impl ServerState {
         created: &Node,
         xattrs: &[(Vec<u8>, Vec<u8>)],
     ) -> Option<NodeId> {
-        let server_node = self.nodes.get(&self.lookup(location)?)?.as_ref()?;
+        let server_node = self.node(self.lookup(location)?)?;
         let is_equal = (server_node.kind, server_node.mode, &server_node.content)
             == (created.kind, created.mode, &created.content)
             && xattrs
@@ -92,10 +96,6 @@ impl ServerState {
     }
 
     pub(super) fn has_content(&self, id: NodeId, root: &ManifestRoot) -> bool {
-        self.nodes
-            .get(&id)
-            .and_then(Option::as_ref)
-            .and_then(Node::manifest_root)
-            == Some(root)
+        self.node(id).and_then(Node::manifest_root) == Some(root)
     }
 }

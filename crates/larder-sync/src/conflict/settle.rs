@@ -74,8 +74,8 @@ pub fn resolve_conflict(
     keep: Keep,
 ) -> Result<ConflictPaths> {
     let node = drive.resolve(path)?.id;
-    let is_theirs =
-        |conflict: &Conflict| conflict.old_path().is_none() && conflict.theirs() == node;
+    let is_recovered = |conflict: &Conflict| conflict.old_path().is_some();
+    let is_theirs = |conflict: &Conflict| !is_recovered(conflict) && conflict.theirs() == node;
     let mut matching = recorded_conflicts(drive.catalog())?
         .into_iter()
         .filter(|conflict| conflict.ours == node || is_theirs(conflict));

@@ -52,6 +52,7 @@ impl Mirror {
     /// `Conflict` if the server has lost changes, or any error from the server.
     pub(super) fn check_acknowledged(&self, acknowledged: &Cursor, current: &Cursor) -> Result<()> {
         if !is_same_session(acknowledged, current) {
+            // The response is irrelevant. The request fails if the server rejects the cursor.
             self.origin.changes(acknowledged, 1)?;
         }
         Ok(())
@@ -84,11 +85,15 @@ impl Mirror {
             Some(cursor) => Cursor(cursor),
             None => self.cursor()?,
         };
-        let acknowledged = self.acknowledged_cursor()?;
-        let acknowledged =
-            acknowledged.filter(|cursor| progress.acknowledged.as_ref() != Some(&cursor.0));
+        let mut cursors = vec![followed];
+        if let Some(acknowledged) = self.acknowledged_cursor()? {
+            let is_being_reconciled = progress.acknowledged.as_ref() == Some(&acknowledged.0);
+            if !is_being_reconciled {
+                cursors.push(acknowledged);
+            }
+        }
 
-        for cursor in [followed].into_iter().chain(acknowledged) {
+        for cursor in cursors {
             match self.origin.changes(&cursor, 1) {
                 Err(error) if error.code() == ErrorCode::ServerRestored => {
                     self.is_recovering.store(true, Ordering::Relaxed);

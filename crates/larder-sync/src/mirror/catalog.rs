@@ -125,7 +125,7 @@ impl Mirror {
                 changes: vec![RemoteChange::Node(Box::new(project.root))],
                 records: vec![cursor_record(project.cursor)],
             };
-            mirror.store_server_state(update, None, |_| Ok(()))?;
+            mirror.store_server_state(update, |_| Ok(()))?;
         }
 
         // From here on, the existing entries can be sent without claiming them again.
@@ -161,7 +161,7 @@ impl Mirror {
         self.ids.as_ref()
     }
 
-    /// Loads the first entries of a folder if they are unknown.
+    /// Loads the first page of a folder if it is unknown, by listing a single entry.
     pub(super) fn load_folder(&self, parent: NodeId, name: &Name) -> Result<()> {
         match self.local().lookup(parent, name) {
             Ok(node) if node.is_folder() => self.list(node.id, None, 1).map(drop),
@@ -178,14 +178,31 @@ impl Mirror {
         ))
     }
 
-    /// Stores server state in the mirror, and returns the changes visible to readers. `prepare`
-    /// runs in the same commit, before the state is applied. This is the only way for server state
-    /// to enter the mirror. Callers must hold `store_lock`.
-    ///
-    /// `request` is the lookup or listing that fetched the state, if any. Without a request, this
-    /// waits until all mounts show the changes. With a request it must not wait, because a mount
-    /// may itself be blocked on that request.
+    /// Stores server state in the mirror, waits until all mounts show it, and returns the changes
+    /// visible to readers. `prepare` runs in the same commit, before the state is applied. Callers
+    /// must hold `store_lock`.
     pub(super) fn store_server_state(
+        &self,
+        update: ServerUpdate,
+        prepare: impl FnOnce(&mut Txn<'_>) -> Result<()>,
+    ) -> Result<Vec<CatalogChange>> {
+        self.store_update(update, None, prepare)
+    }
+
+    /// Stores the response to a lookup or listing. This must not wait for mounts, because a mount
+    /// may itself be blocked on the request. Callers must hold `store_lock`.
+    pub(super) fn store_query_response(
+        &self,
+        update: ServerUpdate,
+        flight: &FlightGuard<'_>,
+    ) -> Result<()> {
+        self.store_update(update, Some(flight), |_| Ok(()))?;
+        Ok(())
+    }
+
+    /// The only way for server state to enter the mirror. `request` is the lookup or listing that
+    /// fetched the state, if any.
+    fn store_update(
         &self,
         update: ServerUpdate,
         request: Option<&FlightGuard<'_>>,
@@ -246,6 +263,7 @@ impl Mirror {
         }
 
         let (mut remote_changes, mut known) = query()?;
+        // Declared here so that, once taken, the lock is held until the response is stored.
         let _request_guard;
         let mut store_guard = self.store_lock.lock();
         if flight.is_superseded(&remote_changes) {
@@ -259,7 +277,7 @@ impl Mirror {
             changes: remote_changes,
             records: vec![known.record(folder)],
         };
-        self.store_server_state(update, Some(&flight), |_| Ok(()))?;
+        self.store_query_response(update, &flight)?;
         let found = find_locally();
         drop(store_guard);
         found
@@ -279,7 +297,11 @@ impl Mirror {
         // Writers that update both always update the name before the marker.
         let is_covered = self.store.known_entries(parent)?.covers(name);
         let found = existing(self.local().lookup(parent, name))?;
-        Ok((found.is_some() || is_covered).then_some(found))
+        Ok(match found {
+            Some(node) => Some(Some(node)),
+            None if is_covered => Some(None),
+            None => None,
+        })
     }
 
     /// Fetches the next page of names after the `coverage` part of a folder. Returns those names,
@@ -313,6 +335,8 @@ impl Mirror {
         page: FolderPage,
     ) -> Result<PageDiff> {
         let coverage = page.next.map_or(KnownEntries::All, KnownEntries::UpTo);
+
+        // Every stored name in the page's range counts as gone until it is found in the page.
         let mut gone: BTreeMap<Name, NodeId> = BTreeMap::new();
         let mut last_listed = after.cloned();
         loop {
@@ -421,7 +445,10 @@ impl Catalog for Mirror {
             }
             let fetched = self.query(
                 parent,
-                || Ok((self.store.known_entries(parent)? != coverage).then_some(())),
+                || {
+                    let has_advanced = self.store.known_entries(parent)? != coverage;
+                    Ok(has_advanced.then_some(()))
+                },
                 || self.fetch_next_page(parent, &coverage),
             );
             if let Err(error) = &fetched

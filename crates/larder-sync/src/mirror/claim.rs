@@ -35,7 +35,9 @@ impl Mirror {
         // Reread the entries, since they may have changed before they were claimed.
         let mut claimed = Vec::with_capacity(entries.len());
         for entry in entries {
-            claimed.extend(self.current_entry(entry.number)?);
+            if let Some(current) = self.current_entry(entry.number)? {
+                claimed.push(current);
+            }
         }
         Ok(claimed)
     }
@@ -45,6 +47,7 @@ impl Mirror {
         self.claim_before(u64::MAX, skipped)
     }
 
+    /// Claims the entries numbered below `before`, except for the open entries in `skipped`.
     fn claim_before(&self, before: u64, skipped: &[u64]) -> Result<()> {
         let previous = self.open_entries()?;
         let still_open = skipped
@@ -56,7 +59,8 @@ impl Mirror {
             .copied()
             .take(MAX_SKIPPED_OPEN)
             .collect();
-        if previous.all_from < before || open != previous.earlier {
+        let has_changed = previous.all_from < before || open != previous.earlier;
+        if has_changed {
             self.store_claim(|txn| record_sent(txn, before, open))?;
         }
         Ok(())
@@ -82,6 +86,7 @@ impl Mirror {
     /// Makes sure that the claims are durable. They may not be if an earlier `fsync` failed.
     pub(super) fn ensure_claims_durable(&self) -> Result<()> {
         if self.is_claim_volatile.load(Ordering::Relaxed) {
+            // An empty durable commit also flushes the earlier claim.
             self.store_claim(|_| Ok(()))
         } else {
             Ok(())
@@ -100,7 +105,7 @@ impl Mirror {
             all_from,
             mut earlier,
         } = self.open_entries()?;
-        let count = earlier.len();
+        let previous_count = earlier.len();
         earlier.extend(
             entries
                 .iter()
@@ -110,7 +115,7 @@ impl Mirror {
         earlier.sort_unstable();
         earlier.dedup();
 
-        if earlier.len() > count && earlier.len() <= MAX_SKIPPED_OPEN {
+        if earlier.len() > previous_count && earlier.len() <= MAX_SKIPPED_OPEN {
             self.store.edit((self.now)(), Durability::Process, |txn| {
                 record_sent(txn, all_from, earlier)
             })?;

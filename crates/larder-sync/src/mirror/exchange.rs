@@ -64,7 +64,7 @@ impl Mirror {
             changes: remote_changes,
             records,
         };
-        let changes = self.store_server_state(update, None, |_| Ok(()))?;
+        let changes = self.store_server_state(update, |_| Ok(()))?;
         drop(store_guard);
         drop(request_guard);
 
@@ -82,14 +82,15 @@ impl Mirror {
     /// temporarily cannot grant ids, the mirror obtains them later.
     pub(super) fn reserve_ids(&self) -> Result<Option<IdAllocator>> {
         let record = self.local().record(RawTable::PushState, keys::ID_RANGE)?;
-        if let Some(used) = record.as_deref().map(UsedBlocks::decode) {
-            let mut used = used.ok_or_else(|| Error::corrupt("invalid record of the id range"))?;
+        if let Some(bytes) = record.as_deref() {
+            let mut used = UsedBlocks::decode(bytes)
+                .ok_or_else(|| Error::corrupt("invalid record of the id range"))?;
             if let Some(ids) = self.reserve_block(&mut used, self.session_id)? {
-                return Ok(Some(IdAllocator::new(ids, false)));
+                return Ok(Some(IdAllocator::from_used_range(ids)));
             }
         }
         match self.new_block() {
-            Ok(ids) => Ok(Some(IdAllocator::new(ids, true))),
+            Ok(ids) => Ok(Some(IdAllocator::from_fresh_range(ids))),
             Err(error) if error.kind() == ErrorKind::Denied && self.probe_read_only() => Ok(None),
             Err(error) if is_temporary(error.kind()) => {
                 tracing::warn!(%error, "the server has not granted ids yet; changes are rejected");
@@ -143,13 +144,14 @@ impl Mirror {
             ids.set_writable(true);
         }
         if !ids.is_fresh() {
-            let block = self.new_block().inspect_err(|error| {
-                // The user may have become read-only. A device that was removed gets the same
-                // error, so find out which it is.
-                if error.kind() == ErrorKind::Denied {
-                    self.check_permission();
-                }
-            });
+            let block = self.new_block();
+            // The user may have become read-only. A device that was removed gets the same error, so
+            // find out which it is.
+            if let Err(error) = &block
+                && error.kind() == ErrorKind::Denied
+            {
+                self.check_permission();
+            }
             ids.renew(block?);
         }
         Ok(())
@@ -240,10 +242,10 @@ impl Mirror {
                     mode: Unlink::EmptyFolder,
                 } => self.load_folder(*parent, name)?,
                 Op::Rename {
-                    to,
+                    to: (parent, name),
                     replace: Replace::Posix,
                     ..
-                } => self.load_folder(to.0, &to.1)?,
+                } => self.load_folder(*parent, name)?,
                 _ => {}
             }
         }
@@ -273,7 +275,6 @@ impl Mirror {
                 changes: Vec::new(),
                 records: Vec::new(),
             },
-            None,
             |txn| {
                 ops.into_iter()
                     .try_for_each(|op| outbox::apply_local(txn, op))
@@ -307,7 +308,11 @@ impl Mirror {
         {
             is_hosted |= HostedContent::read(self.local(), manifest_root)?.is_some();
         }
-        self.push_entries(entries, is_hosted.then_some(&[]))
+        if is_hosted {
+            self.push_hosted(entries, &[])
+        } else {
+            self.push_entries(entries, None)
+        }
     }
 
     /// Like [`Mirror::push`], but allows content with chunks that neither this device nor the
@@ -320,6 +325,7 @@ impl Mirror {
         self.push_entries(entries, Some(sources))
     }
 
+    /// Pushes `entries`. They may refer to device-hosted content only if `sources` is given.
     fn push_entries(
         &self,
         entries: &[QueuedEntry],
@@ -354,7 +360,8 @@ impl Mirror {
 
         let mut acknowledged = None;
         if let Some(cursor) = cursor {
-            if !is_same_session(&self.cursor()?, &cursor) {
+            let has_server_restarted = !is_same_session(&self.cursor()?, &cursor);
+            if has_server_restarted {
                 self.check_recovered()?;
             }
             if applied > 0 {
@@ -367,7 +374,7 @@ impl Mirror {
             changes: remote_changes.clone(),
             records: Vec::from_iter(acknowledged),
         };
-        self.store_server_state(update, None, |txn| {
+        self.store_server_state(update, |txn| {
             for entry in entries.iter().take(applied) {
                 outbox::acknowledge(txn, entry.number)?;
             }
@@ -390,7 +397,6 @@ impl Mirror {
                 changes: remote_changes,
                 records: Vec::new(),
             },
-            None,
             |txn| rewrite.apply(txn),
         )
         .map(drop)
@@ -426,8 +432,10 @@ impl Outbox for Mirror {
 
     fn verify_acknowledged(&self) -> Result<()> {
         let current = self.origin.changes(&self.cursor()?, 1)?.cursor;
-        self.acknowledged_cursor()?
-            .map_or(Ok(()), |last| self.check_acknowledged(&last, &current))
+        match self.acknowledged_cursor()? {
+            Some(last) => self.check_acknowledged(&last, &current),
+            None => Ok(()),
+        }
     }
 
     fn is_recovering(&self) -> bool {
@@ -439,7 +447,7 @@ impl Outbox for Mirror {
     }
 
     fn is_queued(&self, node: NodeId) -> Result<bool> {
-        Ok(self.store.pending_step_count(node, None)? > 0)
+        Ok(self.store.pending_step_count(node)? > 0)
     }
 
     fn was_removed_on_server(&self, node: NodeId) -> Result<bool> {

@@ -75,11 +75,20 @@ pub(super) struct IdAllocator {
 }
 
 impl IdAllocator {
-    pub(super) fn new(ids: Range<u64>, is_fresh: bool) -> Self {
+    /// Creates an allocator for a block of a range that was unused before this session.
+    pub(super) fn from_fresh_range(ids: Range<u64>) -> Self {
+        Self {
+            is_fresh: AtomicBool::new(true),
+            ..Self::from_used_range(ids)
+        }
+    }
+
+    /// Creates an allocator for a block of a range that earlier sessions have used.
+    pub(super) fn from_used_range(ids: Range<u64>) -> Self {
         Self {
             next: Mutex::new(ids.clone()),
             granted: Mutex::new(vec![ids]),
-            is_fresh: AtomicBool::new(is_fresh),
+            is_fresh: AtomicBool::new(false),
             is_read_only: AtomicBool::new(false),
             renewal_lock: Mutex::default(),
         }
@@ -87,7 +96,7 @@ impl IdAllocator {
 
     /// Creates the state for a device that has not been granted any ids yet.
     pub(super) fn pending() -> Self {
-        Self::new(0..0, false)
+        Self::from_used_range(0..0)
     }
 
     /// Takes the lock for requesting ids. Returns `None` if another thread holds it.

@@ -29,6 +29,7 @@ impl Mirror {
     pub fn reconcile(&self, mut on_commit: impl FnMut(&[CatalogChange])) -> Result<()> {
         let mut pending = self.reconcile_queue.lock();
         let mut progress = match ReconcileProgress::load(self.local())? {
+            // Progress without a cursor belongs to `reconcile_some`, and cannot be resumed here.
             Some(progress) if progress.cursor.is_some() => progress,
             _ => {
                 *pending = None;
@@ -47,7 +48,10 @@ impl Mirror {
 
         // From here on, a restore is detected by the new cursor.
         self.store_progress(Some(&progress))?;
-        while !self.reconcile_batch(&mut progress, &mut pending, &mut on_commit)? {}
+        let mut is_complete = false;
+        while !is_complete {
+            is_complete = self.reconcile_batch(&mut progress, &mut pending, &mut on_commit)?;
+        }
         drop(pending);
 
         // A concurrent call to `reconcile_some` may have returned early because this call held the
@@ -108,18 +112,27 @@ impl Mirror {
     /// Returns the newest reconciliation request, if a comparison starting now would satisfy it.
     fn satisfiable_marker(&self) -> Result<Option<ReconcileMarker>> {
         let marker = self.store.latest_reconcile_marker()?;
-        let first = self.store.queued(0, 1)?.first().map(|entry| entry.number);
-        Ok(first
-            .is_none_or(|first| first >= marker.wait_for_entries_below)
-            .then_some(marker))
+        let oldest_entry = self.store.queued(0, 1)?.first().map(|entry| entry.number);
+        let must_wait = oldest_entry.is_some_and(|number| number < marker.wait_for_entries_below);
+        Ok(if must_wait { None } else { Some(marker) })
     }
 
     /// Returns the folders with known contents, starting at the folder that was compared last.
     fn remaining_folders(&self, progress: &ReconcileProgress) -> Result<VecDeque<NodeId>> {
         let mut folders = VecDeque::new();
         for record in records(self.local(), RawTable::Mirror) {
-            let id = record?.0.as_slice().try_into().ok().map(u64::from_be_bytes);
-            folders.extend(id.filter(|id| Some(*id) >= progress.folder).map(NodeId));
+            let (key, _) = record?;
+            // The table also has records that are not keyed by a node id, such as the feed cursor.
+            let Ok(id_bytes) = <[u8; 8]>::try_from(key.as_slice()) else {
+                continue;
+            };
+            let id = u64::from_be_bytes(id_bytes);
+            if progress
+                .folder
+                .is_none_or(|last_compared| id >= last_compared)
+            {
+                folders.push_back(NodeId(id));
+            }
         }
         Ok(folders)
     }
@@ -167,7 +180,8 @@ impl Mirror {
 
             let changes = self.store_page(folder, diff, progress)?;
             on_commit(&changes);
-            if progress.last_name.is_some() {
+            let has_more_pages = progress.last_name.is_some();
+            if has_more_pages {
                 break;
             }
             folders.pop_front();
@@ -246,7 +260,7 @@ impl Mirror {
             // The folder is gone, and comparing its parent will remove its name. Any pending local
             // changes are resolved when they are pushed.
             None => {
-                if self.store.pending_step_count(folder, None)? == 0 {
+                if self.store.pending_step_count(folder)? == 0 {
                     update.records.push(Op::SetRecord {
                         table: RawTable::Mirror,
                         key: keys::node_record(folder),
@@ -259,6 +273,7 @@ impl Mirror {
             .records
             .push(ReconcileProgress::record(Some(progress)));
 
+        // Mark the listed nodes as stale, so that the server's state wins even if it is older.
         let listed = update.changes.iter().filter_map(|change| match change {
             RemoteChange::Name {
                 node: Some(remote), ..
@@ -266,7 +281,7 @@ impl Mirror {
             _ => None,
         });
         let listed: Vec<NodeId> = listed.collect();
-        self.store_server_state(update, None, |txn| {
+        self.store_server_state(update, |txn| {
             listed.into_iter().try_for_each(|id| mark_stale(txn, id))
         })
     }
@@ -292,7 +307,7 @@ impl Mirror {
             changes: remote_changes,
             records,
         };
-        self.store_server_state(update, None, |txn| {
+        self.store_server_state(update, |txn| {
             mark_stale(txn, NodeId::ROOT)?;
             if let Some(marker) = progress.marker {
                 finish_reconcile(txn, marker)?;

@@ -85,9 +85,12 @@ impl SentTimes {
                 continue;
             };
             let Node { id, ctime, .. } = remote.node;
-            if let Some(Some(sent)) = self.nodes.get(&id)
-                && (sent.ctime == ctime || sent.ctime.0.saturating_sub(ctime.0) > MAX_CLOCK_SKEW_NS)
-            {
+            let Some(Some(sent)) = self.nodes.get(&id) else {
+                continue;
+            };
+            let is_accepted = sent.ctime == ctime;
+            let is_server_behind = sent.ctime.0.saturating_sub(ctime.0) > MAX_CLOCK_SKEW_NS;
+            if is_accepted || is_server_behind {
                 record_server_ctime(txn, id, ctime)?;
             }
         }
@@ -120,7 +123,9 @@ fn name_loss_time(
         let (at, follows_saves) = match step {
             OutboxStep::Unlink { node, at, .. } if *node == id => (at, true),
             OutboxStep::Rename { node, from, to, .. } if *node == id => {
-                (from, is_backup_name(&to.1, &from.1))
+                let (_, old_name) = from;
+                let (_, new_name) = to;
+                (from, is_backup_name(new_name, old_name))
             }
             OutboxStep::Rename {
                 over: Some((node, _)),
@@ -158,6 +163,8 @@ fn departure_time(
     // The file may have been created on a machine whose clock is ahead.
     let earliest = file.btime.min(file.ctime);
     let since = Timestamp(earliest.0.saturating_sub(MAX_CLOCK_SKEW_NS).max(0));
+
+    // These two records only serve as the positions at which the listings below start.
     let (parent, name) = at.clone();
     let deletion = Deleted {
         parent,
@@ -185,7 +192,7 @@ fn departure_time(
     let Some(own) = departures.iter().rposition(|(_, id)| *id == file.id) else {
         return Ok(file.ctime);
     };
-    let mut time = departures[own].0;
+    let (mut time, _) = departures[own];
     if !follows_saves {
         return Ok(time);
     }
@@ -194,8 +201,9 @@ fn departure_time(
         let Some(next) = existing(catalog.node(id))? else {
             break;
         };
+        // An editor creates the next version at about the time that it removes the previous one.
         let is_next_version = next.btime.0.abs_diff(time.0) <= MINUTE_NS.unsigned_abs();
-        if !is_next_version || store.pending_step_count(id, None)? > 0 {
+        if !is_next_version || store.pending_step_count(id)? > 0 {
             break;
         }
         time = left_at;

@@ -174,16 +174,21 @@ impl SingleFlight {
                 unlinked_names.insert((*parent, name.clone()));
             }
         }
-        let was_seen = |change: &CatalogChange| match change {
-            CatalogChange::Linked { parent, name, .. } => {
+
+        let mut observed = Vec::new();
+        for change in changes {
+            if let CatalogChange::Linked { parent, name, .. } = &change {
                 let location = (*parent, name.clone());
-                state.misses.remove(&location)
-                    || state.misses_overflowed
-                    || unlinked_names.contains(&location)
+                let was_missed = state.misses.remove(&location);
+                let was_seen =
+                    was_missed || state.misses_overflowed || unlinked_names.contains(&location);
+                if !was_seen {
+                    continue;
+                }
             }
-            _ => true,
-        };
-        changes.into_iter().filter(was_seen).collect()
+            observed.push(change);
+        }
+        observed
     }
 }
 

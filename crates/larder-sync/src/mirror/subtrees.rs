@@ -55,7 +55,7 @@ impl Mirror {
         let FolderPage { entries, next } = page;
         let coverage = next.map_or(KnownEntries::All, KnownEntries::UpTo);
         // If the mirror disagrees about a name, a lookup may have fetched newer state during the
-        // request.
+        // request. Listing one more name than the page has is enough to find a surplus name.
         for known in self.local().list(folder, None, entries.len() + 1)? {
             let index = entries.binary_search_by(|(name, _)| name.cmp(&known.name));
             let is_same = index.is_ok_and(|index| entries[index].1.node.id == known.node.id);
@@ -76,7 +76,6 @@ impl Mirror {
             changes,
             records: vec![coverage.record(folder)],
         };
-        self.store_server_state(update, Some(&flight), |_| Ok(()))
-            .map(drop)
+        self.store_query_response(update, &flight)
     }
 }

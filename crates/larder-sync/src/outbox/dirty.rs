@@ -22,8 +22,8 @@ pub(super) struct DirtyFlag {
 pub(super) fn mark_all(txn: &mut Txn<'_>, steps: &[OutboxStep], number: u64) -> Result<()> {
     for step in steps {
         let touched = step.touched();
-        for location in &touched.names {
-            add_step(txn, keys::dirty_name(location.0, &location.1), number)?;
+        for (parent, name) in &touched.names {
+            add_step(txn, keys::dirty_name(*parent, name), number)?;
         }
         for id in touched.nodes {
             add_step(txn, keys::dirty_node(id), number)?;
@@ -35,8 +35,8 @@ pub(super) fn mark_all(txn: &mut Txn<'_>, steps: &[OutboxStep], number: u64) -> 
 pub(super) fn unmark_all(txn: &mut Txn<'_>, steps: &[OutboxStep]) -> Result<()> {
     for step in steps {
         let touched = step.touched();
-        for location in &touched.names {
-            unmark(txn, keys::dirty_name(location.0, &location.1))?;
+        for (parent, name) in &touched.names {
+            unmark(txn, keys::dirty_name(*parent, name))?;
         }
         for id in touched.nodes {
             unmark_node(txn, id)?;
@@ -49,8 +49,8 @@ pub(super) fn node_flag(txn: &Txn<'_>, id: NodeId) -> Result<Option<DirtyFlag>> 
     read_flag(txn, &keys::dirty_node(id))
 }
 
-pub(super) fn name_flag(txn: &Txn<'_>, at: &Location) -> Result<Option<DirtyFlag>> {
-    read_flag(txn, &keys::dirty_name(at.0, &at.1))
+pub(super) fn name_flag(txn: &Txn<'_>, (parent, name): &Location) -> Result<Option<DirtyFlag>> {
+    read_flag(txn, &keys::dirty_name(*parent, name))
 }
 
 fn read_flag(txn: &Txn<'_>, key: &[u8]) -> Result<Option<DirtyFlag>> {
@@ -58,8 +58,9 @@ fn read_flag(txn: &Txn<'_>, key: &[u8]) -> Result<Option<DirtyFlag>> {
 }
 
 /// Marks a name as dirty without an outbox entry, as is done for drafts.
-pub(super) fn mark_draft(txn: &mut Txn<'_>, at: &Location) -> Result<()> {
-    add_step(txn, keys::dirty_name(at.0, &at.1), 0)
+pub(super) fn mark_draft(txn: &mut Txn<'_>, (parent, name): &Location) -> Result<()> {
+    // Entry number 0 leaves the flag's `last_entry` unchanged.
+    add_step(txn, keys::dirty_name(*parent, name), 0)
 }
 
 fn add_step(txn: &mut Txn<'_>, key: Vec<u8>, last_entry: u64) -> Result<()> {
@@ -104,16 +105,17 @@ fn is_dirty(txn: &mut Txn<'_>, key: Vec<u8>) -> Result<bool> {
 
 /// Unmarks the name of a deleted draft, or of a file that was removed before it was sent. If an
 /// update from the server was ignored while the name was dirty, the folder will be listed again.
-pub(super) fn unmark_name(txn: &mut Txn<'_>, location: &Location) -> Result<()> {
-    if unmark(txn, keys::dirty_name(location.0, &location.1))? {
-        known_entries::mark_outdated(txn, location.0)
+pub(super) fn unmark_name(txn: &mut Txn<'_>, (parent, name): &Location) -> Result<()> {
+    let has_missed_update = unmark(txn, keys::dirty_name(*parent, name))?;
+    if has_missed_update {
+        known_entries::mark_outdated(txn, *parent)
     } else {
         Ok(())
     }
 }
 
-/// Like `unmark_name`, for a name in an entry that will never be sent. The name stays dirty for
-/// now, because all of an entry's flags are cleared together.
+/// Like `unmark_name`, for a name in an entry that will never be sent. The name is then marked
+/// again, because removing the entry from the outbox unmarks all of the entry's names.
 pub(super) fn release_name(txn: &mut Txn<'_>, location: &Location) -> Result<()> {
     unmark_name(txn, location)?;
     mark_draft(txn, location)

@@ -47,11 +47,11 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
     };
 
     let first = flag.last_entry.saturating_sub(MAX_SEARCH);
-    let mut remaining = flag.count;
+    let mut remaining_steps = flag.count;
     let mut own_entries = Vec::new();
     let mut is_linked = false;
     for number in (first..=flag.last_entry).rev() {
-        if remaining == 0 {
+        if remaining_steps == 0 {
             break;
         }
         let Some(entry) = queue::get_entry(txn, number)? else {
@@ -69,7 +69,7 @@ pub(super) fn drop_unsent_contents(txn: &mut Txn<'_>, id: NodeId) -> Result<Drop
             break;
         }
 
-        remaining = remaining.saturating_sub(1);
+        remaining_steps = remaining_steps.saturating_sub(1);
         match step {
             OutboxStep::Content {
                 was: expected_content,
@@ -178,7 +178,8 @@ pub(super) fn take_removal(
 
     let removed = (*node, expected_content.clone());
     let is_last = dirty::node_flag(txn, *node)?.is_some_and(|flag| flag.last_entry == entry.number);
-    if location != at || *node == replacement || !is_last || queue::is_sent(txn, entry.number)? {
+    let is_replaceable = location == at && *node != replacement && is_last;
+    if !is_replaceable || queue::is_sent(txn, entry.number)? {
         return Ok(None);
     }
 
@@ -258,13 +259,15 @@ pub(super) fn unsent_content(txn: &Txn<'_>, id: NodeId) -> Result<Option<OutboxS
         return Ok(None);
     };
     let node = txn.node(id)?;
-    let content = |manifest_root: &ManifestRoot| OutboxStep::Content {
+    let Some(manifest_root) = node.manifest_root() else {
+        return Ok(None);
+    };
+    Ok(Some(OutboxStep::Content {
         node: id,
         was: Some(server_content),
         head: manifest_root.clone(),
         mtime: node.mtime,
-    };
-    Ok(node.manifest_root().map(content))
+    }))
 }
 
 /// Deletes the removal record of a node, if there is one.

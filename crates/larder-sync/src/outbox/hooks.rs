@@ -24,7 +24,10 @@ impl TxnHooks for DeviceHooks {
         let mut folders = HashSet::new();
         for draft in txn.drafts()? {
             let mut next = Some(draft.parent);
-            while let Some(folder) = next.filter(|folder| folders.insert(*folder)) {
+            while let Some(folder) = next
+                && !folders.contains(&folder)
+            {
+                folders.insert(folder);
                 next = txn.find_node(folder)?.map(|folder| folder.parent);
             }
         }
@@ -33,8 +36,8 @@ impl TxnHooks for DeviceHooks {
 
     fn is_needed(&self, txn: &Txn<'_>, node: &Node) -> Result<bool> {
         // The node may have to be restored, along with its unsent content.
-        Ok(queue::queue_state(txn)?.len > 0
-            && (node.is_folder() || dirty::node_flag(txn, node.id)?.is_some()))
+        let has_unsent_changes = queue::queue_state(txn)?.len > 0;
+        Ok(has_unsent_changes && (node.is_folder() || dirty::node_flag(txn, node.id)?.is_some()))
     }
 
     fn with_all_names(&self, txn: &mut Txn<'_>, node: Node) -> Result<Node> {

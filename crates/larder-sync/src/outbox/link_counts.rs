@@ -20,10 +20,12 @@ fn add_excess_names(txn: &mut Txn<'_>, node: &Node, count: i64) -> Result<()> {
         return Ok(());
     }
     let excess = excess_names(txn, node.id)? + count;
-    txn.write(
-        keys::excess_names(node.id),
-        (excess != 0).then(|| encode(&excess)),
-    );
+    let value = if excess == 0 {
+        None
+    } else {
+        Some(encode(&excess))
+    };
+    txn.write(keys::excess_names(node.id), value);
     Ok(())
 }
 
@@ -31,11 +33,9 @@ fn add_excess_names(txn: &mut Txn<'_>, node: &Node, count: i64) -> Result<()> {
 pub(super) fn add_name(txn: &mut Txn<'_>, at: Location, node: &Node, is_new: bool) -> Result<()> {
     txn.record_link(at.0, &at.1, node, true);
     txn.put_entry(at.0, at.1, node.id);
-    add_excess_names(
-        txn,
-        node,
-        if is_new { 1 - i64::from(node.nlink) } else { 1 },
-    )
+    // A new node brings its whole link count, but only this one name.
+    let added_links = if is_new { i64::from(node.nlink) } else { 0 };
+    add_excess_names(txn, node, 1 - added_links)
 }
 
 /// Removes a name that the server does not have.
@@ -59,8 +59,14 @@ pub(super) fn adjust_link_count(txn: &mut Txn<'_>, node: &Node, link_count: u32)
 
 /// Returns true if a file has more than one name, locally or on the server.
 pub(super) fn has_other_names(txn: &Txn<'_>, node: &Node) -> Result<bool> {
-    Ok(!node.is_folder()
-        && (node.nlink > 1 || i64::from(node.nlink) + excess_names(txn, node.id)? > 1))
+    if node.is_folder() {
+        return Ok(false);
+    }
+    if node.nlink > 1 {
+        return Ok(true);
+    }
+    let local_names = i64::from(node.nlink) + excess_names(txn, node.id)?;
+    Ok(local_names > 1)
 }
 
 /// Raises the link count of a file to its number of local names.
@@ -90,13 +96,11 @@ pub(super) fn raise_link_count_before(txn: &mut Txn<'_>, op: &Op) -> Result<()> 
     else {
         return Ok(());
     };
-    match txn.entry(*parent, name)? {
-        Some(id) => txn
-            .node(id)
-            .and_then(|node| raise_link_count(txn, node))
-            .map(drop),
-        None => Ok(()),
+    if let Some(id) = txn.entry(*parent, name)? {
+        let node = txn.node(id)?;
+        raise_link_count(txn, node)?;
     }
+    Ok(())
 }
 
 /// Lowers the link count of a file that has local changes and lost a name on the server, provided

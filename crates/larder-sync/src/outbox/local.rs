@@ -34,6 +34,7 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
     link_counts::raise_link_count_before(txn, &op)?;
     let Some(steps) = steps_for(txn, &op)? else {
         return match op {
+            // A draft is removed, which leaves only the folder's new mtime to send.
             Op::Unlink { parent, .. } => {
                 txn.apply_local(op)?;
                 file_removal::queue_mtime(txn, parent)
@@ -66,12 +67,14 @@ pub(crate) fn apply(txn: &mut Txn<'_>, op: Op) -> Result<()> {
 
     match creation {
         Some(Creation::Draft(location)) => {
+            let (parent, _) = location;
             // The parent folder's local version is now ahead of the server's.
-            dirty::mark_stale(txn, location.0)?;
+            dirty::mark_stale(txn, parent)?;
             dirty::mark_draft(txn, &location)?;
         }
         Some(Creation::Published(id)) => {
             let (parent, name) = queue_creation(txn, id)?;
+            // Release the draft's mark. The new entry keeps the name dirty from now on.
             dirty::unmark(txn, keys::dirty_name(parent, &name))?;
         }
         Some(Creation::Immediate(id)) => {
@@ -115,7 +118,8 @@ fn queue_creation(txn: &mut Txn<'_>, id: NodeId) -> Result<Location> {
 }
 
 /// Returns the steps that send `op` to the server, or `None` if nothing needs to be sent. Must be
-/// called before `op` is applied.
+/// called before `op` is applied. The list is empty for a [`Creation`], whose step can only be
+/// built afterward.
 fn steps_for(txn: &Txn<'_>, op: &Op) -> Result<Option<Vec<OutboxStep>>> {
     // Not visible to others: a draft, or a node that is open but has no name left.
     let is_invisible = |id: NodeId| txn.node(id).map(|node| node.draft || node.nlink == 0);
@@ -241,11 +245,10 @@ fn with_xattrs(txn: &Txn<'_>, node: Node) -> Result<(NodeWithXattrs, Xattrs)> {
         let value = txn.xattr(node.id, &name)?.unwrap_or_default();
         bytes += name.len() + value.len();
         if bytes <= MAX_CREATE_XATTRS_BYTES {
-            &mut xattrs
+            xattrs.push((name, value));
         } else {
-            &mut rest
+            rest.push((name, value));
         }
-        .push((name, value));
     }
     Ok((NodeWithXattrs::new(node, xattrs), rest))
 }
@@ -260,6 +263,8 @@ fn queue_step(txn: &mut Txn<'_>, mut step: OutboxStep) -> Result<()> {
                 step.set_expected_removed_content(expected_content);
             }
         } else {
+            // The server will never see the file, so an unlink needs no entry. A rename instead
+            // replaces the file that had the name before, if that file's deletion is still queued.
             file_removal::cancel_creation(txn, dropped.creation_entries)?;
             let OutboxStep::Rename {
                 node,
@@ -274,7 +279,8 @@ fn queue_step(txn: &mut Txn<'_>, mut step: OutboxStep) -> Result<()> {
         }
     }
 
-    if rename_creation(txn, &step)? {
+    let is_merged_into_creation = rename_creation(txn, &step)?;
+    if is_merged_into_creation {
         Ok(())
     } else {
         queue::coalesce_or_append(txn, step)
@@ -285,9 +291,9 @@ fn queue_step(txn: &mut Txn<'_>, mut step: OutboxStep) -> Result<()> {
 /// the new name.
 ///
 /// Returns false if the rename needs its own entry. That is the case if the server may have the
-/// node, if the node replaces another, or if other entries refer to the node or its names. If one
-/// of those entries frees the name, the server must not apply it long before it has the new
-/// content.
+/// node, if the node replaces another, or if other entries refer to the node or its names. For
+/// example, an entry that frees the new name would otherwise leave that name missing on the server
+/// until the new content has been uploaded.
 ///
 /// The create moves to the end of the outbox, because a later entry may create the destination
 /// folder. No entry in between depends on it. It keeps its operation id, so that the server
@@ -340,8 +346,11 @@ fn rename_creation(txn: &mut Txn<'_>, step: &OutboxStep) -> Result<bool> {
     queue::append_as(txn, entry.op_id, vec![create])?;
     dirty::release_name(txn, &from)?;
     queue::dequeue(txn, entry)?;
-    if from.0 != to.0 {
-        file_removal::queue_mtime(txn, from.0)?;
+
+    let (old_folder, _) = from;
+    let (new_folder, _) = *to;
+    if old_folder != new_folder {
+        file_removal::queue_mtime(txn, old_folder)?;
     }
     Ok(true)
 }

@@ -91,6 +91,7 @@ impl MirrorStore {
             ops: Vec::new(),
             durability,
         };
+        // `transact` takes an `FnMut`, so the `FnOnce` has to be moved out of an `Option`.
         let mut edit = Some(edit);
         self.catalog.transact(commit, &DeviceHooks, &mut |txn, _| {
             edit.take().expect("a commit without a quota runs once")(txn)
@@ -103,10 +104,13 @@ impl MirrorStore {
         // Read the next entry number before the scan, so that any entry added during the scan has
         // at least this number.
         let next = self.queue_state()?.next_number;
+        // The scan excludes the key that it starts after, so pass the preceding number.
         let after = number.max(lower_bound).checked_sub(1).map(keys::entry);
         let entries =
             queue::parse_entries(&self.catalog.pairs(OUTBOX_PREFIX, after.as_deref(), limit)?)?;
-        if number <= lower_bound && limit > 0 {
+
+        let has_scanned_from_start = number <= lower_bound && limit > 0;
+        if has_scanned_from_start {
             let first = entries.first().map_or(next, |entry| entry.number);
             self.first_queued.fetch_max(first, Ordering::Relaxed);
         }
@@ -118,15 +122,21 @@ impl MirrorStore {
         Ok(keys::decode_optional(self.catalog.value(keys::QUEUE_STATE)?)?.unwrap_or_default())
     }
 
-    /// Returns the number of outbox steps that touch `node` or, if `name` is given, that name in
-    /// the folder `node`.
-    pub fn pending_step_count(&self, node: NodeId, name: Option<&Name>) -> Result<u32> {
-        let key = name.map_or_else(
-            || keys::dirty_node(node),
-            |name| keys::dirty_name(node, name),
-        );
-        Ok(keys::decode_optional(self.catalog.value(&key)?)?
-            .map_or(0, |flag: DirtyFlag| flag.count))
+    /// Returns the number of outbox steps that touch `node`.
+    pub fn pending_step_count(&self, node: NodeId) -> Result<u32> {
+        self.dirty_count(&keys::dirty_node(node))
+    }
+
+    /// Returns the number of outbox steps that touch `name` in `folder`.
+    pub fn pending_name_step_count(&self, folder: NodeId, name: &Name) -> Result<u32> {
+        self.dirty_count(&keys::dirty_name(folder, name))
+    }
+
+    fn dirty_count(&self, key: &[u8]) -> Result<u32> {
+        Ok(
+            keys::decode_optional(self.catalog.value(key)?)?
+                .map_or(0, |flag: DirtyFlag| flag.count),
+        )
     }
 
     /// Iterates over the nodes that outbox entries touch.

@@ -133,7 +133,10 @@ pub(super) fn dequeue(txn: &mut Txn<'_>, entry: QueuedEntry) -> Result<()> {
 /// Removes an entry that the server has applied, if it still exists, and releases its dirty flags
 /// so that the server's state applies again.
 pub(crate) fn acknowledge(txn: &mut Txn<'_>, number: u64) -> Result<()> {
-    get_entry(txn, number)?.map_or(Ok(()), |entry| dequeue(txn, entry))
+    match get_entry(txn, number)? {
+        Some(entry) => dequeue(txn, entry),
+        None => Ok(()),
+    }
 }
 
 /// Requests reconciliation, because the mirror may have diverged from the server.
@@ -218,7 +221,11 @@ pub(super) fn open_numbers(txn: &Txn<'_>) -> Result<Vec<u64>> {
 }
 
 pub(super) fn save_open_numbers(txn: &mut Txn<'_>, open: &[u64]) -> Result<()> {
-    let record = (!open.is_empty()).then(|| keys::to_json(&open));
+    let record = if open.is_empty() {
+        None
+    } else {
+        Some(keys::to_json(&open))
+    };
     txn.set_record(RawTable::PushState, keys::OPEN_NUMBERS, record)
 }
 

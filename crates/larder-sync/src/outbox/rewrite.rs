@@ -97,7 +97,7 @@ pub(crate) fn record_sent(txn: &mut Txn<'_>, before: u64, except: Vec<u64>) -> R
         queue::save_queue_state(txn, sealed);
     }
 
-    // At startup, an unreadable record is simply replaced.
+    // If no entry stays open, as at startup, an unreadable record is simply replaced.
     let open = match queue::open_numbers(txn) {
         Err(_) if except.is_empty() => return queue::save_open_numbers(txn, &[]),
         open => open?,
@@ -144,6 +144,7 @@ fn rewrite(txn: &mut Txn<'_>, number: u64, steps: Vec<OutboxStep>) -> Result<()>
                 OutboxStep::Create { node, .. } => node.node.id == id,
                 _ => false,
             });
+            // The rewrite recreates a node that the server lacks, for example after a purge.
             if !was_created {
                 queue_other_xattrs(txn, id, node)?;
                 txn.save(&Node {
@@ -277,13 +278,15 @@ fn cancel_if_removed(txn: &mut Txn<'_>, creation: &QueuedEntry) -> Result<bool> 
 
     let mut own_entries = vec![creation.clone()];
     let mut later = LaterEntries::touching(id, creation.number, txn)?;
-    while own_entries.len() + 1 < flag.count as usize {
+    let steps_before_removal = (flag.count as usize).saturating_sub(1);
+    while own_entries.len() < steps_before_removal {
         match later.next(txn)? {
             Some(entry) if is_own_change(&entry, id) => own_entries.push(entry),
             _ => return Ok(false),
         }
     }
 
+    // `cancel_creation` takes the newest entry first.
     own_entries.reverse();
     queue::dequeue(txn, removal)?;
     file_removal::cancel_creation(txn, own_entries)?;
@@ -338,7 +341,7 @@ fn move_queued(
 /// Merges folder `from` into folder `to` by moving its contents, both locally and in later entries.
 fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs) -> Result<()> {
     let id = to.node.id;
-    server_state::apply_node(txn, to, true)?;
+    server_state::apply_node(txn, to)?;
     known_entries::mark_merged(txn, id)?;
 
     let mut later = LaterEntries::touching(from, number, txn)?;
@@ -349,9 +352,9 @@ fn merge_queued(txn: &mut Txn<'_>, number: u64, from: NodeId, to: NodeWithXattrs
             OutboxStep::Attrs { node, .. } | OutboxStep::Xattr { node, .. } => *node != from,
             _ => true,
         });
-        for location in steps.iter_mut().flat_map(OutboxStep::locations_mut) {
-            if location.0 == from {
-                location.0 = id;
+        for (parent, _) in steps.iter_mut().flat_map(OutboxStep::locations_mut) {
+            if *parent == from {
+                *parent = id;
             }
         }
         if steps != entry.steps {
@@ -470,7 +473,8 @@ impl LaterEntries {
     fn switch_to(&mut self, node: NodeId) {
         // Some of the new node's entries may come before this point, so the number of remaining
         // steps is unknown.
-        (self.node, self.remaining) = (node, u32::MAX);
+        self.remaining = u32::MAX;
+        self.node = node;
     }
 
     fn next(&mut self, txn: &Txn<'_>) -> Result<Option<QueuedEntry>> {
@@ -526,10 +530,16 @@ enum NameChange {
 /// step makes to the name.
 fn rename_in_step(step: &mut OutboxStep, id: NodeId, from: &Location, to: &Location) -> NameChange {
     match step {
-        OutboxStep::Unlink { at, node, .. } if *node == id && at == from => *at = to.clone(),
+        OutboxStep::Unlink { at, node, .. } if *node == id && at == from => {
+            *at = to.clone();
+            NameChange::Freed
+        }
         OutboxStep::Rename {
             node, from: old, ..
-        } if *node == id && old == from => *old = to.clone(),
+        } if *node == id && old == from => {
+            *old = to.clone();
+            NameChange::Freed
+        }
         OutboxStep::Rename {
             node,
             to: new,
@@ -537,25 +547,29 @@ fn rename_in_step(step: &mut OutboxStep, id: NodeId, from: &Location, to: &Locat
             ..
         } if *over == id && new == from => {
             *new = to.clone();
-            return NameChange::TakenBy(*node);
+            NameChange::TakenBy(*node)
         }
-        OutboxStep::Exchange { a, b } => {
-            let has_old_name = |end: &(Location, NodeId)| end.0 == *from && end.1 == id;
-            let change = if has_old_name(a) {
-                NameChange::TakenBy(b.1)
-            } else if has_old_name(b) {
-                NameChange::TakenBy(a.1)
+        OutboxStep::Exchange {
+            a: (at_a, node_a),
+            b: (at_b, node_b),
+        } => {
+            let a_has_old_name = *node_a == id && *at_a == *from;
+            let b_has_old_name = *node_b == id && *at_b == *from;
+            if a_has_old_name {
+                *at_a = to.clone();
+            }
+            if b_has_old_name {
+                *at_b = to.clone();
+            }
+
+            if a_has_old_name {
+                NameChange::TakenBy(*node_b)
+            } else if b_has_old_name {
+                NameChange::TakenBy(*node_a)
             } else {
                 NameChange::Unchanged
-            };
-            for end in [a, b] {
-                if has_old_name(end) {
-                    end.0 = to.clone();
-                }
             }
-            return change;
         }
-        _ => return NameChange::Unchanged,
+        _ => NameChange::Unchanged,
     }
-    NameChange::Freed
 }

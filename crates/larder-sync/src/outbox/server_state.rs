@@ -21,40 +21,48 @@ pub fn apply_remote(txn: &mut Txn<'_>, change: RemoteChange) -> Result<()> {
         RemoteChange::Name { parent, name, node } => {
             apply_name(txn, parent, name, node.map(|node| *node))
         }
-        RemoteChange::Node(node) => apply_node(txn, *node, false).map(drop),
+        RemoteChange::Node(node) => apply_node_if_known(txn, *node),
         RemoteChange::Gone(node) => apply_gone(txn, node),
     }
 }
 
-/// Stores a node. A node that is unknown locally is stored only if `is_new` is set. Returns true if
-/// the node was added.
-pub(super) fn apply_node(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Result<bool> {
-    let id = remote.node.id;
-    if let Some(before) = txn.find_node(id)? {
-        if !dirty::is_node_dirty(txn, id)? {
-            update_node(txn, &before, remote)?;
-        }
-        return Ok(false);
+/// Updates a node, unless it is unknown locally.
+fn apply_node_if_known(txn: &mut Txn<'_>, remote: NodeWithXattrs) -> Result<()> {
+    match txn.find_node(remote.node.id)? {
+        Some(before) => update_node(txn, &before, remote),
+        None => Ok(()),
     }
-    if !is_new {
+}
+
+/// Updates or adds a node. Returns true if the node was added.
+pub(super) fn apply_node(txn: &mut Txn<'_>, remote: NodeWithXattrs) -> Result<bool> {
+    if let Some(before) = txn.find_node(remote.node.id)? {
+        update_node(txn, &before, remote)?;
         return Ok(false);
     }
 
     let node = remote.node.clone();
     txn.update_totals(None, &node);
-    apply_xattrs(txn, remote, true)?;
+    let no_old_names = Vec::new();
+    apply_xattrs(txn, remote, no_old_names)?;
     txn.save(&node);
     Ok(true)
 }
 
-/// Replaces a node that has no local changes with the server's state, unless that state is older.
+/// Replaces a node with the server's state, unless the node has local changes or is newer.
 fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Result<()> {
+    if dirty::is_node_dirty(txn, remote.node.id)? {
+        return Ok(());
+    }
+
     let node = remote.node.clone();
     // A node that was purged and recreated restarts at version 1.
     if before.version > node.version && !node.was_purged_since(before) && txn.is_alive(node.id)? {
         return Ok(());
     }
 
+    // Links are recorded only for files with several names, so a file that is gaining its second
+    // name needs a record for its first name too.
     if before.nlink == 1
         && let Some(name) = &before.name
     {
@@ -72,7 +80,8 @@ fn update_node(txn: &mut Txn<'_>, before: &Node, remote: NodeWithXattrs) -> Resu
         txn.report(CatalogChange::Attrs(node.id));
     }
     drop_old_name(txn, before, &node)?;
-    let xattrs_changed = apply_xattrs(txn, remote, false)?;
+    let old_xattr_names = txn.xattr_names(node.id)?;
+    let xattrs_changed = apply_xattrs(txn, remote, old_xattr_names)?;
     if xattrs_changed && !attributes_changed {
         txn.report(CatalogChange::Attrs(node.id));
     }
@@ -161,9 +170,13 @@ fn drop_old_name(txn: &mut Txn<'_>, before: &Node, updated: &Node) -> Result<()>
 }
 
 /// Stores a node's extended attributes, keeping the local values of attributes that are `damaged`
-/// on the server. `is_new` means that the node has none stored yet. Returns true if any attribute
-/// changed.
-fn apply_xattrs(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Result<bool> {
+/// on the server. `old_names` lists the attributes that are stored now. Returns true if any
+/// attribute changed.
+fn apply_xattrs(
+    txn: &mut Txn<'_>,
+    remote: NodeWithXattrs,
+    old_names: Vec<Vec<u8>>,
+) -> Result<bool> {
     let NodeWithXattrs {
         node: Node { id, .. },
         xattrs,
@@ -171,11 +184,6 @@ fn apply_xattrs(txn: &mut Txn<'_>, remote: NodeWithXattrs, is_new: bool) -> Resu
     } = remote;
     let mut is_changed = false;
 
-    let old_names = if is_new {
-        Vec::new()
-    } else {
-        txn.xattr_names(id)?
-    };
     for name in old_names {
         if xattrs.iter().all(|(kept, _)| *kept != name) && !damaged.contains(&name) {
             txn.put_xattr(id, &name, None);
@@ -218,7 +226,7 @@ fn apply_name(
         // which may be known under another name and must not appear deleted when it loses that
         // name.
         if let Some(remote) = remote {
-            apply_node(txn, remote, false)?;
+            apply_node_if_known(txn, remote)?;
         }
         return Ok(());
     }
@@ -232,7 +240,7 @@ fn apply_name(
     };
     let updated = remote.node.clone();
     let id = updated.id;
-    let is_new = apply_node(txn, remote, true)?;
+    let is_new = apply_node(txn, remote)?;
     if before == Some(id) {
         return Ok(());
     }
@@ -322,8 +330,9 @@ fn move_dirty_node(txn: &mut Txn<'_>, remote: &Node, to: Location) -> Result<()>
     if node.is_folder() {
         node.nlink = node.nlink.max(1);
     }
-    node.parent = to.0;
-    node.name = Some(to.1);
+    let (parent, name) = to;
+    node.parent = parent;
+    node.name = Some(name);
     txn.save(&node);
     Ok(())
 }
@@ -339,7 +348,8 @@ fn drop_name(txn: &mut Txn<'_>, parent: NodeId, name: Name, id: NodeId) -> Resul
     let has_other_names = link_counts::has_other_names(txn, &node)?;
     link_counts::remove_name(txn, parent, name.clone(), &node)?;
 
-    if !is_recorded_name || has_other_names {
+    let is_last_name = is_recorded_name && !has_other_names;
+    if !is_last_name {
         if !has_other_names && node.name.is_none() {
             // The server does not report which hard link was removed last, so the history shows
             // this one.

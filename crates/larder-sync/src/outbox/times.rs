@@ -50,9 +50,9 @@ pub(super) fn forget_server_ctime(txn: &mut Txn<'_>, id: NodeId) -> Result<()> {
 /// reach the server with the time of the other change, and applications that watch the folder's
 /// mtime would miss it.
 pub(super) fn with_local_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -> Result<Node> {
-    let is_same_state =
+    let is_base_of_local_changes =
         server_ctime(txn, remote.id)? == Some(remote.ctime) && before.ctime != remote.ctime;
-    if is_same_state && may_differ(txn, before, &remote)? && txn.was_alive(remote.id)? {
+    if is_base_of_local_changes && may_differ(txn, before, &remote)? && txn.was_alive(remote.id)? {
         let mtime = if remote.is_folder() {
             before.mtime
         } else {
@@ -86,10 +86,8 @@ pub(super) fn with_local_times(txn: &mut Txn<'_>, before: &Node, remote: Node) -
 /// send the times. For example, the server may have restored a file elsewhere before this device
 /// restored it here.
 fn may_differ(txn: &Txn<'_>, local: &Node, remote: &Node) -> Result<bool> {
-    Ok(
-        local.ctime.0.saturating_sub(remote.ctime.0) > MAX_CLOCK_SKEW_NS
-            || has_draft(txn, remote.id)?,
-    )
+    let is_server_behind = local.ctime.0.saturating_sub(remote.ctime.0) > MAX_CLOCK_SKEW_NS;
+    Ok(is_server_behind || has_draft(txn, remote.id)?)
 }
 
 /// Returns true if a folder has a draft. The folder must have no queued changes, so that any dirty

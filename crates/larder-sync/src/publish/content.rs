@@ -117,6 +117,7 @@ impl ChunkFinder {
         }
 
         let mut manifest = LazyManifest::new(&manifest_root)?;
+        // Each call expands one level of pages.
         for _ in 0..manifest_root.depth {
             manifest.expand_pages(&(0..manifest_root.size_bytes), |page| {
                 drive.contents().chunk_uncached(node, page).map(Some)

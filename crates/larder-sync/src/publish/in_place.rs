@@ -55,6 +55,7 @@ impl Publication {
             excluded,
             folder: DrivePath::default(),
             keep: KeepHosted::Never,
+            // Unused, because a server does not log in.
             login_hash: ChunkId([0; 32]),
             max_delete: MaxDelete::default(),
         };
@@ -115,7 +116,8 @@ impl PublishState {
                 next_full_scan = Some(Instant::now() + retry.next_delay(self.deps.drive.jitter()));
             } else {
                 retry.succeeded();
-                if is_missing || watcher.is_limited() || self.is_remote() {
+                let may_miss_changes = is_missing || watcher.is_limited() || self.is_remote();
+                if may_miss_changes {
                     next_full_scan.get_or_insert_with(|| Instant::now() + RESCAN_INTERVAL);
                 }
             }
@@ -192,7 +194,12 @@ impl ChunkSource for FolderChunks {
             finder.find(&shared, file, id, &mut body);
             finder.close_files();
             drop(finder);
-            on_chunk(index, (!body.is_empty()).then(|| body.into()))?;
+            let found = if body.is_empty() {
+                None
+            } else {
+                Some(body.into())
+            };
+            on_chunk(index, found)?;
         }
         Ok(())
     }

@@ -12,8 +12,8 @@ use std::collections::HashSet;
 
 impl PublishState {
     /// Returns true if the local folder is the same as in the last scan. A different folder that
-    /// has most of the published files, for example after a move to a larger disk, is accepted as
-    /// the replacement.
+    /// has most of the published files, for example after a move to a larger disk, is recorded as
+    /// the replacement, and the result is false.
     ///
     /// # Errors
     /// Same as [`PublishState::check_missing`], or any local I/O error.
@@ -43,13 +43,16 @@ impl PublishState {
             self.check_stopped()?;
             for item in items(self.deps.drive.catalog(), folder)?.into_values() {
                 let path = join(&path, item.name.as_bytes());
-                if !item.is_folder {
+                if item.is_folder {
+                    let is_first_visit = seen.insert(item.node);
+                    if is_first_visit {
+                        folders.push((path, item.node));
+                    }
+                } else {
                     files += 1;
                     if !tree.exists(&path) {
                         missing += 1;
                     }
-                } else if seen.insert(item.node) {
-                    folders.push((path, item.node));
                 }
             }
         }

@@ -256,8 +256,10 @@ impl PublishState {
     fn update_excluded_inodes(&self) -> HashSet<Inode> {
         let mut inodes = self.excluded_inodes.lock();
         for path in &self.settings.excluded {
-            if inodes.len() < MAX_EXCLUDED_INODES {
-                inodes.extend(Inode::at(&self.settings.dir.join(path)));
+            if inodes.len() < MAX_EXCLUDED_INODES
+                && let Some(inode) = Inode::at(&self.settings.dir.join(path))
+            {
+                inodes.insert(inode);
             }
         }
         inodes.clone()
@@ -297,6 +299,7 @@ impl PublishState {
     fn scan_once(&self, watcher: &FolderWatcher, changed_folders: &ChangedFolders) -> Result<()> {
         self.register_preexisting_files()?;
         PublishScan::new(self, watcher, changed_folders)?.run()?;
+        // The scan may have found more files that the project already has.
         self.register_preexisting_files()
     }
 
@@ -332,9 +335,7 @@ impl PublishState {
                 origin.register_hosted(&files, settings.keep)?;
             }
 
-            let ops = nodes
-                .into_iter()
-                .map(|node| records::set_unreported(node, false));
+            let ops = nodes.into_iter().map(records::mark_reported);
             self.commit(ops.collect())?;
         }
     }
@@ -373,7 +374,8 @@ impl PublishState {
 
     /// Makes a folder that was missing readable again, without waiting for the end of the scan.
     fn record_found(&self) {
-        if self.is_missing.swap(false, Ordering::Relaxed) {
+        let was_missing = self.is_missing.swap(false, Ordering::Relaxed);
+        if was_missing {
             *self.outcome.lock() = ScanOutcome::default();
         }
     }

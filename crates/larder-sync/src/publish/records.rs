@@ -55,9 +55,10 @@ impl PublishedItem {
                 .is_none_or(|manifest_root| *manifest_root == self.manifest_root)
     }
 
-    /// Returns the operations that record this item of `folder`.
+    /// Returns the operations that record this item of `folder`: by name, then by node.
     pub(super) fn store_ops(&self, folder: NodeId) -> [Op; 2] {
         let key = item_key(folder, &self.name);
+        // The by-node record holds the item's key without its prefix byte.
         let location = key[1..].to_vec();
         [
             set(key, Some(encode(self))),
@@ -65,7 +66,7 @@ impl PublishedItem {
         ]
     }
 
-    /// Returns the operations that delete the records of this item in `folder`.
+    /// Returns the operations that delete this item's records in `folder`: by name, then by node.
     pub(super) fn delete_ops(&self, folder: NodeId) -> [Op; 2] {
         [
             set(item_key(folder, &self.name), None),
@@ -147,12 +148,15 @@ pub(super) fn unreported(catalog: &dyn Catalog, limit: usize) -> Result<Vec<Node
     keys.map(|key| node(key).ok_or_else(invalid)).collect()
 }
 
-/// Returns the operation that records whether a file has to be reported.
-pub(super) fn set_unreported(node: NodeId, is_unreported: bool) -> Op {
-    set(
-        [UNREPORTED, &node.0.to_be_bytes()[..]].concat(),
-        is_unreported.then(|| vec![1]),
-    )
+/// Returns the operation that records that a file has to be reported.
+pub(super) fn mark_unreported(node: NodeId) -> Op {
+    // Only the presence of the record matters, not its value.
+    set(unreported_key(node), Some(vec![1]))
+}
+
+/// Returns the operation that records that a file no longer has to be reported.
+pub(super) fn mark_reported(node: NodeId) -> Op {
+    set(unreported_key(node), None)
 }
 
 /// Returns the operation that records the login for which all files have been reported.
@@ -212,6 +216,10 @@ fn item_key(folder: NodeId, name: &Name) -> Vec<u8> {
         &ChunkId::from_body(name.as_bytes()).0[..HASH_BYTES],
     ]
     .concat()
+}
+
+fn unreported_key(node: NodeId) -> Vec<u8> {
+    [UNREPORTED, &node.0.to_be_bytes()[..]].concat()
 }
 
 fn node_key(node: NodeId) -> Vec<u8> {

@@ -5,7 +5,7 @@
 //! new are read last, because that may take a long time.
 
 use super::PublishState;
-use super::records::{PublishedItem, item_by_node, items, set_unreported};
+use super::records::{PublishedItem, item_by_node, items, mark_unreported};
 use super::wanted_item::WantedItem;
 use crate::folder::tree::{ChunkedFile, LocalKind, LocalTree, PublishedEntry};
 use crate::parallel_chunker::KnownChunks;
@@ -38,14 +38,22 @@ pub(super) struct PublishScan<'a> {
     shared: &'a PublishState,
     watcher: &'a FolderWatcher,
     tree: LocalTree,
-    /// The folders to compare, each with its local path, its node, and whether to recurse.
-    folders: Vec<(TreePath, NodeId, bool)>,
+    /// The folders to compare, each with its local path, its node, and how far to descend.
+    folders: Vec<(TreePath, NodeId, Descend)>,
     /// New folders that are held back.
     new_folders: Vec<FoundItem>,
     /// New files and symlinks that are held back.
     new_files: Vec<FoundItem>,
     /// Published items that are missing from their local folders, by id.
     missing: HashMap<ItemId, (NodeId, PublishedItem)>,
+}
+
+/// Which subfolders the comparison of a folder descends into.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Descend {
+    All,
+    /// Only the subfolders that are new, or were not being watched.
+    AsNeeded,
 }
 
 /// An entry of the local folder.
@@ -78,13 +86,13 @@ impl<'a> PublishScan<'a> {
                 let resolve = |path: &PathBuf| {
                     let path = path.strip_prefix(dir).ok()?.as_os_str().as_bytes().to_vec();
                     let folder = shared.node_at(&path)?;
-                    Some((path, folder, false))
+                    Some((path, folder, Descend::AsNeeded))
                 };
                 // The list is processed from the end, so reversing it puts each folder before its
                 // subfolders.
                 changed.iter().rev().filter_map(resolve).collect()
             }
-            _ => vec![(TreePath::new(), root_node, true)],
+            _ => vec![(TreePath::new(), root_node, Descend::All)],
         };
 
         Ok(Self {
@@ -105,10 +113,10 @@ impl<'a> PublishScan<'a> {
     /// store.
     pub(super) fn run(mut self) -> Result<()> {
         loop {
-            if let Some((path, folder, recursive)) = self.folders.pop() {
-                self.compare(&path, folder, recursive)?;
+            if let Some((path, folder, descend)) = self.folders.pop() {
+                self.compare(&path, folder, descend)?;
             } else if let Some(item) = self.new_folders.pop() {
-                self.publish_item(item, None, true)?;
+                self.publish_new_item(item)?;
             } else {
                 break;
             }
@@ -118,35 +126,37 @@ impl<'a> PublishScan<'a> {
             .into_iter()
             .partition(|item| self.missing.contains_key(&item.entry.change_token.id));
         for item in maybe_renamed {
-            self.publish_item(item, None, true)?;
+            self.publish_new_item(item)?;
         }
         for (folder, item) in std::mem::take(&mut self.missing).into_values() {
             self.withdraw(folder, &item)?;
         }
         for item in new_items {
-            self.publish_item(item, None, true)?;
+            self.publish_new_item(item)?;
         }
         Ok(())
     }
 
     /// Compares the folder at `path` with its published items.
-    fn compare(&mut self, path: &[u8], folder: NodeId, recursive: bool) -> Result<()> {
+    fn compare(&mut self, path: &[u8], folder: NodeId, descend: Descend) -> Result<()> {
         self.shared.check_stopped()?;
 
         // Watch before reading, so that no change is missed.
         self.watcher.watch(&self.shared.local_path(path));
         let mut published = items(self.shared.deps.drive.catalog(), folder)?;
+        let is_root = path.is_empty();
         let listing = match self.tree.entries(path) {
             // The folder is gone, which is also a change to its parent.
-            Err(error) if error.kind() == ErrorKind::NotFound && !path.is_empty() => return Ok(()),
-            Err(error) if !path.is_empty() => {
+            Err(error) if error.kind() == ErrorKind::NotFound && !is_root => return Ok(()),
+            Err(error) if !is_root => {
                 tracing::warn!(%error, "folder cannot be read");
                 self.shared.skipped.lock().insert(folder, 1);
                 return Ok(());
             }
             listing => listing?,
         };
-        if path.is_empty() {
+        if is_root {
+            // An empty root may be the mount point of a disk that is not mounted.
             if listing.names().next().is_none() {
                 self.shared.check_missing(&self.tree, folder)?;
             }
@@ -174,7 +184,7 @@ impl<'a> PublishScan<'a> {
             };
             let held_back = self.new_folders.len() + self.new_files.len();
             if previous.is_some() || held_back >= MAX_HELD_BACK {
-                self.publish_item(item, previous, recursive)?;
+                self.publish_item(item, previous, descend)?;
             } else if item.entry.kind == LocalKind::Folder {
                 self.new_folders.push(item);
             } else {
@@ -198,11 +208,9 @@ impl<'a> PublishScan<'a> {
 
         for item in published.into_values() {
             let id = item.change_token.id;
-            // Hard links to the same file share an id.
-            if id.number == 0
-                || self.missing.len() >= MAX_HELD_BACK
-                || self.missing.contains_key(&id)
-            {
+            // A rename can be detected only by a unique id, and hard links to a file share theirs.
+            let has_id = id.number != 0;
+            if !has_id || self.missing.len() >= MAX_HELD_BACK || self.missing.contains_key(&id) {
                 self.withdraw(folder, &item)?;
             } else {
                 self.missing.insert(id, (folder, item));
@@ -211,13 +219,18 @@ impl<'a> PublishScan<'a> {
         Ok(())
     }
 
+    /// Publishes an item whose name has no record yet.
+    fn publish_new_item(&mut self, item: FoundItem) -> Result<()> {
+        self.publish_item(item, None, Descend::All)
+    }
+
     /// Publishes an item, given its previous record `previous`. A folder is then queued for
-    /// comparison, unless it was already known and the scan is not recursive.
+    /// comparison, if `descend` covers it.
     fn publish_item(
         &mut self,
         item: FoundItem,
         previous: Option<PublishedItem>,
-        recursive: bool,
+        descend: Descend,
     ) -> Result<()> {
         self.shared.check_stopped()?;
         let FoundItem {
@@ -249,14 +262,14 @@ impl<'a> PublishScan<'a> {
             Err(error) => return Err(error),
         };
 
-        if was_folder && !recursive {
+        if was_folder && descend == Descend::AsNeeded {
             // After a rename, a known name may refer to a different folder that is not watched yet.
             let is_newly_watched = self.watcher.watch(&self.shared.local_path(&path));
             if !is_newly_watched {
                 return Ok(());
             }
         }
-        self.folders.push((path, subfolder, true));
+        self.folders.push((path, subfolder, Descend::All));
         Ok(())
     }
 
@@ -328,13 +341,11 @@ impl<'a> PublishScan<'a> {
     /// Returns true if a project folder is already published from a local folder other than `path`.
     /// Publishing `path` into it would withdraw the items that only the other folder has.
     fn is_published_from_elsewhere(&self, node: NodeId, path: &[u8]) -> Result<bool> {
-        let published_path = self
-            .shared
-            .path_of(node)?
-            .filter(|published_path| published_path != path);
-        Ok(published_path.is_some_and(|published_path| {
-            published_path.is_empty() || self.tree.exists(&published_path)
-        }))
+        let Some(published_path) = self.shared.path_of(node)? else {
+            return Ok(false);
+        };
+        let is_root = published_path.is_empty();
+        Ok(published_path != path && (is_root || self.tree.exists(&published_path)))
     }
 
     /// Logs and counts a skipped item in `folder`.
@@ -376,6 +387,7 @@ impl<'a> PublishScan<'a> {
             }
         }
 
+        // Do not read a file whose name is known to be taken by a different file in the project.
         if entry.kind == LocalKind::File
             && let Some(remote) = self.lookup_remote(folder, &entry.name)?
             && !previous.as_ref().is_some_and(|item| item.matches(&remote))
@@ -460,18 +472,18 @@ impl<'a> PublishScan<'a> {
         self.shared.commit(ops)
     }
 
-    /// Reads a file, given its previous record `known`. Returns `None` if the file keeps changing.
+    /// Reads a file, given its previous record. Returns `None` if the file keeps changing.
     fn read(
         &self,
         path: &[u8],
-        known: Option<&PublishedItem>,
+        previous: Option<&PublishedItem>,
         lease: &Lease,
     ) -> Result<Option<ChunkedFile>> {
         let drive = &self.shared.deps.drive;
         let chunks = drive.chunks();
         // Without the old manifest, the whole file is chunked from scratch.
         let manifest =
-            known.and_then(|item| drive.contents().local_manifest(&item.manifest_root).ok());
+            previous.and_then(|item| drive.contents().local_manifest(&item.manifest_root).ok());
         let known = manifest.map(KnownChunks::new).unwrap_or_default();
 
         for _ in 0..MAX_READ_ATTEMPTS {
@@ -520,6 +532,7 @@ impl<'a> PublishScan<'a> {
                 self.skip(folder, path, OTHER_FOLDER);
                 return Ok(None);
             }
+            // The project already has this content, from this device or from another client.
             Some(node) if node.content == *content && node.is_folder() == is_folder => {
                 let attrs = Attrs {
                     mode: Some(change_token.mode),
@@ -533,7 +546,7 @@ impl<'a> PublishScan<'a> {
                     });
                 }
                 if !is_own(&node) && node.is_file() && node.size_bytes() > 0 {
-                    ops.push(set_unreported(node.id, true));
+                    ops.push(mark_unreported(node.id));
                 }
                 node.id
             }

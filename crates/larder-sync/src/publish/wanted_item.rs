@@ -84,6 +84,7 @@ impl WantedItem<'_> {
         hosts.retain(|host| host.node != node);
         hosts.truncate(MAX_HOSTS - 1);
         let this_device = HostDevice {
+            // In a device's own records, an empty id stands for that device.
             device: String::new(),
             node,
         };

@@ -41,8 +41,11 @@ impl QueueTimes {
     /// last range.
     fn merge_closest(&mut self, end: Instant) {
         let start = |index: usize| self.times.get(index).map_or(end, |(_, at)| *at);
-        if let Some(index) = (0..self.times.len() - 1)
-            .min_by_key(|index: &usize| start(index + 2).saturating_duration_since(start(*index)))
+        let merged_span = |index: &usize| start(index + 2).saturating_duration_since(start(*index));
+        let closest = (0..self.times.len() - 1).min_by_key(merged_span);
+
+        // The merged range keeps the time of the first range, and ends where the second ends.
+        if let Some(index) = closest
             && let Some((next, _)) = self.times.remove(index + 1)
         {
             self.times[index].0 = next;

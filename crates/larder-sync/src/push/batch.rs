@@ -132,19 +132,20 @@ impl Batch {
         let mut bytes = 0;
         let mut send_ahead_count = 0;
         for entry in &self.entries[..addition_count.min(max_len)] {
-            let is_first_entry = bytes == 0;
+            let has_content_already = bytes > 0;
             bytes += entry
                 .manifest_roots()
                 .map(|root| root.allocated_bytes)
                 .sum::<u64>();
-            if !is_first_entry && bytes > MAX_BATCH_BYTES {
+            if has_content_already && bytes > MAX_BATCH_BYTES {
                 break;
             }
             send_ahead_count += 1;
         }
 
         let fits_one_request = self.is_last && self.entries.len() <= MAX_PUSH_ENTRIES;
-        if addition_count > 0 && (send_ahead_count < addition_count || !fits_one_request) {
+        let needs_split = send_ahead_count < addition_count || !fits_one_request;
+        if addition_count > 0 && needs_split {
             self.truncate(send_ahead_count);
         } else if fits_one_request {
             self.truncate(max_len);
@@ -208,8 +209,14 @@ fn is_removed(entry: &QueuedEntry, outbox: &MirrorStore) -> bool {
     let [step] = &entry.steps[..] else {
         return false;
     };
-    let node = step.subject().map(|id| existing(outbox.catalog().node(id)));
-    node.is_some_and(|node| node.is_ok_and(|node| node.is_none_or(|node| node.nlink == 0)))
+    let Some(id) = step.subject() else {
+        return false;
+    };
+    match existing(outbox.catalog().node(id)) {
+        Ok(Some(node)) => node.nlink == 0,
+        Ok(None) => true,
+        Err(_) => false,
+    }
 }
 
 /// Returns the held-back folders that have added or removed names, or all held-back folders if the
@@ -238,7 +245,8 @@ fn folders_with_name_changes(cut: &Cut, outbox: &MirrorStore) -> Result<BTreeSet
         }
     }
 
-    Ok(if number < end {
+    let has_unread_entries = number < end;
+    Ok(if has_unread_entries {
         cut.held_back.clone()
     } else {
         found
@@ -262,7 +270,7 @@ fn is_addition(entry: &QueuedEntry) -> bool {
 pub(super) fn changed_folders(entry: &QueuedEntry, outbox: &MirrorStore) -> Result<Vec<NodeId>> {
     let mut folders = Vec::new();
     for step in &entry.steps {
-        folders.extend(step.touched().names.into_iter().map(|at| at.0));
+        folders.extend(step.touched().names.into_iter().map(|(folder, _)| folder));
         if let OutboxStep::Content { node, .. }
         | OutboxStep::Attrs { node, .. }
         | OutboxStep::Xattr { node, .. } = step

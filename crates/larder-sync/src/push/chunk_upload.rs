@@ -103,7 +103,8 @@ impl ChunkUploader {
         let mut read_error = None;
         for manifest_root in entries.iter().flat_map(QueuedEntry::manifest_roots) {
             let content = self.hosted_content(manifest_root)?;
-            self.add_chunks(manifest_root, content.is_some(), &mut candidates)?;
+            let is_hosted = content.is_some();
+            self.add_chunks(manifest_root, is_hosted, &mut candidates)?;
             if let Some(HostedContent {
                 keep, hosts, hash, ..
             }) = content
@@ -169,6 +170,7 @@ impl ChunkUploader {
     ) -> Result<()> {
         let mut lazy_manifest = LazyManifest::new(manifest_root)?;
         let whole_file = 0..manifest_root.size_bytes;
+        // Each call expands one level of pages.
         for _ in 0..manifest_root.depth {
             lazy_manifest.expand_pages(&whole_file, |id| {
                 let page = existing(self.drive.chunks().get(id))?;

@@ -25,6 +25,8 @@ impl Uploader {
             }
         }
 
+        // Claiming sets the end of the cut, but selecting a batch clears it again if the batch adds
+        // held-back folders to the cut.
         while self.schedule.cut().end.is_none() {
             self.mirror.claim_all(&batch.blocked)?;
             self.report(PushEvent::Claimed(self.mirror.queue_state()?.sealed_below));

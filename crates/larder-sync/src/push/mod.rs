@@ -262,7 +262,8 @@ impl<'a> Waiter<'a> {
     fn new(shared: &'a PushTask) -> Self {
         let mut state = shared.state.lock();
         state.waiters += 1;
-        (state.flush_requested, state.retry_requested) = (true, true);
+        state.flush_requested = true;
+        state.retry_requested = true;
         drop(state);
         shared.wakeup.notify_all();
         Self(shared)
@@ -329,7 +330,8 @@ impl PushTask {
         }
     }
 
-    /// Records how far entry numbers have advanced, and returns the length of the outbox.
+    /// Records how far entry numbers have advanced. Returns the length of the outbox, and the
+    /// state, which is still locked.
     fn update_queue_times(&self) -> Result<(u64, MutexGuard<'_, PushState>)> {
         // Lock before reading the outbox, so that an entry added afterward reports its arrival
         // later.
@@ -346,10 +348,12 @@ impl PushTask {
     /// Forwards requests from other threads to the schedule.
     fn forward_requests(&self, uploader: &mut Uploader) {
         let mut state = self.state.lock();
-        if std::mem::take(&mut state.retry_requested) {
+        let retry_requested = std::mem::take(&mut state.retry_requested);
+        let flush_requested = std::mem::take(&mut state.flush_requested);
+        if retry_requested {
             uploader.report(PushEvent::RetryNow);
         }
-        if std::mem::take(&mut state.flush_requested) || state.waiters > 0 {
+        if flush_requested || state.waiters > 0 {
             uploader.report(PushEvent::FlushRequested);
         }
     }

@@ -136,8 +136,8 @@ impl Uploader {
         let mut folders = vec![NodeId::ROOT];
         while let Some(folder) = folders.pop() {
             self.chunk_upload.check_stopped()?;
-            for entry in entries(self.mirror.local(), folder) {
-                let node = entry?.node;
+            for child in entries(self.mirror.local(), folder) {
+                let node = child?.node;
                 if node.is_folder() {
                     folders.push(node.id);
                 }
@@ -224,6 +224,7 @@ impl ChunkUploader {
                 }
             }
 
+            // A lost page also ends the batch, because extents must be pushed in file order.
             if pending_extents.len() == MAX_MISSING_QUERY_IDS || next.is_none() || is_lost_page {
                 let lost_chunks = self.lost_chunks(files, &pending_extents, lease)?;
                 for LocatedExtent { extent, .. } in pending_extents.drain(..) {
@@ -253,21 +254,22 @@ impl ChunkUploader {
     /// `Unavailable` if the server has the page but not in any of `files`, or any error from the
     /// store or the server.
     fn load_page(&self, files: &[NodeId], id: &ChunkId) -> Result<Option<Bytes>> {
-        let local = self
-            .drive
-            .contents()
-            .try_chunk_uncached(id)
-            .map_or_else(|| self.drive.chunks().get(id), Ok);
+        let local = match self.drive.contents().try_chunk_uncached(id) {
+            Some(page) => Ok(page),
+            None => self.drive.chunks().get(id),
+        };
         match local {
             Err(error) if is_absent(error.kind()) => self.drive.chunks().check_index()?,
             page => return page.map(Some),
         }
+
         let mut page = None;
         let absent = self.fetch_from_files(files, vec![*id], &mut |_, body| {
             page = Some(body);
             Ok(())
         })?;
-        if !absent.is_empty() && self.origin.missing(&absent)?.is_empty() {
+        let is_elsewhere_on_server = !absent.is_empty() && self.origin.missing(&absent)?.is_empty();
+        if is_elsewhere_on_server {
             return Err(Error::unavailable("its chunk list is only on the server"));
         }
         Ok(page)
@@ -301,6 +303,7 @@ impl ChunkUploader {
             return Ok(HashSet::new());
         }
 
+        // While the index has failed, intact chunks look unreadable, and must not count as lost.
         store.check_index()?;
         let missing = self.origin.missing(&unreadable)?;
         let mut keep = |id: &ChunkId, body: Bytes| store.put(lease, id, &body).map(drop);

@@ -24,9 +24,12 @@ impl Uploader {
             if !self.is_superseded(entry)? {
                 continue;
             }
-            if self.push_without_chunks(entry, None)?
-                || self.mirror.claimed(entry.number)?.is_none()
-            {
+            let is_handled = self.push_without_chunks(entry, None)?;
+            if is_handled {
+                return Ok(true);
+            }
+            let is_reopened = self.mirror.claimed(entry.number)?.is_none();
+            if is_reopened {
                 return Ok(true);
             }
         }

@@ -147,13 +147,17 @@ impl Uploader {
         if self.sent_bytes() > sent_bytes || matches!(outcome, Ok(StepOutcome::Sent)) {
             self.report(PushEvent::Progressed);
         }
-        outcome.unwrap_or_else(|error| {
-            if error.kind() == ErrorKind::Denied {
-                self.mirror.check_permission();
+
+        match outcome {
+            Ok(outcome) => outcome,
+            Err(error) => {
+                if error.kind() == ErrorKind::Denied {
+                    self.mirror.check_permission();
+                }
+                self.report(PushEvent::Failed(self.drive().jitter()));
+                StepOutcome::Failed(error, self.time_until_wake())
             }
-            self.report(PushEvent::Failed(self.drive().jitter()));
-            StepOutcome::Failed(error, self.time_until_wake())
-        })
+        }
     }
 
     fn try_step(&mut self) -> Result<StepOutcome> {
@@ -175,6 +179,7 @@ impl Uploader {
             StepOutcome::Idle | StepOutcome::Deferred(_) => {
                 let is_reconciled = self.mirror.reconcile_some()?;
                 if !is_reconciled {
+                    // Count this as progress, so that the next step follows without a delay.
                     return Ok(StepOutcome::Sent);
                 }
                 if matches!(outcome, StepOutcome::Idle) {
@@ -235,7 +240,8 @@ impl Uploader {
         if self.chunk_upload.check_pause().is_err() {
             return Ok(StepOutcome::Paused);
         }
-        if self.probe_superseded(&batch)? {
+        let has_outbox_changed = self.probe_superseded(&batch)?;
+        if has_outbox_changed {
             return Ok(StepOutcome::Skipped);
         }
 
@@ -252,6 +258,7 @@ impl Uploader {
         if batch.is_last && response.applied == entries.len() {
             self.report(PushEvent::CutFinished);
         }
+        // Without a rejection, the limit itself doubles, however small this batch was.
         let accepted = if response.rejected.is_some() {
             response.applied
         } else {
@@ -319,7 +326,9 @@ impl Uploader {
         match error.kind() {
             kind if kind.is_full() && entry.needs_space() => {
                 self.mirror.reopen(slice::from_ref(entry))?;
-                self.report(PushEvent::NoSpace(entry, self.with_path(entry, &error), 0));
+                let error = self.with_path(entry, &error);
+                let wasted_bytes = 0;
+                self.report(PushEvent::NoSpace(entry, error, wasted_bytes));
                 Ok(StepOutcome::Skipped)
             }
             kind if affects_all(kind) => Err(error),
@@ -436,6 +445,7 @@ impl Uploader {
             return Ok(StepOutcome::Skipped);
         }
 
+        // Upload each entry's chunks separately, to find out which entries cause the error.
         let mut found_culprit = false;
         for entry in with_content {
             if found_culprit && self.schedule.lacks_space_for(entry) {
@@ -492,6 +502,8 @@ impl Uploader {
     fn salvage_or_defer(&mut self, entry: &QueuedEntry, error: &Error) -> Result<()> {
         let is_corrupt = error.kind() == ErrorKind::Corrupt;
         if is_corrupt {
+            // Another device may host the chunks as part of the changed files themselves, so allow
+            // hosted content without naming further source files.
             let is_handled = self.push_without_chunks(entry, Some(&[]))?;
             if is_handled {
                 return Ok(());

@@ -37,7 +37,7 @@ fn a_draft_in_a_merged_folder_keeps_its_name() {
         device
             .mirror
             .store
-            .pending_step_count(folder, Some(&name("draft")))
+            .pending_name_step_count(folder, &name("draft"))
             .expect("the pending step count is readable")
     };
     assert_eq!((pending_steps(ours), pending_steps(theirs)), (0, 1));
