@@ -232,14 +232,14 @@ impl Root {
 
 /// Writes a temporary file, and renames it once it is durable.
 fn write_object(root: &OwnedFd, name: &str, body: &[u8]) -> io::Result<()> {
-    let (folders, file_name) = open_folders(root, name, true)?;
+    let (folders, file_name) = open_folders(root, name, IfMissing::Create)?;
     let folder = folders.last().unwrap_or(root);
     let (mut file, temp_name) = create_temp_file(folder)?;
     let written = file.write_all(body).and_then(|()| file.sync_all());
     // SMB servers may refuse to rename an open file.
     drop(file);
-    if let Err(error) = written.and_then(|()| Ok(renameat(folder, &temp_name, folder, file_name)?))
-    {
+    let renamed = written.and_then(|()| Ok(renameat(folder, &temp_name, folder, file_name)?));
+    if let Err(error) = renamed {
         let _ = unlinkat(folder, &temp_name, AtFlags::empty());
         return Err(error);
     }
@@ -249,7 +249,7 @@ fn write_object(root: &OwnedFd, name: &str, body: &[u8]) -> io::Result<()> {
 }
 
 fn read_object(root: &OwnedFd, name: &str, range: Range<u64>) -> io::Result<Bytes> {
-    let (folders, file_name) = open_folders(root, name, false)?;
+    let (folders, file_name) = open_folders(root, name, IfMissing::Fail)?;
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let mut file = File::from(openat(
         folders.last().unwrap_or(root),
@@ -271,10 +271,16 @@ fn read_object(root: &OwnedFd, name: &str, range: Range<u64>) -> io::Result<Byte
 /// Deletes an object. Its folder stays even if it is empty, because a concurrent write may have
 /// opened it.
 fn delete_object(root: &OwnedFd, name: &str) -> io::Result<()> {
-    let (folders, file_name) = open_folders(root, name, false)?;
+    let (folders, file_name) = open_folders(root, name, IfMissing::Fail)?;
     let folder = folders.last().unwrap_or(root);
     unlinkat(folder, file_name, AtFlags::empty())?;
     sync_folder(folder)
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum IfMissing {
+    Create,
+    Fail,
 }
 
 /// Opens the folders between `root` and the object `name`, and returns them with the object's file
@@ -283,7 +289,7 @@ fn delete_object(root: &OwnedFd, name: &str) -> io::Result<()> {
 fn open_folders<'a>(
     root: &OwnedFd,
     name: &'a str,
-    create: bool,
+    if_missing: IfMissing,
 ) -> io::Result<(Vec<OwnedFd>, &'a str)> {
     let Some((path, file_name)) = name.rsplit_once('/') else {
         return Ok((Vec::new(), name));
@@ -292,7 +298,7 @@ fn open_folders<'a>(
     let mut folders = Vec::new();
     for part in path.split('/') {
         let parent = folders.last().unwrap_or(root);
-        if create {
+        if if_missing == IfMissing::Create {
             match mkdirat(parent, part, Mode::from_raw_mode(0o777)) {
                 Ok(()) | Err(Errno::EXIST) => {}
                 Err(errno) => return Err(errno.into()),

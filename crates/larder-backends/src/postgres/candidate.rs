@@ -18,6 +18,9 @@ const SCHEMA_VERSION: i32 = 1;
 const HAS_TABLES: &str = "SELECT to_regclass('larder_schema') IS NOT NULL";
 /// Creates the tables. The advisory lock makes it safe for two servers to start at once.
 /// Compression is disabled for the `body` column, because encrypted data does not compress.
+///
+/// In `larder_drives`, `mark` is the fingerprint, `generation` the epoch, `seat` the instance lock,
+/// `beat` the heartbeat, and `stop` the log position at which the WAL tail ends.
 const CREATE_TABLES: &str = "DO $$ BEGIN
     PERFORM pg_advisory_xact_lock(4918);
     CREATE TABLE IF NOT EXISTS larder_schema AS SELECT 1 AS version, 1 AS oldest;
@@ -163,9 +166,10 @@ impl Candidate {
             Some(observed) if observed.row == row => observed.since,
             _ => now,
         };
-        let is_vacant = row.token.is_empty()
-            || drive.get::<_, &str>("seat") == self.identity.instance_lock
-            || now - since >= self.identity.times.take_over_after;
+        let is_released = row.token.is_empty();
+        let is_primary_dead = drive.get::<_, &str>("seat") == self.identity.instance_lock;
+        let has_lease_expired = now - since >= self.identity.times.take_over_after;
+        let is_vacant = is_released || is_primary_dead || has_lease_expired;
 
         self.last_observed = Some(ObservedRow {
             row,
@@ -238,17 +242,15 @@ impl Candidate {
 
 /// Creates the tables if they do not exist, and checks that this release supports the schema.
 async fn ensure_schema(connection: &Connection) -> Result<()> {
-    if !query_one(connection, HAS_TABLES, &[])
-        .await?
-        .get::<_, bool>(0)
-    {
+    let has_tables: bool = query_one(connection, HAS_TABLES, &[]).await?.get(0);
+    if !has_tables {
         connection.query(CREATE_TABLES, &[], SHORT_TIMEOUT).await?;
     }
-    if query_one(connection, OLDEST_SUPPORTED_VERSION, &[])
+
+    let oldest_supported: Option<i32> = query_one(connection, OLDEST_SUPPORTED_VERSION, &[])
         .await?
-        .get::<_, Option<i32>>(0)
-        > Some(SCHEMA_VERSION)
-    {
+        .get(0);
+    if oldest_supported.is_some_and(|oldest| oldest > SCHEMA_VERSION) {
         return Err(
             Error::unsupported("the database needs a newer release of Larder")
                 .with_hint("upgrade this server"),

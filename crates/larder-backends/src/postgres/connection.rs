@@ -78,7 +78,8 @@ impl Driver {
         &self,
         work: impl Future<Output = Result<T>> + Send + 'static,
     ) -> Result<T> {
-        self.spawn(work)()
+        let wait = self.spawn(work);
+        wait()
     }
 }
 
@@ -113,17 +114,18 @@ impl Database {
     async fn connect(&self) -> Result<Session> {
         let hosts = &self.url.hosts;
         let preferred_host = self.preferred_host.load(Ordering::Relaxed);
-        let mut failure = None;
-        for host in (preferred_host..preferred_host + hosts.len()).map(|host| host % hosts.len()) {
+        let mut first_error = None;
+        for attempt in 0..hosts.len() {
+            let host = (preferred_host + attempt) % hosts.len();
             match with_timeout(CONNECT_TIMEOUT, self.connect_to(&hosts[host], host)).await {
                 Ok(session) => {
                     self.preferred_host.store(host, Ordering::Relaxed);
                     return Ok(session);
                 }
-                Err(error) => failure = failure.or(Some(error)),
+                Err(error) => first_error = first_error.or(Some(error)),
             }
         }
-        Err(failure.expect("a URL has a host"))
+        Err(first_error.expect("a URL has a host"))
     }
 
     async fn connect_to(&self, config: &Config, host: usize) -> Result<Session> {
@@ -274,7 +276,14 @@ pub(super) async fn with_timeout<T>(
         .unwrap_or_else(|_| Err(Error::unavailable("the database is not responding")))
 }
 
-/// Converts a PostgreSQL error. Source of the codes: the PostgreSQL documentation, "Error Codes".
+/// Source: the PostgreSQL documentation, "Error Codes".
+const ACCESS_DENIED_CODES: [&str; 4] = [
+    "28000", // invalid_authorization_specification
+    "28P01", // invalid_password
+    "3D000", // invalid_catalog_name
+    "42501", // insufficient_privilege
+];
+
 fn convert_error(error: tokio_postgres::Error) -> Error {
     let io_error =
         std::error::Error::source(&error).and_then(|source| source.downcast_ref::<io::Error>());
@@ -286,9 +295,7 @@ fn convert_error(error: tokio_postgres::Error) -> Error {
             .with_hint("use scram-sha-256 in pg_hba.conf, or add sslmode=verify-full to the URL");
     }
     match error.as_db_error() {
-        Some(rejection)
-            if ["28000", "28P01", "3D000", "42501"].contains(&rejection.code().code()) =>
-        {
+        Some(rejection) if ACCESS_DENIED_CODES.contains(&rejection.code().code()) => {
             Error::denied(rejection.message())
         }
         Some(rejection) => Error::unavailable(rejection.message()),

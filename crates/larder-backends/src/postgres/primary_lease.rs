@@ -51,6 +51,7 @@ const TRIM: &str = "WITH owned AS (
         DELETE FROM larder_tail WHERE drive = $1 AND EXISTS (SELECT FROM owned)
         AND stop <= least($3, (SELECT min(stop) FROM larder_tail WHERE drive = $1) + 8388608) RETURNING true
     ) SELECT (SELECT count(*) FROM deleted) FROM owned";
+/// Reads about 8 MiB of rows that end after the position `$2`.
 const READ_ROWS: &str = "SELECT start, stop, body FROM larder_tail WHERE drive = $1 AND stop > $2
     AND stop <= (SELECT min(stop) FROM larder_tail WHERE drive = $1 AND stop > $2) + 8388608 ORDER BY stop";
 const RELEASE: &str =
@@ -72,13 +73,11 @@ pub struct LeaseTimes {
 
 impl Default for LeaseTimes {
     fn default() -> Self {
-        let [renew_interval, valid_for, take_over_after, give_up_after] =
-            [3, 8, 10, 30].map(Duration::from_secs);
         Self {
-            renew_interval,
-            valid_for,
-            take_over_after,
-            give_up_after,
+            renew_interval: Duration::from_secs(3),
+            valid_for: Duration::from_secs(8),
+            take_over_after: Duration::from_secs(10),
+            give_up_after: Duration::from_secs(30),
         }
     }
 }
@@ -362,13 +361,15 @@ impl LeaseState {
     }
 
     async fn trim(&self, position: i64) -> Result<()> {
-        while self
-            .query_as_primary(&self.others, TRIM, &[&position], LONG_TIMEOUT)
-            .await?
-            .get::<_, i64>(0)
-            > 0
-        {}
-        Ok(())
+        loop {
+            let deleted_rows: i64 = self
+                .query_as_primary(&self.others, TRIM, &[&position], LONG_TIMEOUT)
+                .await?
+                .get(0);
+            if deleted_rows == 0 {
+                return Ok(());
+            }
+        }
     }
 
     /// Runs a statement that returns a row only if this server is still primary.
@@ -383,16 +384,11 @@ impl LeaseState {
             return Err(self.step_down(reason));
         }
         let common_params: Params<'_> = &[&self.database.url.name, &self.takeover.token];
-        self.require_primary(
-            connection
-                .query_with_retry(
-                    sql,
-                    &[common_params, extra_params].concat(),
-                    time_limit,
-                    self.retry_deadline(),
-                )
-                .await?,
-        )
+        let params = [common_params, extra_params].concat();
+        let rows = connection
+            .query_with_retry(sql, &params, time_limit, self.retry_deadline())
+            .await?;
+        self.require_primary(rows)
     }
 
     fn require_primary(&self, mut rows: Vec<Row>) -> Result<Row> {
@@ -412,7 +408,8 @@ impl LeaseState {
     fn record_renewal(&self, sent_at: Duration) {
         self.renewed_ns
             .fetch_max(sent_at.as_nanos() as u64, Ordering::SeqCst);
-        if self.is_unreachable.swap(false, Ordering::Relaxed) {
+        let was_unreachable = self.is_unreachable.swap(false, Ordering::Relaxed);
+        if was_unreachable {
             tracing::info!("lease renewal succeeded again");
         }
     }

@@ -71,6 +71,7 @@ impl Connector {
             _ => None,
         };
         let forbidden_message = password.map(|password| {
+            // The length includes its own four bytes and the final NUL.
             let length = 4 + password.len() as u32 + 1;
             [b"p", &length.to_be_bytes()[..], password, b"\0"]
                 .concat()
@@ -115,10 +116,12 @@ impl TlsConnect<Socket> for Handshake {
         Box::pin(async move {
             if ssl_mode != SslMode::Disable {
                 socket.write_all(&SSL_REQUEST).await?;
-                if socket.read_u8().await? == b'S' {
+                let supports_tls = socket.read_u8().await? == b'S';
+                if supports_tls {
                     let name = ServerName::try_from(self.host).map_err(io::Error::other)?;
                     let encrypted = tls.connect(name, socket).await?;
-                    let chain = encrypted.get_ref().1.peer_certificates();
+                    let (_, session) = encrypted.get_ref();
+                    let chain = session.peer_certificates();
                     let certificate_hash = chain.and_then(|chain| end_point_hash(chain.first()?));
                     return Ok(Stream {
                         transport: Box::new(encrypted),
@@ -173,6 +176,7 @@ fn end_point_hash(certificate: &[u8]) -> Option<Vec<u8>> {
 /// Returns the content of the first DER value in `bytes`, and the bytes after it. Source: X.690
 /// § 8.1.
 fn split_der(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    // After the tag comes a length below 0x80, or 0x80 plus the number of length bytes that follow.
     match bytes {
         [_, length @ 0..=0x7f, rest @ ..] | [_, 0x81, length, rest @ ..] => {
             rest.split_at_checked((*length).into())

@@ -77,7 +77,11 @@ impl Deadline {
         Instant::now() > self.times.lock().due
     }
 
-    fn extend(&self, extra: Duration) {
+    fn record_progress(&self) {
+        self.record_progress_and_extend(Duration::ZERO);
+    }
+
+    fn record_progress_and_extend(&self, extra: Duration) {
         let now = Instant::now();
         *self.times.lock() = DeadlineTimes {
             last_progress: now,
@@ -118,11 +122,12 @@ impl Body for UploadBody {
         let frame = self.remaining.split_to(length);
         // After the last frame, network buffers may still hold megabytes. Allow them as much time
         // as the upload has taken so far.
-        self.deadline.extend(if self.remaining.is_empty() {
-            self.started.elapsed()
+        if self.remaining.is_empty() {
+            self.deadline
+                .record_progress_and_extend(self.started.elapsed());
         } else {
-            Duration::ZERO
-        });
+            self.deadline.record_progress();
+        }
         Poll::Ready(Some(Ok(Frame::data(frame))))
     }
 
@@ -164,7 +169,7 @@ pub(super) async fn exchange(
         .await
         .map_err(transport_error)?
         .into_parts();
-    deadline.extend(Duration::ZERO);
+    deadline.record_progress();
 
     let wanted = match (head.status, range) {
         (StatusCode::OK | StatusCode::NO_CONTENT, None) => 0..u64::MAX,
@@ -215,7 +220,7 @@ async fn read(mut body: ResponseBody, wanted: Range<u64>, deadline: &Deadline) -
                 return Err(Error::unavailable("the response was interrupted").with_source(error));
             }
         };
-        deadline.extend(Duration::ZERO);
+        deadline.record_progress();
 
         let offset =
             |absolute: u64| absolute.saturating_sub(position).min(data.len() as u64) as usize;

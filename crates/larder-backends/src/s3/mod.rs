@@ -176,14 +176,16 @@ impl S3 {
 
             stop::check()?;
             idle_time += deadline.idle_time();
-            if !is_transient || idle_time >= retry_time {
-                if is_transient {
-                    self.is_working.store(false, Ordering::Relaxed);
-                }
+            let is_outage = is_transient && idle_time >= retry_time;
+            if is_outage {
+                self.is_working.store(false, Ordering::Relaxed);
+            }
+            if is_outage || !is_transient {
                 return Err(error.context(format_args!("bucket {}", self.signer.name())));
             }
 
             tracing::debug!(%error, name, "retrying request");
+            // Unlike `thread::sleep`, this wait can be canceled.
             self.block_on(async move { tokio::time::sleep(delay).await }, None)?;
             idle_time += delay;
             delay = MAX_RETRY_DELAY.min(delay * 4);

@@ -136,7 +136,8 @@ impl Rejection {
 /// Returns the text of the first element with this name.
 fn element<'a>(xml: &'a str, name: &str) -> Option<&'a str> {
     let (_, rest) = xml.split_once(&format!("<{name}>"))?;
-    Some(rest.split_once('<')?.0.trim())
+    let (text, _) = rest.split_once('<')?;
+    Some(text.trim())
 }
 
 #[cfg(test)]

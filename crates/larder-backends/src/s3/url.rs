@@ -34,18 +34,20 @@ impl S3Url {
     /// # Errors
     /// `Invalid` if a default that is used is not valid.
     pub fn with_defaults(mut self, endpoint: Option<&str>, region: Option<&str>) -> Result<Self> {
-        if self.endpoint.is_none() {
-            self.endpoint = endpoint
-                .filter(|text| !text.is_empty())
-                .map(parse_endpoint)
-                .transpose()?;
+        if self.endpoint.is_none()
+            && let Some(endpoint) = endpoint
+            && !endpoint.is_empty()
+        {
+            self.endpoint = Some(parse_endpoint(endpoint)?);
         }
-        if self.region.is_none() {
-            self.region = region
-                .filter(|text| !text.is_empty())
-                .map(parse_region)
-                .transpose()?;
+        if self.region.is_none()
+            && let Some(region) = region
+            && !region.is_empty()
+        {
+            self.region = Some(parse_region(region)?);
         }
+
+        // Check that the parts form a valid address.
         self.signer()?;
         Ok(self)
     }
@@ -106,6 +108,7 @@ impl FromStr for S3Url {
         let (path, options) = rest.split_once('?').unwrap_or((rest, ""));
         let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
 
+        // In `KEY:SECRET@BUCKET`, the secret may contain a slash.
         if bucket.contains(':') && path.contains('@') {
             return Err(credentials_error());
         }
@@ -116,7 +119,8 @@ impl FromStr for S3Url {
         }
 
         let prefix = prefix.trim_end_matches(|last: char| last == '/' || last.is_whitespace());
-        if prefix.len() > MAX_PREFIX_BYTES || !(prefix.is_empty() || is_path(prefix)) {
+        let is_well_formed = prefix.is_empty() || is_path(prefix);
+        if prefix.len() > MAX_PREFIX_BYTES || !is_well_formed {
             return Err(invalid(
                 "the prefix is too long, or has a component that is empty or consists of dots",
             ));
@@ -155,6 +159,7 @@ impl FromStr for S3Url {
             }
         }
 
+        // Check that the parts form a valid address.
         url.signer()?;
         Ok(url)
     }
