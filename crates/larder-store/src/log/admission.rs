@@ -109,17 +109,22 @@ impl Engine {
             .map(|table| table.bytes() as u64)
             .sum();
         let end = self.appender.end();
-        let spare = |available: u64| available.saturating_sub(CHECKPOINT_OVERHEAD_BYTES + reserved);
-        if memtable_bytes * 2 < spare(self.reserve.usable_bytes(end)?) {
+        let spare_of =
+            |available: u64| available.saturating_sub(CHECKPOINT_OVERHEAD_BYTES + reserved);
+        if memtable_bytes * 2 < spare_of(self.reserve.usable_bytes(end)?) {
             return Ok(true);
         }
+
+        // Space is tight, so measure it again.
         self.reserve.invalidate_measurement();
-        let spare = spare(self.reserve.usable_bytes(end)?);
-        if memtable_bytes > 0 && (spare / 2..spare).contains(&memtable_bytes) {
+        let spare = spare_of(self.reserve.usable_bytes(end)?);
+        let fits = memtable_bytes < spare;
+        let takes_half = memtable_bytes > 0 && memtable_bytes >= spare / 2;
+        if fits && takes_half {
             self.checkpointer.lock().checkpoint_requested = true;
             self.checkpointer_changed.notify_all();
         }
-        Ok(memtable_bytes < spare)
+        Ok(fits)
     }
 
     /// Checks that the disk has space to write `frozen` to the index. Releases the reserved disk
@@ -129,14 +134,17 @@ impl Engine {
     /// `NoSpace` if it does not fit; any error from statvfs(2).
     pub(crate) fn check_checkpoint_space(&self, frozen: &Memtable) -> Result<()> {
         let needed = frozen.bytes() as u64 + CHECKPOINT_OVERHEAD_BYTES;
-        let (free, _) = self.disk.free_bytes()?;
+        let free = self.disk.free_bytes()?;
         let reserve_bytes = self.reserve.file_bytes();
         if free >= needed {
             return Ok(());
         }
         // If the reserve is not enough, releasing it would only let the next changes use it up.
-        if free + reserve_bytes >= needed && self.reserve.release() {
-            return Ok(());
+        if free + reserve_bytes >= needed {
+            let was_released = self.reserve.release();
+            if was_released {
+                return Ok(());
+            }
         }
         Err(Error::new(
             ErrorKind::NoSpace,

@@ -23,7 +23,9 @@ impl Engine {
             let mut checkpointer = self.checkpointer.lock();
             // A checkpoint does not satisfy a pending rebuild request, so leave that for the
             // checkpointer thread.
-            checkpointer.checkpoint_requested &= checkpointer.rebuild_requested;
+            if !checkpointer.rebuild_requested {
+                checkpointer.checkpoint_requested = false;
+            }
         }
 
         let outcome = self.checkpoint_with(&mut superblock);
@@ -88,6 +90,7 @@ impl Engine {
         let (frozen, end) = {
             let log = self.appender.lock()?;
             let mut tables = self.tables.write();
+            // A failed checkpoint leaves its frozen memtable behind, to be flushed first.
             if tables.frozen.is_none() {
                 tables.frozen = Some(Arc::new(std::mem::take(&mut tables.active)));
                 tables.frozen_end = log.end();
@@ -110,7 +113,8 @@ impl Engine {
         self.segments.add_to_list(end.segment());
 
         let is_complete = !self.must_rebuild();
-        if let Err(error) = index.write(&frozen, is_complete.then_some(end)) {
+        let complete_to = if is_complete { Some(end) } else { None };
+        if let Err(error) = index.write(&frozen, complete_to) {
             if error.kind() == ErrorKind::Corrupt {
                 self.mark_index_lost(superblock, &error);
             }
@@ -141,10 +145,11 @@ impl Engine {
     /// Returns true if the store should keep a disk space reserve. A nearly empty project cache
     /// does not, because a device may have many such caches.
     fn needs_reserve(&self) -> bool {
-        !self.settings.is_cache
-            || self
+        let is_small_cache = self.settings.is_cache
+            && self
                 .log_bytes()
-                .map_or(true, |bytes| bytes >= RESERVE_THRESHOLD_BYTES)
+                .is_ok_and(|bytes| bytes < RESERVE_THRESHOLD_BYTES);
+        !is_small_cache
     }
 
     /// Merges tables of the index. Writes can continue during the merge.

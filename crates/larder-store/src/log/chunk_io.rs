@@ -4,7 +4,7 @@
 use super::appender::{ChunkRecord, Payload};
 use super::engine::Engine;
 use super::format::position::LogPosition;
-use super::format::record::{HEADER_BYTES, Header, RecordKind, ZSTD};
+use super::format::record::{HEADER_BYTES, Header, PLAIN, RecordKind, ZSTD};
 use super::reserve::SpaceCheck;
 use super::slot::{self, RecordLocation, Slot};
 use crate::chunks::{Lease, PutOutcome};
@@ -116,7 +116,7 @@ impl Engine {
         let body = self.segments.payload(position, stored_len, |stored| {
             self.codec.decode_chunk(id, flags, raw_len, stored)
         })?;
-        if flags == 0 {
+        if flags == PLAIN {
             self.verified_records.insert(position);
         }
         Ok(body.into())
@@ -183,8 +183,7 @@ impl Engine {
     /// Returns the record of a chunk if it is stored uncompressed and unencrypted and is in the
     /// page cache.
     fn cached_record(&self, location: RecordLocation) -> Option<Bytes> {
-        let is_plain = location.flags == 0;
-        if !is_plain {
+        if location.flags != PLAIN {
             return None;
         }
         self.segments
@@ -234,10 +233,13 @@ impl Engine {
     /// Same as [`Engine::put_chunk`], but some chunks may have been stored.
     pub(crate) fn put_chunks(&self, lease: &Lease, chunks: &[(ChunkId, Bytes)]) -> Result<()> {
         for part in chunks.chunks(MAX_CHUNKS_PER_WRITE) {
-            let new_chunks = part
-                .iter()
-                .filter_map(|(id, body)| self.prepare_chunk(lease, id, body).transpose());
-            self.append_chunks(new_chunks.collect::<Result<_>>()?)?;
+            let mut new_chunks = Vec::new();
+            for (id, body) in part {
+                if let Some(chunk) = self.prepare_chunk(lease, id, body)? {
+                    new_chunks.push(chunk);
+                }
+            }
+            self.append_chunks(new_chunks)?;
         }
         Ok(())
     }
@@ -274,9 +276,10 @@ impl Engine {
         let was_quarantined = self.quarantined_at(id)?.is_some();
         self.wait_for_memtable()?;
         let payload = self.codec.encode_chunk(body);
-        let (flags, stored) = payload
-            .as_ref()
-            .map_or((0, body), |p| (p.flags, p.bytes.as_slice()));
+        let (flags, stored) = match &payload {
+            Some(payload) => (payload.flags, payload.bytes.as_slice()),
+            None => (PLAIN, body),
+        };
         let header = Header {
             kind: RecordKind::Chunk,
             flags,
@@ -303,7 +306,8 @@ impl Engine {
         // Two concurrent writers may both have found a chunk missing. Under this lock the second
         // one sees the record of the first.
         let tables = self.tables.read();
-        chunks.retain(|chunk| chunk.overwrite || tables.find(&chunk.key).flatten().is_none());
+        let is_stored = |key: &[u8]| tables.find(key).flatten().is_some();
+        chunks.retain(|chunk| chunk.overwrite || !is_stored(&chunk.key));
         drop(tables);
         if chunks.is_empty() {
             return Ok(0);
@@ -332,10 +336,11 @@ impl Engine {
 
         // The caller has just hashed the bodies, so records that store them unchanged count as
         // verified.
-        for header in headers.iter().filter(|header| header.flags == 0) {
+        for header in headers.iter().filter(|header| header.flags == PLAIN) {
             self.verified_records.insert(header.position);
         }
 
+        // Index each chunk, and delete its quarantine entry if it had one.
         let slots = chunks
             .into_iter()
             .zip(&headers)

@@ -3,7 +3,7 @@
 use super::appender::Payload;
 use super::format::cipher::{self, LogCipher};
 use super::format::edits;
-use super::format::record::{ENCRYPTED, Header, MAX_PAYLOAD_BYTES, ZSTD};
+use super::format::record::{ENCRYPTED, Header, MAX_PAYLOAD_BYTES, PLAIN, ZSTD};
 use super::slot::{self, RecordLocation, Slot};
 use crate::compression::{self, MAX_SMALL_BYTES, decompress};
 use larder_core::{ChunkId, Error, Result};
@@ -33,7 +33,7 @@ impl Codec {
     pub(crate) fn encode_chunk(&self, body: &[u8]) -> Option<Payload> {
         let raw_len = body.len() as u32;
         let compressed = compress(body);
-        let flags = if compressed.is_some() { ZSTD } else { 0 };
+        let flags = if compressed.is_some() { ZSTD } else { PLAIN };
         match &self.cipher {
             Some(cipher) => {
                 let bytes = cipher.encrypt(compressed.as_deref().unwrap_or(body));
@@ -90,7 +90,7 @@ impl Codec {
     pub(crate) fn encode_meta(&self, plain: Vec<u8>, may_compress: bool) -> Payload {
         let raw_len = plain.len() as u32;
         let compressed = if may_compress { compress(&plain) } else { None };
-        let flags = if compressed.is_some() { ZSTD } else { 0 };
+        let flags = if compressed.is_some() { ZSTD } else { PLAIN };
         let bytes = compressed.unwrap_or(plain);
         match &self.cipher {
             Some(cipher) => Payload {
@@ -126,8 +126,10 @@ impl Codec {
     /// Returns the index slot for a value in the META record of `header`. The slot of a long value
     /// only points to that record.
     pub(crate) fn encode_slot(&self, header: &Header, value: &[u8]) -> Vec<u8> {
+        if edits::is_large(value) {
+            return RecordLocation::from_header(header).pointer_slot();
+        }
         match &self.cipher {
-            _ if edits::is_large(value) => RecordLocation::from_header(header).pointer_slot(),
             Some(cipher) => slot::encrypted(&cipher.encrypt(value)),
             None => slot::inline(value),
         }
@@ -146,10 +148,12 @@ impl Codec {
     }
 
     fn decrypt(&self, flags: u8, stored: Vec<u8>) -> Result<Vec<u8>> {
-        match (&self.cipher, flags & ENCRYPTED != 0) {
-            (Some(cipher), true) => cipher.decrypt(stored),
-            (_, false) => Ok(stored),
-            (None, true) => Err(cipher::decrypt_error(
+        if flags & ENCRYPTED == 0 {
+            return Ok(stored);
+        }
+        match &self.cipher {
+            Some(cipher) => cipher.decrypt(stored),
+            None => Err(cipher::decrypt_error(
                 "record is encrypted, but there is no key",
             )),
         }

@@ -275,8 +275,12 @@ impl Engine {
         let index = self.index()?;
         tables
             .merge(start, index.range(start, prefix), |key, slot| {
+                if !key.starts_with(prefix) {
+                    return false;
+                }
                 visited += 1;
-                key.starts_with(prefix) && visitor(key, slot) && visited < limit
+                let wants_more = visitor(key, slot);
+                wants_more && visited < limit
             })
             .inspect_err(|error| self.report_index_error(error))
     }
@@ -289,10 +293,14 @@ impl Engine {
         prefix: &[u8],
         mut visit: impl FnMut(Vec<u8>, Vec<u8>) -> Result<()>,
     ) -> Result<()> {
-        paginate(|last: Option<&KeyValue>| {
+        let pairs = paginate(|last: Option<&KeyValue>| {
             self.scan_slots(prefix, last.map(|(key, _)| key.as_slice()), PAGE_SIZE)
-        })
-        .try_for_each(|pair| pair.and_then(|(key, slot)| visit(key, slot)))
+        });
+        for pair in pairs {
+            let (key, slot) = pair?;
+            visit(key, slot)?;
+        }
+        Ok(())
     }
 
     /// Appends `batch` to the log, applies it to the memtable and returns the end position of the
@@ -315,12 +323,14 @@ impl Engine {
         batch: WriteBatch,
     ) -> Result<LogPosition> {
         self.admit(&batch)?;
-        let mut payloads = self.payloads_for(project, &batch, true)?;
+        let mut may_compress = true;
+        let mut payloads = self.payloads_for(project, &batch, may_compress)?;
         match self.raise_format(&payloads) {
             // The format cannot be raised on a full disk. Retry without compression, because this
             // batch may free space.
             Err(error) if error.kind().is_full() => {
-                payloads = self.payloads_for(project, &batch, false)?;
+                may_compress = false;
+                payloads = self.payloads_for(project, &batch, may_compress)?;
                 self.raise_format(&payloads)?;
             }
             outcome => outcome?,
@@ -328,11 +338,13 @@ impl Engine {
 
         let mut log = self.appender.lock()?;
         let headers = self.reserve.with_reserve(|| log.append_batch(&payloads))?;
-        // Possession records accompany the chunks of an upload. Like those, they are promised to
-        // nobody before the commit, so responses need not wait for them.
+        // Possession records accompany the chunks of an upload. Neither has to be durable before
+        // the upload is committed, so responses need not wait for them.
         if !only_adds_possession(&batch) {
             log.mark_visible();
         }
+
+        // The records with feed entries come last in the batch.
         let feed_headers = &headers[headers.len() - edits::parts_with_changes(&batch)..];
         self.feeds
             .add(project, feed_headers.iter().map(|header| header.position));
@@ -458,9 +470,10 @@ impl Engine {
         );
         let bytes_from_segment_start =
             segments * u64::from(self.settings.segment_bytes) + u64::from(end.offset());
-        let due = is_full
-            || bytes_from_segment_start
-                > self.settings.checkpoint_log_bytes + u64::from(checkpointer.checkpoint.offset());
+        let bytes_since_checkpoint =
+            bytes_from_segment_start.saturating_sub(checkpointer.checkpoint.offset().into());
+
+        let due = is_full || bytes_since_checkpoint > self.settings.checkpoint_log_bytes;
         if due && !checkpointer.checkpoint_requested {
             checkpointer.checkpoint_requested = true;
             self.checkpointer_changed.notify_all();

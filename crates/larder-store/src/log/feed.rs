@@ -35,12 +35,10 @@ struct FeedReader {
 impl Engine {
     /// Returns the cursor after the newest entry.
     pub(crate) fn latest_cursor(&self) -> Cursor {
-        encode_cursor(
-            self.appender
-                .committed_end()
-                .unwrap_or_else(|| self.appender.end()),
-            0,
-        )
+        let visible_end = self.appender.committed_end();
+        let end = visible_end.unwrap_or_else(|| self.appender.end());
+        let skip = 0;
+        encode_cursor(end, skip)
     }
 
     /// Returns up to `limit` feed entries of `project` after the cursor `after`, and the cursor
@@ -64,6 +62,7 @@ impl Engine {
             return Err(unknown_cursor());
         }
 
+        // With a replica, clients must not see changes that a failover could lose.
         if let Some(visible_end) = visible_end {
             self.appender.wait_durable(visible_end)?;
         }
@@ -104,12 +103,13 @@ impl Engine {
     fn can_scan(&self, at: LogPosition, end: LogPosition) -> bool {
         let from = at.segment();
         let to = self.feeds.complete_from().min(end).segment();
-        to.saturating_sub(from) <= MAX_SCANNED_SEGMENTS
-            && self.segments.contains_range(from, to)
-            && (from..=to)
-                .filter(|number| self.segments.is_meta_missing(*number))
-                .count()
-                <= MAX_FETCHED_SEGMENTS
+        let is_too_long = to.saturating_sub(from) > MAX_SCANNED_SEGMENTS;
+        if is_too_long || !self.segments.contains_range(from, to) {
+            return false;
+        }
+
+        let to_fetch = (from..=to).filter(|number| self.segments.is_meta_missing(*number));
+        to_fetch.count() <= MAX_FETCHED_SEGMENTS
     }
 
     /// Returns the position of the next record with entries for `reader`, or `end` if there is

@@ -186,6 +186,7 @@ impl Index {
     ) -> impl Iterator<Item = Result<KeyValue>> {
         let end = prefix_end(prefix);
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        // Never return the index's own key.
         let start = match start {
             Bound::Included(key) | Bound::Excluded(key) if key > COMPLETE_TO_KEY => start,
             _ => Bound::Excluded(COMPLETE_TO_KEY),
@@ -269,9 +270,10 @@ impl Index {
             let total_bytes: u64 = version.iter_levels().map(|level| level.size()).sum();
             Ok((version.l0().size(), version.l0().run_count(), total_bytes))
         })?;
-        let strategy: Arc<dyn CompactionStrategy> = if available
-            >= unmerged_bytes + (total_bytes - unmerged_bytes).min(MERGE_STEP_BYTES)
-        {
+        let rewritten_bytes = (total_bytes - unmerged_bytes).min(MERGE_STEP_BYTES);
+        let full_step_fits = available >= unmerged_bytes + rewritten_bytes;
+
+        let strategy: Arc<dyn CompactionStrategy> = if full_step_fits {
             Arc::new(Leveled::default().with_table_target_size(TABLE_BYTES))
         } else if unmerged_runs >= RUNS_BEFORE_MERGE_ON_FULL_DISK && available >= unmerged_bytes {
             // Merges the new tables with each other only.
@@ -477,8 +479,11 @@ fn index_folders(root: &Path) -> Vec<PathBuf> {
 }
 
 fn index_numbers(root: &Path) -> Vec<u32> {
-    let entries = std::fs::read_dir(root).into_iter().flatten().flatten();
+    let Ok(entries) = std::fs::read_dir(root) else {
+        return Vec::new();
+    };
     entries
+        .flatten()
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())
         .collect()
 }

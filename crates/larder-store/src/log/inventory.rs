@@ -55,7 +55,10 @@ impl Inventory {
             .chunks
             .binary_search_by_key(&id.prefix(), |(prefix, _)| *prefix)
         {
-            Ok(index) => std::mem::take(&mut self.chunks[index].1).into(),
+            Ok(index) => {
+                let (_, unclaimed_bytes) = &mut self.chunks[index];
+                std::mem::take(unclaimed_bytes).into()
+            }
             Err(_) => 0,
         }
     }

@@ -56,13 +56,17 @@ impl Edit {
 ///
 /// The 8-byte id after a key's kind byte often starts with zeros. The prefix stores only the count
 /// of those zeros, so that most node and chunk keys, and many names, get distinct prefixes.
+///
+/// From the highest bits down, a prefix has the kind (8 bits), the project number (16 bits, except
+/// in `home`), and as much of the [`id_prefix`] as fits.
 fn key_prefix(key: &[u8]) -> u64 {
     let mut start = [0; 16];
     let len = key.len().min(start.len());
     start[..len].copy_from_slice(&key[..len]);
     let kind = u64::from(start[0]) << 56;
     let rest = u128::from_be_bytes(start) << 8;
-    if start[0] < 0x80 {
+    let is_home_key = start[0] < 0x80;
+    if is_home_key {
         return kind | id_prefix(rest);
     }
     // In the keys of projects other than `home`, the project number comes before the id. The prefix
@@ -76,11 +80,12 @@ fn key_prefix(key: &[u8]) -> u64 {
     kind | (number << 40) | id
 }
 
-/// Compresses an id and the bytes after it into the low 56 bits of a prefix.
+/// Compresses an id and the bytes after it into the low 56 bits of a prefix: 4 bits for the id's
+/// length in bytes without its leading zeros, then the first 52 bits after those zeros.
 fn id_prefix(rest: u128) -> u64 {
     let zeros = (rest.leading_zeros() / 8).min(8);
     let id_len = u64::from(8 - zeros);
-    (id_len << 52) | ((rest << (8 * zeros)) >> 76) as u64
+    (id_len << 52) | ((rest << (8 * zeros)) >> (128 - 52)) as u64
 }
 
 /// A key with its numeric prefix. The prefix is compared first because it is stored inline in the
@@ -180,7 +185,9 @@ impl Memtable {
         self.kinds[word] |= bit;
         let edit = Edit::new(&key, slot.as_deref());
         self.bytes += edit.bytes();
-        self.bytes -= self.edits.replace(edit).map_or(0, |old| old.bytes());
+        if let Some(replaced) = self.edits.replace(edit) {
+            self.bytes -= replaced.bytes();
+        }
     }
 
     /// Returns the approximate memory size of the table in bytes.
@@ -215,9 +222,9 @@ impl Memtable {
         if self.kinds[word] & bit == 0 {
             return None;
         }
-        self.edits
-            .get(&(key_prefix(key), key) as &dyn PrefixedKey)
-            .map(|edit| edit.parts().1)
+        let search_key = (key_prefix(key), key);
+        let (_, slot) = self.edits.get(&search_key as &dyn PrefixedKey)?.parts();
+        Some(slot)
     }
 
     fn range_from(&self, start: Bound<&[u8]>) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
@@ -279,23 +286,23 @@ impl Memtables {
         loop {
             // Find the smallest remaining key. Afterward, `edited` is set if a memtable has that
             // key, and `indexed` is set if the index has it.
-            let edited = active
-                .peek()
-                .into_iter()
-                .chain(frozen.peek())
-                .map(|edit| edit.0)
-                .min();
-            let is_later = |key: &[u8]| edited.is_some_and(|edited| edited < key);
-            let indexed = index
-                .next_if(|pair| !matches!(pair, Ok((key, _)) if is_later(key)))
-                .transpose()?;
-            let edited =
-                edited.filter(|edited| indexed.as_ref().is_none_or(|(key, _)| key == edited));
+            let next_edits = active.peek().into_iter().chain(frozen.peek());
+            let mut edited = next_edits.map(|(key, _)| *key).min();
+            let is_due = |pair: &Result<KeyValue, E>| match pair {
+                Ok((key, _)) => edited.is_none_or(|edited| key.as_slice() <= edited),
+                Err(_) => true,
+            };
+            let indexed = index.next_if(is_due).transpose()?;
+            if let Some((key, _)) = &indexed
+                && edited != Some(key.as_slice())
+            {
+                edited = None;
+            }
 
             let should_continue = match (edited, indexed) {
                 (Some(key), _) => {
-                    let active_edit = active.next_if(|edit| edit.0 == key);
-                    let frozen_edit = frozen.next_if(|edit| edit.0 == key);
+                    let active_edit = active.next_if(|(other, _)| *other == key);
+                    let frozen_edit = frozen.next_if(|(other, _)| *other == key);
                     // The newest layer that has the key wins.
                     match active_edit.or(frozen_edit) {
                         Some((_, Some(slot))) => visit(key.into(), slot.into()),

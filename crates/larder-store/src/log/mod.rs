@@ -108,6 +108,7 @@ impl LogStore {
     /// them; disk errors.
     pub fn open(folder: &Path, settings: LogSettings, deps: &LogDeps) -> Result<Arc<Self>> {
         Self::open_with(Disk::new(folder.to_owned(), deps.trace.clone()), |disk| {
+            // Only a store with a backup has format version 4.
             if backup::has_backup(folder)
                 || disk
                     .superblock()?
@@ -118,10 +119,7 @@ impl LogStore {
                 )
                 .with_hint("specify the backup with --backup"));
             }
-            Ok((
-                Arc::new(open_engine(disk.clone(), settings, deps, None)?),
-                None,
-            ))
+            open_without_backup(disk, settings, deps)
         })
     }
 
@@ -167,12 +165,7 @@ impl LogStore {
         };
         Self::open_with(
             Disk::overlay(folder.to_owned(), scratch.to_owned()),
-            |disk| {
-                Ok((
-                    Arc::new(open_engine(disk.clone(), settings, deps, None)?),
-                    None,
-                ))
-            },
+            |disk| open_without_backup(disk, settings, deps),
         )
     }
 
@@ -270,11 +263,13 @@ impl LogStore {
             // Read the count before the attempt, so that a collection that finishes between the
             // attempt and the wait is not missed.
             let finished_collections = shortage.finished_collections();
-            match write() {
-                Err(error)
-                    if error.kind() == ErrorKind::NoSpace
-                        && shortage.wait_for_collection(len, finished_collections) => {}
+            let error = match write() {
+                Err(error) if error.kind() == ErrorKind::NoSpace => error,
                 done => return done,
+            };
+            let should_retry = shortage.wait_for_collection(len, finished_collections);
+            if !should_retry {
+                return Err(error);
             }
         }
         write()
@@ -391,13 +386,15 @@ impl LogStore {
     /// `Corrupt` if the log has damaged records or lacks segments, because the current index may
     /// still have their content; and errors of the disk. After an error the old index stays in use.
     pub fn rebuild(&self) -> Result<()> {
-        Maintenance::begin(&self.engine).rebuild(false)
+        let accept_loss = false;
+        Maintenance::begin(&self.engine).rebuild(accept_loss)
     }
 
     /// Builds a new index from the readable part of the log, plus whatever the old index has of the
     /// rest. Everything else is accepted as lost, and the index counts as complete from then on.
     pub fn rebuild_accepting_loss(&self) -> Result<()> {
-        Maintenance::begin(&self.engine).rebuild(true)
+        let accept_loss = true;
+        Maintenance::begin(&self.engine).rebuild(accept_loss)
     }
 
     /// Describes the missing segments of the log, if any. The store could be opened without them
@@ -639,6 +636,15 @@ impl ChunkStore for LogStore {
             check_fits(len, self.free_bytes()?)
         })
     }
+}
+
+fn open_without_backup(
+    disk: &Disk,
+    settings: LogSettings,
+    deps: &LogDeps,
+) -> Result<(Arc<Engine>, Option<LogBackup>)> {
+    let engine = open_engine(disk.clone(), settings, deps, None)?;
+    Ok((Arc::new(engine), None))
 }
 
 /// Recovers the store in `disk`, which the caller has locked, and persists the index if it was

@@ -118,7 +118,7 @@ impl RecordReader {
             let Ok(Some(header)) = self.header() else {
                 return false;
             };
-            if needs_payload(&header) && !self.payload(&header).is_ok_and(|found| found.is_some()) {
+            if needs_payload(&header) && !matches!(self.payload(&header), Ok(Some(_))) {
                 return false;
             }
             self.skip(&header);
@@ -150,6 +150,7 @@ impl RecordReader {
         let mut all_read = true;
 
         while !self.at_end() {
+            // The byte at the current position has been ruled out.
             self.position.0 += 1;
             let position = self.position.offset();
             let bytes_to_block_end = BLOCK_BYTES - position as usize % BLOCK_BYTES;
@@ -158,7 +159,8 @@ impl RecordReader {
                 Ok(bytes) => {
                     // Skip to the next byte that could begin a header's magic number.
                     let skipped = bytes.iter().position(|byte| *byte == b'L');
-                    self.position.0 += skipped.unwrap_or(bytes.len().max(1) - 1) as u64;
+                    let last_index = bytes.len().saturating_sub(1);
+                    self.position.0 += skipped.unwrap_or(last_index) as u64;
                     read_ahead = (read_ahead * 4).clamp(BLOCK_BYTES, MAX_WINDOW_BYTES);
                     unreadable = 0;
                 }
@@ -170,6 +172,7 @@ impl RecordReader {
                 }
                 Err(error) if unreadable > MAX_UNREADABLE_BYTES => return Err(error),
                 Err(_) => {
+                    // Move to the last byte of the unreadable block.
                     self.position.0 += bytes_to_block_end as u64 - 1;
                     unreadable += bytes_to_block_end;
                     all_read = false;

@@ -53,7 +53,7 @@ impl Reserve {
     /// Computes the size of the reserve. Deletes the reserve file if too little space is free to
     /// open the store.
     pub(crate) fn open(disk: Arc<Disk>, settings: &LogSettings) -> Result<Self> {
-        let (free, size) = disk.free_bytes()?;
+        let (free, size) = disk.free_and_size_bytes()?;
         let max_bytes = size / DISK_DIVISOR;
         let reserve_bytes = settings.reserve_bytes.min(max_bytes);
         // Compaction moves the live records of a segment before it deletes the segment. Without
@@ -81,14 +81,14 @@ impl Reserve {
     /// `NoSpace` if the disk is nearly full, and errors of statvfs(2).
     pub(crate) fn check(&self, len: u64) -> Result<SpaceCheck> {
         let spend = |remaining: u64| remaining.checked_sub(len);
-        if self
+        let is_check_due = self
             .bytes_until_check
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend)
-            .is_ok()
-        {
+            .is_err();
+        if !is_check_due {
             return Ok(SpaceCheck::Estimated);
         }
-        let (free, _) = self.disk.free_bytes()?;
+        let free = self.disk.free_bytes()?;
         if free < self.min_free_bytes + len {
             tracing::debug!(store = %self.disk.root().display(), free, "disk full");
             return Err(disk_full_error(free));
@@ -105,18 +105,14 @@ impl Reserve {
     pub(crate) fn on_disk_full(&self, error: Error) -> Error {
         self.bytes_until_check.store(0, Ordering::Relaxed);
         match self.disk.free_bytes() {
-            Ok((free, _)) => disk_full_error(free).with_source(error),
+            Ok(free) => disk_full_error(free).with_source(error),
             Err(_) => error,
         }
     }
 
     /// Returns how many bytes of chunks [`Reserve::check`] still accepts.
     pub(crate) fn available_bytes(&self) -> Result<u64> {
-        Ok(self
-            .disk
-            .free_bytes()?
-            .0
-            .saturating_sub(self.min_free_bytes))
+        Ok(self.disk.free_bytes()?.saturating_sub(self.min_free_bytes))
     }
 
     /// Returns how many bytes have to be freed before [`Reserve::check`] accepts `len` more bytes
@@ -124,13 +120,13 @@ impl Reserve {
     pub(crate) fn shortfall(&self, len: u64) -> Result<u64> {
         // Freed space first fills the reserve file, if that is too short.
         let needed = self.min_free_bytes + self.reserve_bytes / FILE_DIVISOR + len;
-        Ok(needed.saturating_sub(self.disk.free_bytes()?.0 + self.file_bytes()))
+        Ok(needed.saturating_sub(self.disk.free_bytes()? + self.file_bytes()))
     }
 
     /// Returns the space in bytes that a compaction can use for the records that it moves.
     pub(crate) fn bytes_for_moves(&self) -> Result<u64> {
         let releasable = self.file_bytes().saturating_sub(self.gc_reserve_bytes());
-        Ok(self.disk.free_bytes()?.0 + releasable)
+        Ok(self.disk.free_bytes()? + releasable)
     }
 
     /// Returns the space in bytes that catalog writes must leave for garbage collection, which is
@@ -150,7 +146,7 @@ impl Reserve {
                 return Ok(usable_bytes.saturating_sub(appended));
             }
         }
-        let usable_bytes = self.disk.free_bytes()?.0 + self.file_bytes();
+        let usable_bytes = self.disk.free_bytes()? + self.file_bytes();
         *last_measurement = Some((end, usable_bytes));
         Ok(usable_bytes)
     }
@@ -163,7 +159,14 @@ impl Reserve {
     /// Runs `append`. If the disk is full, releases half of the reserve file and retries once.
     pub(crate) fn with_reserve<T>(&self, mut append: impl FnMut() -> Result<T>) -> Result<T> {
         match append() {
-            Err(error) if error.kind().is_full() && self.release_half() => append(),
+            Err(error) if error.kind().is_full() => {
+                let has_freed_space = self.release_half();
+                if has_freed_space {
+                    append()
+                } else {
+                    Err(error)
+                }
+            }
             outcome => outcome,
         }
     }
@@ -203,7 +206,7 @@ impl Reserve {
     /// checkpoint and the disk is still full, reserves whatever space is left.
     pub(crate) fn replenish(&self) {
         self.invalidate_measurement();
-        let Ok((free, _)) = self.disk.free_bytes() else {
+        let Ok(free) = self.disk.free_bytes() else {
             return;
         };
 

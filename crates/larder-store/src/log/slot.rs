@@ -21,6 +21,8 @@ const INLINE: u8 = 0;
 const POINTER: u8 = 1;
 const LOCATION: u8 = 2;
 const ENCRYPTED: u8 = 3;
+/// The length of an encoded [`RecordLocation`], without the slot's first byte.
+const LOCATION_BYTES: usize = 17;
 
 /// The position of a record, with the lengths and flags needed to read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,7 +72,7 @@ impl RecordLocation {
     }
 
     fn encode(&self, tag: u8) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(18);
+        let mut bytes = Vec::with_capacity(1 + LOCATION_BYTES);
         bytes.push(tag);
         bytes.extend_from_slice(&self.position.0.to_le_bytes());
         bytes.extend_from_slice(&self.stored_len.to_le_bytes());
@@ -154,7 +156,7 @@ pub(crate) fn parse_chunk_key(key: &[u8]) -> Result<ChunkId> {
 }
 
 fn decode_location(bytes: &[u8]) -> Result<RecordLocation> {
-    let bytes: &[u8; 17] = bytes
+    let bytes: &[u8; LOCATION_BYTES] = bytes
         .try_into()
         .map_err(|_| Error::corrupt("invalid record location in the index"))?;
     let word = |at: usize| {

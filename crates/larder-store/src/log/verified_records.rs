@@ -36,8 +36,9 @@ impl VerifiedRecords {
     /// records of equal length have the same offsets in every segment. Source: Knuth, The Art of
     /// Computer Programming 3, § 6.4.
     fn slot(&self, position: LogPosition) -> &AtomicU64 {
-        let hash = (position.0 ^ position.0 >> 16).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        &self.0[(hash >> (u64::BITS - SLOTS.trailing_zeros())) as usize]
+        let hash = (position.0 ^ (position.0 >> 16)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let index_bits = SLOTS.ilog2();
+        &self.0[(hash >> (u64::BITS - index_bits)) as usize]
     }
 }
 

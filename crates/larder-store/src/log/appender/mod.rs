@@ -14,7 +14,9 @@ pub(crate) use replica::Replica;
 
 use super::disk::DiskFile;
 use super::format::position::LogPosition;
-use super::format::record::{HEADER_BYTES, Header, MAX_PAYLOAD_BYTES, RecordKind};
+use super::format::record::{
+    HEADER_BYTES, Header, MAX_PAYLOAD_BYTES, RecordKind, UNKNOWN_PREDECESSOR,
+};
 use super::segments::Segments;
 use group_commit::GroupCommit;
 use larder_core::{ChunkId, Error, Result};
@@ -61,6 +63,7 @@ struct LogEnd {
     needs_dir_sync: bool,
     /// The offset up to which writeback has been requested.
     writeback_offset: u32,
+    /// Why all further writes are rejected, if they are.
     poisoned: Option<String>,
     /// True once the store is being closed.
     is_closed: bool,
@@ -121,7 +124,8 @@ impl Appender {
         let (file, end) = if numbers.contains(&number) {
             (segments.file(number)?, end)
         } else {
-            (segments.create(number, 0)?, LogPosition::first_in(number))
+            let file = segments.create(number, UNKNOWN_PREDECESSOR)?;
+            (file, LogPosition::first_in(number))
         };
         file.truncate(end.offset().into())?;
 
@@ -154,12 +158,15 @@ impl Appender {
     }
 
     /// If there is a replica, returns the position after the last batch that clients can see. Data
-    /// before it must be durable before they do, because the next primary might otherwise not have
-    /// it.
+    /// before it must be durable before clients see it, because the next primary might otherwise
+    /// not have it.
     pub(crate) fn committed_end(&self) -> Option<LogPosition> {
-        self.replica
-            .get()
-            .map(|_| LogPosition(self.last_batch_end.load(Ordering::Acquire)))
+        let has_replica = self.replica.get().is_some();
+        if has_replica {
+            Some(LogPosition(self.last_batch_end.load(Ordering::Acquire)))
+        } else {
+            None
+        }
     }
 
     /// Returns true if everything before `position` is durable. Does not wait for a sync.
@@ -235,11 +242,15 @@ impl Appender {
         let Some(replica) = self.replica.get() else {
             return self.sync_disk();
         };
+
+        // The disk is synced while the replica's last row is in flight.
         let mut synced = Ok(());
         let replicated = replica.store(&self.segments, self.end(), || synced = self.sync_disk());
-        synced
-            .and(replicated)
-            .inspect_err(|error| self.log.lock().poisoned = Some(error.to_string()))
+        let outcome = synced.and(replicated);
+        if let Err(error) = &outcome {
+            self.log.lock().poisoned = Some(error.to_string());
+        }
+        outcome
     }
 
     /// Like [`Appender::wait_durable`], but does not involve the replica. This is enough to upload
@@ -280,11 +291,13 @@ impl Appender {
         match outcome.and_then(|()| log.file.check_not_deleted()) {
             Ok(()) => {
                 // The synced segments are still at the front of the list, because other threads
-                // only append to it.
+                // only append to it. The last of `files` was the current segment, and not listed.
                 log.unsynced_segments.drain(..files.len() - 1);
                 // If a segment was created during the sync, its directory entry may not be durable
                 // yet.
-                log.needs_dir_sync &= log.end.segment() != end.segment();
+                if log.end.segment() == end.segment() {
+                    log.needs_dir_sync = false;
+                }
                 Ok(())
             }
             Err(error) => {
@@ -413,6 +426,7 @@ impl LogEndGuard<'_> {
             headers.push(header);
         }
 
+        // A COMMIT has no payload. Its `raw_len` holds the number of META records.
         let commit = Payload {
             flags: 0,
             raw_len: payloads.len() as u32,
@@ -493,9 +507,13 @@ impl LogEndGuard<'_> {
 
     fn roll_if_full(&mut self, len: usize) -> Result<()> {
         let at = self.log.end.offset();
-        let is_full =
-            at as usize + len > self.appender.segment_bytes as usize && at > HEADER_BYTES as u32;
-        if is_full { self.roll() } else { Ok(()) }
+        let fits = at as usize + len <= self.appender.segment_bytes as usize;
+        let has_records = at > HEADER_BYTES as u32;
+        if !fits && has_records {
+            self.roll()
+        } else {
+            Ok(())
+        }
     }
 
     fn write(&mut self, parts: &mut [IoSlice<'_>]) -> Result<()> {
@@ -526,12 +544,11 @@ impl LogEndGuard<'_> {
             unsynced_segment_count,
         } = begin;
         let last = self.log.end.segment();
-        let undo = || {
-            (end.segment() + 1..=last)
-                .try_for_each(|number| self.appender.segments.remove(number))?;
-            file.truncate(end.offset().into())
-        };
-        let undone = undo();
+        let mut new_segments = end.segment() + 1..=last;
+        let undone = new_segments
+            .try_for_each(|number| self.appender.segments.remove(number))
+            .and_then(|()| file.truncate(end.offset().into()));
+
         self.log.end = *end;
         self.log.file = file.clone();
         self.log.padding.end = LogPosition::default();

@@ -87,7 +87,9 @@ impl Padding {
         let to = (from + self.small_sync_bytes)
             .next_multiple_of(BLOCK_BYTES)
             .min(self.segment_bytes);
-        if self.small_sync_bytes == 0 || log_end <= self.end || to <= from {
+        let is_within_padding = log_end <= self.end;
+        let is_segment_full = to <= from;
+        if self.small_sync_bytes == 0 || is_within_padding || is_segment_full {
             return;
         }
 
@@ -115,7 +117,11 @@ impl Padding {
         // Skip preallocation if the segment is almost full, or if padding is disabled because the
         // store is closing.
         let is_useful = self.max_bytes > 0 && from + len <= self.segment_bytes;
-        if is_useful && file.preallocate(from, len) {
+        if !is_useful {
+            return;
+        }
+        let is_allocated = file.preallocate(from, len);
+        if is_allocated {
             self.allocated_end = LogPosition(log_end.0 + len);
         }
     }

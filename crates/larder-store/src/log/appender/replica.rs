@@ -54,7 +54,8 @@ impl Replica {
     ) -> Result<()> {
         let mut replicated_end = self.replicated_end.lock();
         let uploads = &self.remote.uploads;
-        if segments.bytes_in(uploads.stored_end().max(*replicated_end)..end) > self.large_bytes {
+        let only_on_disk = uploads.stored_end().max(*replicated_end)..end;
+        if segments.bytes_in(only_on_disk) > self.large_bytes {
             uploads.request(end);
         }
 

@@ -40,7 +40,7 @@ impl Bypass {
         // Each round waits for one more upload. Only the bytes up to `end` count, so that other
         // writers cannot keep this one waiting.
         let end = appender.end();
-        while self.is_open(context) {
+        while self.decide_to_bypass(context) {
             let stored_end = uploads.stored_end();
             let backlog_start = stored_end.max(appender.durable_end());
             // One half of the window is written while the other half is uploaded.
@@ -52,7 +52,8 @@ impl Bypass {
             if segments.bytes_in(backlog_start..end) < settings.window_bytes {
                 return Ok(());
             }
-            if !uploads.wait_stored_beyond(stored_end, settings.timeout) {
+            let has_advanced = uploads.wait_stored_beyond(stored_end, settings.timeout);
+            if !has_advanced {
                 self.0.lock().bytes_until_bypass = settings.window_bytes;
                 break;
             }
@@ -61,8 +62,9 @@ impl Bypass {
         appender.wait_durable(end)
     }
 
-    /// Returns true if the backlog may be left to the uploader.
-    fn is_open(&self, context: &BackupContext) -> bool {
+    /// Accounts for the writes and commits since the previous decision, and returns true if the
+    /// backlog may be left to the uploader.
+    fn decide_to_bypass(&self, context: &BackupContext) -> bool {
         let Engine {
             appender, segments, ..
         } = &*context.engine;

@@ -42,7 +42,8 @@ pub fn current_primary(
         return Ok(None);
     }
 
-    let Some((epoch, marker)) = primaries::last_primary(&remote.objects, 0)? else {
+    let Some((epoch, marker)) = primaries::last_primary(&remote.objects, primaries::NO_EPOCH)?
+    else {
         return Ok(None);
     };
     let (host, is_in_cluster) = match marker {
@@ -107,6 +108,7 @@ pub(super) fn plan_reclaim(remote: &RemoteLog) -> Result<Option<(u32, BackupMani
         .objects()
         .filter(|(name, _)| !listed.contains(name))
         .collect();
+    // Reading one byte shows whether an object still exists.
     let checked = in_parallel(&unlisted, |(name, len)| {
         objects.get_range(name, *len as usize, 0..1)
     });

@@ -61,8 +61,8 @@ pub struct BackupSettings {
 /// tail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BypassSettings {
-    /// Writers wait once this many bytes are in neither place (64 MiB). A commit can be behind as
-    /// many.
+    /// Writers wait once this many bytes are in neither the backup nor the WAL tail (64 MiB). A
+    /// commit may have to wait for that many bytes.
     pub window_bytes: u64,
     /// How long writers wait for the backup to advance before they use the WAL tail again (2 s).
     pub timeout: Duration,
@@ -183,6 +183,7 @@ impl BackupDeps {
     /// `Corrupt` if the state file is damaged or has been lost.
     pub(super) fn remote_log(&self, disk: &Disk, deps: &LogDeps) -> Result<RemoteLog> {
         let loaded = LocalState::load(disk)?;
+        // A version 4 superblock marks a store that cannot be used without its backup state.
         if loaded.is_none()
             && disk
                 .superblock()?

@@ -95,12 +95,17 @@ impl ManifestDraft {
         }
     }
 
+    /// Returns true once this server has claimed an epoch.
+    pub(super) fn has_epoch(&self) -> bool {
+        self.epoch > 0
+    }
+
     /// Returns the log position after the last uploaded part.
     pub(super) fn uploaded_end(&self) -> LogPosition {
-        let last = self.manifest.segments.last_key_value();
-        last.map_or(LogPosition(0), |(number, segment)| {
-            LogPosition::new(*number, segment.len())
-        })
+        match self.manifest.segments.last_key_value() {
+            Some((number, segment)) => LogPosition::new(*number, segment.len()),
+            None => LogPosition(0),
+        }
     }
 
     /// Uploads the log up to `end`, which must be synced, and the metadata of all earlier segments.
@@ -159,7 +164,8 @@ impl ManifestDraft {
         let start = LogPosition::new(number, range.start);
         let mut bytes = segments.read_exact(start, range.len())?;
         let delta_bytes = &self.manifest.delta_bytes;
-        if start.0 + delta_bytes.len() as u64 == self.manifest.end.position.0 {
+        let deltas_start_here = start.0 + delta_bytes.len() as u64 == self.manifest.end.position.0;
+        if deltas_start_here {
             for (byte, sent) in bytes.iter_mut().zip(delta_bytes) {
                 *byte = *sent;
             }
@@ -229,11 +235,11 @@ impl ManifestDraft {
             listed.chain(&self.uploaded_index_files).cloned().collect();
 
         let newly_uploaded = Mutex::new(Vec::new());
-        let files: Vec<_> = files
+        let named_files: Vec<_> = files
             .into_iter()
             .map(|file| (file, self.next_file_name()))
             .collect();
-        let files = in_parallel(&files, |(file, object)| {
+        let outcome = in_parallel(&named_files, |(file, object)| {
             let unchanged = previous_files
                 .iter()
                 .find(|sent| sent.name == file.name && sent.checksum == file.checksum);
@@ -248,7 +254,7 @@ impl ManifestDraft {
         // If an upload has failed, the next attempt reuses the files that did arrive.
         self.uploaded_index_files
             .extend(newly_uploaded.into_inner());
-        let files = files?;
+        let files = outcome?;
         self.uploaded_index_files.clear();
 
         let replaced = previous_files
@@ -284,12 +290,12 @@ impl ManifestDraft {
                 continue;
             };
             let checksum = content_checksum(&content);
-            if !self
+            let is_backed_up = self
                 .manifest
                 .files
                 .iter()
-                .any(|file| file.name == *name && file.checksum == checksum)
-            {
+                .any(|file| file.name == *name && file.checksum == checksum);
+            if !is_backed_up {
                 changed.push((name.clone(), content));
             }
         }
@@ -376,7 +382,7 @@ pub(super) fn encode_segment_meta(segments: &Segments, number: u32) -> Result<Op
 
     let mut meta = SegmentMetadata::new();
     let mut start = 0;
-    // The empty payload at the end includes the bytes after the last real one.
+    // Each round stores the gap before a payload. An empty payload at the end adds the last gap.
     for payload in payloads.into_iter().chain(std::iter::once(len..len)) {
         let gap_len = (payload.start - start) as usize;
         let bytes = segments.read_exact(LogPosition::new(number, start), gap_len)?;

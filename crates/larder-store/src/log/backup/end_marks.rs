@@ -27,7 +27,9 @@ pub(super) fn ends_with(disk: &Disk, end: LogPosition, bytes: &[u8]) -> Result<b
 }
 
 fn bytes_before(disk: &Disk, end: LogPosition, len: u32) -> Result<Option<Vec<u8>>> {
-    let file = existing(disk.open(&segments::name(end.segment())))?;
-    file.map(|file| file.read_at((end.offset() - len).into(), len as usize))
-        .transpose()
+    let Some(file) = existing(disk.open(&segments::name(end.segment())))? else {
+        return Ok(None);
+    };
+    let start = end.offset() - len;
+    file.read_at(start.into(), len as usize).map(Some)
 }

@@ -7,7 +7,7 @@ use super::deps::BackupDeps;
 use super::end_marks;
 use super::restore::{self, has_drive, require_complete};
 use crate::log::backup_format::manifest::BackupManifest;
-use crate::log::backup_format::primaries::{self, EpochMarker, Newest};
+use crate::log::backup_format::primaries::{self, EpochMarker, NO_EPOCH, NO_LOOKAHEAD, Newest};
 use crate::log::backup_format::{RemoteLog, TailStore, row_name};
 use crate::log::disk::Disk;
 use crate::log::format::position::LogPosition;
@@ -45,11 +45,8 @@ impl Standby {
     /// # Errors
     /// `Denied` if the key is wrong; object store errors.
     pub fn latest_epoch(&self) -> Result<u32> {
-        let last = primaries::last_primary(
-            &self.backup.encrypted_objects(&self.deps),
-            self.known_epoch(),
-        )?;
-        Ok(last.map_or(0, |(last, _)| last))
+        let objects = self.backup.encrypted_objects(&self.deps);
+        primaries::last_epoch(&objects, self.known_epoch())
     }
 
     /// Downloads the index and the last segment of the newest backup manifest. Does nothing if
@@ -63,12 +60,15 @@ impl Standby {
         let _lock = self.disk.lock_root()?;
         let remote = self.backup.remote_log(&self.disk, &self.deps)?;
         let last = primaries::last_primary(&remote.objects, self.known_epoch())?;
-        let Some((last, _)) =
-            last.filter(|(_, primary)| !is_this_directory(&remote, primary.as_ref()))
-        else {
+        let Some((last_epoch, marker)) = last else {
             return Ok(());
         };
-        let newest = primaries::newest_manifest(&remote.objects, last, self.synced_to.clone())?;
+        if is_this_directory(&remote, marker.as_ref()) {
+            return Ok(());
+        }
+
+        let newest =
+            primaries::newest_manifest(&remote.objects, last_epoch, self.synced_to.clone())?;
         let Ok(newest) = require_complete(newest) else {
             return Ok(());
         };
@@ -77,7 +77,9 @@ impl Standby {
             .synced_to
             .as_ref()
             .is_some_and(|synced_to| synced_to.id() == newest.id());
-        if !(is_same_manifest && local.is_partial && local.manifest.id() == newest.id()) {
+        let is_up_to_date =
+            is_same_manifest && local.is_partial && local.manifest.id() == newest.id();
+        if !is_up_to_date {
             mark_partial(&remote, &self.deps, &newest)?;
             restore::download(&remote, &newest)?;
         }
@@ -88,7 +90,7 @@ impl Standby {
     fn known_epoch(&self) -> u32 {
         self.synced_to
             .as_ref()
-            .map_or(0, |manifest| manifest.entries.epoch)
+            .map_or(NO_EPOCH, |manifest| manifest.entries.epoch)
     }
 }
 
@@ -107,18 +109,19 @@ pub(super) fn prepare_failover(
     let last_primary = primaries::last_primary(objects, remote.local().manifest.entries.epoch)?;
     let last_epoch = last_primary
         .as_ref()
-        .map_or(0, |(last_epoch, _)| *last_epoch);
+        .map_or(NO_EPOCH, |(last_epoch, _)| *last_epoch);
     if last_epoch >= tail.epoch() {
         return Err(Error::unavailable(
             "a newer primary has taken over the drive",
         ));
     }
 
+    let lookahead = 1;
     let Newest {
         manifest: previous,
         lost,
         ..
-    } = primaries::find_newest(objects, last_epoch, None, 1)?;
+    } = primaries::find_newest(objects, last_epoch, None, lookahead)?;
     if previous.is_none() && tail.initial_end() > 0 {
         return Err(restore::gap_error());
     }
@@ -148,6 +151,7 @@ pub(super) fn prepare_failover(
     // the marker would make a stale directory look like the last primary's, and would fence a
     // server that has continued the backup without the database.
     if keeps_local_data {
+        // Save the local state, which holds the token for the marker.
         remote.update(|_| {})?;
     } else {
         replace_local_data(remote, deps, &require_complete(previous.clone())?, tail)?;
@@ -160,18 +164,19 @@ pub(super) fn prepare_failover(
     primaries::claim(objects, last_epoch, tail.epoch(), &marker)?;
 
     // The former primary may have stored more entries before the claim fenced it.
-    let entries = previous.as_ref().map(|previous| previous.entries);
+    let previous_entries = previous.as_ref().map(|previous| previous.entries);
     let newest = if can_repair {
-        primaries::find_newest(objects, tail.epoch(), previous, 0)?.manifest
+        primaries::find_newest(objects, tail.epoch(), previous, NO_LOOKAHEAD)?.manifest
     } else {
         primaries::newest_manifest(objects, tail.epoch(), previous)?
     };
-    if keeps_local_data && (entries.is_some() || newest.is_none()) {
+    let has_backup_appeared = previous_entries.is_none() && newest.is_some();
+    if keeps_local_data && !has_backup_appeared {
         return Ok(newest);
     }
 
     let newest = require_complete(newest)?;
-    if entries != Some(newest.entries) {
+    if previous_entries != Some(newest.entries) {
         replace_local_data(remote, deps, &newest, tail)?;
     }
     restore::finish(remote, deps, &newest)?;
@@ -201,11 +206,12 @@ fn is_this_directory(remote: &RemoteLog, primary: Option<&EpochMarker>) -> bool 
 /// Returns true if the disk cannot have lost any writes. After a power loss the WAL tail may be
 /// ahead of the disk, because both are written concurrently.
 fn is_intact(remote: &RemoteLog, deps: &LogDeps) -> Result<bool> {
-    let boot = (!deps.boot_id.is_empty()).then(|| boot_hash(&deps.boot_id));
+    let is_this_boot =
+        |hash: [u8; 16]| !deps.boot_id.is_empty() && boot_hash(&deps.boot_id) == hash;
     let is_intact = remote
         .disk
         .superblock()?
-        .is_some_and(|found| found.closed_cleanly || Some(found.boot_id) == boot);
+        .is_some_and(|found| found.closed_cleanly || is_this_boot(found.boot_id));
     Ok(is_intact && !remote.disk.path(segments::SYNC_FAILED).exists())
 }
 
@@ -219,18 +225,15 @@ fn has_last_bytes(
 ) -> Result<bool> {
     let mut matches =
         end_marks::end_mark(&remote.disk, manifest.end.position)? == Some(manifest.end);
-    tail.for_each_row(
-        manifest
-            .end
-            .position
-            .0
-            .max(tail.initial_end().saturating_sub(1)),
-        &mut |row| {
-            let bytes = remote.objects.decrypt(&row_name(row.end), row.body)?;
-            matches &= end_marks::ends_with(&remote.disk, LogPosition(row.end), &bytes)?;
-            Ok(())
-        },
-    )?;
+
+    // Read only the last row, and only if it ends after the manifest.
+    let within_last_row = tail.initial_end().saturating_sub(1);
+    let after = within_last_row.max(manifest.end.position.0);
+    tail.for_each_row(after, &mut |row| {
+        let bytes = remote.objects.decrypt(&row_name(row.end), row.body)?;
+        matches &= end_marks::ends_with(&remote.disk, LogPosition(row.end), &bytes)?;
+        Ok(())
+    })?;
     Ok(matches)
 }
 
@@ -239,7 +242,9 @@ fn has_last_bytes(
 /// # Errors
 /// `Exists` if that could lose data.
 fn mark_partial(remote: &RemoteLog, deps: &LogDeps, manifest: &BackupManifest) -> Result<()> {
+    // Check that this server can open the backed-up store.
     restore::restored_superblock(manifest, deps)?;
+
     let local = remote.local();
     let is_other_store =
         local.manifest.entries.epoch > 0 && local.manifest.store_id != manifest.store_id;
@@ -254,6 +259,9 @@ fn mark_partial(remote: &RemoteLog, deps: &LogDeps, manifest: &BackupManifest) -
     if local.is_partial && !local.is_detached {
         return Ok(());
     }
-    remote
-        .update(|local| (local.is_partial, local.is_detached, local.has_tail) = (true, false, true))
+    remote.update(|local| {
+        local.is_partial = true;
+        local.is_detached = false;
+        local.has_tail = true;
+    })
 }

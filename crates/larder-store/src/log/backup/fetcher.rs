@@ -152,11 +152,11 @@ impl Fetcher {
         drop(queue);
         for _ in 0..count {
             let fetcher = self.clone();
-            if std::thread::Builder::new()
+            let spawned = std::thread::Builder::new()
                 .name("larder-backup".into())
-                .spawn(move || fetcher.run_worker())
-                .is_err()
-            {
+                .spawn(move || fetcher.run_worker());
+            if spawned.is_err() {
+                // Do the work on this thread instead, so that no reader waits forever.
                 self.run_worker();
             }
         }
@@ -172,11 +172,14 @@ impl Fetcher {
             drop(queue);
             // Report only `Unavailable` to the waiters. Other errors may be caused by a different
             // chunk in the run, so each reader retries its own chunk.
-            let failure = self
-                .fetch_run(&run)
-                .err()
-                .filter(|error| error.kind() == ErrorKind::Unavailable);
-            let waiters = self.queue.lock().finish(&run, failure.is_none());
+            let failure = match self.fetch_run(&run) {
+                Err(error) if error.kind() == ErrorKind::Unavailable => Some(error),
+                _ => None,
+            };
+            let was_reachable = failure.is_none();
+            let waiters = self.queue.lock().finish(&run, was_reachable);
+
+            // Dropping the last reference to a waiter runs its callback.
             for waiter in waiters {
                 if let Some(error) = &failure {
                     *waiter.error.lock() =
@@ -209,7 +212,8 @@ impl Fetcher {
             }
             remote.write_back(&*engine.segments.file(at.segment())?, at, bytes)
         };
-        if !remote.fetch_region(first.position, len as u32, write_back)? {
+        let is_fetched = remote.fetch_region(first.position, len as u32, write_back)?;
+        if !is_fetched {
             let Some(bytes) = remote.read(first.position, len as u32)? else {
                 return Ok(());
             };
@@ -227,11 +231,12 @@ impl Queue {
     /// Queues requests for the chunks that are not already being fetched.
     fn add(&mut self, mut chunks: Run) {
         chunks.retain(|(id, _)| !self.waiters.contains_key(id));
-        // Many files are rarely requested in the order in which they were written.
+        // Sort by position, because files are rarely requested in the order they were written.
         chunks.sort_by_key(|(_, location)| location.position);
         let mut runs: Vec<Run> = Vec::new();
         for (id, location) in chunks {
-            if self.waiters.insert(id, Vec::new()).is_some() {
+            let is_duplicate = self.waiters.insert(id, Vec::new()).is_some();
+            if is_duplicate {
                 continue;
             }
             match runs.last_mut().filter(|run| can_extend(run, &location)) {
@@ -253,7 +258,10 @@ impl Queue {
             .runs
             .iter()
             .position(|run| run.iter().any(|(other, _)| other == id));
-        if let Some((to, from)) = first_unawaited.zip(position).filter(|(to, from)| to < from) {
+        if let Some(from) = position
+            && let Some(to) = first_unawaited
+            && to < from
+        {
             self.runs.make_contiguous()[to..=from].rotate_right(1);
         }
         self.waiters.entry(*id).or_default().push(waiter.clone());
@@ -282,10 +290,11 @@ impl Queue {
 }
 
 fn can_extend(run: &Run, next: &RecordLocation) -> bool {
-    let start = run[0].1.position;
-    let end = record_end(&run[run.len() - 1].1);
-    (end.0..=end.0 + MAX_GAP_BYTES).contains(&next.position.0)
-        && record_end(next).0 - start.0 <= MAX_RUN_BYTES
+    let (_, first) = &run[0];
+    let (_, last) = &run[run.len() - 1];
+    let end = record_end(last).0;
+    let follows_closely = (end..=end + MAX_GAP_BYTES).contains(&next.position.0);
+    follows_closely && record_end(next).0 - first.position.0 <= MAX_RUN_BYTES
 }
 
 fn record_end(location: &RecordLocation) -> LogPosition {

@@ -140,7 +140,7 @@ pub(super) fn open(
 
     let capacity_bytes = match backup.settings.drive_bytes {
         Some(bytes) => bytes,
-        None => default_capacity_bytes(disk.free_bytes()?.1, engine.log_bytes()?),
+        None => default_capacity_bytes(disk.size_bytes()?, engine.log_bytes()?),
     };
     let context = Arc::new(BackupContext::new(engine.clone(), remote, backup, tail));
     let mut uploader = Uploader::new(context.clone());
@@ -238,7 +238,8 @@ impl LogBackup {
             return Ok(());
         };
         for _ in 0..SEGMENTS_PER_TICK {
-            if check.step(context, &self.offloader)?.is_none() {
+            let is_done = check.step(context, &self.offloader)?.is_none();
+            if is_done {
                 let VerifyReport {
                     damaged, repaired, ..
                 } = check.finish(context, &self.uploader)?;
@@ -260,10 +261,9 @@ impl LogBackup {
     fn repair_if_wanted(&self) -> Result<bool> {
         let is_wanted = self.context.progress.lock().is_check_wanted;
         if is_wanted {
-            self.verify_quickly(&mut |_| ()).map(|_| true)
-        } else {
-            Ok(false)
+            self.verify_quickly(&mut |_| ())?;
         }
+        Ok(is_wanted)
     }
 
     /// Uploads everything currently in the log, and any changed files from
@@ -272,9 +272,12 @@ impl LogBackup {
     /// acknowledged write.
     pub fn flush(&self) -> Result<()> {
         let end = self.context.engine.appender.end();
-        while self.uploader.lock().upload_next(Urgency::Now)?
-            && self.context.progress.lock().end < end
-        {}
+        loop {
+            let has_uploaded = self.uploader.lock().upload_next(Urgency::Now)?;
+            if !has_uploaded || self.context.progress.lock().end >= end {
+                break;
+            }
+        }
         self.repair_if_wanted().map(drop)
     }
 
@@ -345,11 +348,14 @@ impl LogBackup {
             }
             check.finish(context, &self.uploader)
         };
-        // Leave unfinished repairs to the automatic check.
-        run().inspect_err(|_| {
+        let outcome = run();
+
+        if outcome.is_err() {
+            // Leave unfinished repairs to the automatic check.
             let mut progress = context.progress.lock();
             progress.is_check_wanted |= !progress.status.lost_objects.is_empty();
-        })
+        }
+        outcome
     }
 
     /// Deletes the objects that have been pending deletion for at least
@@ -362,8 +368,11 @@ impl LogBackup {
                 .and_then(|()| self.uploader.lock().prune(force))
         };
         let pruned = prune();
-        if pruned.is_err() && force && self.uploader.lock().make_room()? {
-            return prune();
+        if pruned.is_err() && force {
+            let has_made_room = self.uploader.lock().make_room()?;
+            if has_made_room {
+                return prune();
+            }
         }
         pruned
     }
@@ -378,13 +387,14 @@ impl LogBackup {
             return Err(Error::invalid("offloading is off for this backup")
                 .with_hint("to turn it on, start the server with --backup-local-size SIZE"));
         }
-        let freed = self.offloader.offload(u64::MAX)?;
-        Ok(freed
-            + if self.repair_if_wanted()? {
-                self.offloader.offload(u64::MAX)?
-            } else {
-                0
-            })
+        let mut freed = self.offloader.offload(u64::MAX)?;
+
+        // Offloading stops when it notices a lost object, and can continue after the repair.
+        let has_repaired = self.repair_if_wanted()?;
+        if has_repaired {
+            freed += self.offloader.offload(u64::MAX)?;
+        }
+        Ok(freed)
     }
 
     /// Returns true if offloading is off, but some data is still only in the backup, as it is after
@@ -440,15 +450,16 @@ impl LogBackup {
         }
 
         let _pause = self.offloader.pause();
+        let abandons_store = loss == AcceptedLoss::AllOffloaded;
         let is_abandoned = &self.context.remote.objects.is_abandoned;
         // The uploader must not see an abandoned store, because it would take it for an emptied
         // one.
-        let uploader = if loss == AcceptedLoss::AllOffloaded {
+        let uploader = if abandons_store {
             Some(self.uploader.lock())
         } else {
             None
         };
-        is_abandoned.store(uploader.is_some(), Ordering::Relaxed);
+        is_abandoned.store(abandons_store, Ordering::Relaxed);
         let lost = verify::fetch_all(&self.context, throttle);
         is_abandoned.store(false, Ordering::Relaxed);
         drop(uploader);
@@ -472,7 +483,7 @@ impl LogBackup {
         self.context.engine.change_format(|_| Version::Three)?;
         uploader.detach();
         self.context.remote.disk.remove(local::FILE_NAME)?;
-        self.context.remote.disk.sync_folder("")?;
+        self.context.remote.disk.sync_root()?;
         Ok(lost)
     }
 
@@ -497,8 +508,9 @@ impl LogBackup {
 
     /// Returns `NoSpace` if `len` more bytes would exceed the drive's capacity.
     pub(super) fn check_capacity(&self, len: u64) -> Result<()> {
-        let Some(free) = self.available_bytes()?.filter(|free| *free < len) else {
-            return Ok(());
+        let free = match self.available_bytes()? {
+            Some(free) if free < len => free,
+            _ => return Ok(()),
         };
         let message = format!(
             "not enough space for {len} bytes: only {free} are free until the server's \
@@ -520,7 +532,8 @@ impl LogBackup {
             Ordering::Relaxed,
             |remaining| remaining.checked_sub(len),
         );
-        if spent.is_ok() {
+        let is_check_due = spent.is_err();
+        if !is_check_due {
             return Ok(());
         }
 
@@ -565,11 +578,13 @@ impl LogBackup {
             return false;
         }
         let mut uploader = self.uploader.lock();
-        // Errors are recorded in the status.
-        while is_healthy()
-            && first_unfinished_segment() == before
-            && uploader.upload_next(Urgency::WhenDue).unwrap_or(false)
-        {}
+        while is_healthy() && first_unfinished_segment() == before {
+            // Errors are recorded in the status.
+            let has_uploaded = uploader.upload_next(Urgency::WhenDue).unwrap_or(false);
+            if !has_uploaded {
+                break;
+            }
+        }
         first_unfinished_segment() > before
     }
 

@@ -87,13 +87,13 @@ impl Offloader {
     /// Accounts for a write of `len` bytes, and calls [`Offloader::make_room`] if the next
     /// measurement is due.
     pub(super) fn make_room_for(&self, len: u64) {
-        if self
+        let is_check_due = self
             .bytes_until_check
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |remaining| {
                 remaining.checked_sub(len)
             })
-            .is_err()
-        {
+            .is_err();
+        if is_check_due {
             self.make_room();
         }
     }
@@ -121,10 +121,15 @@ impl Offloader {
     fn bytes_to_free(&self) -> Result<u64> {
         let engine = &self.context.engine;
         let limit = self.context.backup.settings.local_bytes;
-        let headroom = HEADROOM_BYTES.min(engine.disk.free_bytes()?.1 / HEADROOM_DIVISOR);
-        let min_headroom = headroom.min(limit.map_or(headroom, |limit| limit / HEADROOM_DIVISOR));
+        let disk_bytes = engine.disk.size_bytes()?;
+        let headroom = HEADROOM_BYTES.min(disk_bytes / HEADROOM_DIVISOR);
+        let min_headroom = match limit {
+            Some(limit) => headroom.min(limit / HEADROOM_DIVISOR),
+            None => headroom,
+        };
         self.bytes_until_check
             .store(min_headroom / CHECKS_PER_HEADROOM, Ordering::Relaxed);
+
         // Both writers and fetches need headroom, and they stop at different levels.
         let free = engine
             .reserve
@@ -135,11 +140,16 @@ impl Offloader {
         } else {
             0
         };
-        let bytes_over_limit = limit.map_or(0, |limit| match self.occupied_bytes() {
-            occupied if occupied > limit => occupied - limit + limit / HEADROOM_DIVISOR,
-            _ => 0,
-        });
-        Ok(bytes_for_headroom.max(bytes_over_limit))
+
+        let mut bytes_for_limit = 0;
+        if let Some(limit) = limit {
+            let occupied = self.occupied_bytes();
+            if occupied > limit {
+                let target = limit - limit / HEADROOM_DIVISOR;
+                bytes_for_limit = occupied - target;
+            }
+        }
+        Ok(bytes_for_headroom.max(bytes_for_limit))
     }
 
     fn offload_locked(&self, _guard: &MutexGuard<'_, ()>, bytes: u64) -> Result<u64> {
@@ -168,7 +178,8 @@ impl Offloader {
             .retain(|number| *number < removable_before && remote.finished_len(*number).is_some());
         let last_uses = remote.usage.lock().last_used.clone();
         numbers.sort_by_key(|number| last_uses.get(number));
-        if bytes < u64::MAX {
+        let offloads_everything = bytes == u64::MAX;
+        if !offloads_everything {
             for number in &numbers {
                 if !last_uses.contains_key(number) {
                     self.detect_offloaded(*number);
@@ -187,7 +198,9 @@ impl Offloader {
             for number in &numbers {
                 let meta_bytes = self.offloaded_size(*number);
                 let is_worthwhile = match meta_bytes {
+                    // The large payloads are still on disk.
                     None => true,
+                    // Nothing is left on disk.
                     Some(0) => false,
                     Some(_) => total_meta_bytes > total / 2,
                 };
@@ -197,9 +210,10 @@ impl Offloader {
 
                 let occupied = self.segment_disk_usage(*number);
                 engine.reserve.with_reserve(|| remote.allow_holes())?;
+                let offload_whole_segment = meta_bytes.is_some();
                 // The segment may have been deleted by compaction in the meantime.
                 let remaining =
-                    existing(self.offload_segment(*number, meta_bytes.is_some()))?.unwrap_or(0);
+                    existing(self.offload_segment(*number, offload_whole_segment))?.unwrap_or(0);
 
                 let gained = occupied.saturating_sub(remaining);
                 total_meta_bytes =

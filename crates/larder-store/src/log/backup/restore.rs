@@ -9,14 +9,14 @@ use super::end_marks;
 use crate::log::backup_format::manifest::{
     self, BackedUpFile, BackedUpIndex, BackedUpSegment, BackupEntry, BackupManifest,
 };
-use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS};
+use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD};
 use crate::log::backup_format::{
     RemoteLog, TailStore, finish_salvage, in_parallel_phase, row_name,
 };
 use crate::log::codec::Codec;
 use crate::log::disk::{Disk, DiskFile};
 use crate::log::format::position::LogPosition;
-use crate::log::format::record::{Format, Header, RecordKind};
+use crate::log::format::record::{Format, Header, RecordKind, UNKNOWN_PREDECESSOR};
 use crate::log::format::superblock::{self, DecodedSuperblock, IndexState, Superblock, Version};
 use crate::log::index::{self, content_checksum};
 use crate::log::recover::{boot_hash, check_key};
@@ -133,7 +133,7 @@ fn restore_with(
         )));
     }
 
-    let last_epoch = primaries::last_primary(objects, 0)?.map_or(0, |(last_epoch, _)| last_epoch);
+    let last_epoch = primaries::last_epoch(objects, NO_EPOCH)?;
     let newest = primaries::find_newest(objects, last_epoch, None, MAX_DELTAS)?;
     // A gap does not matter for a restore point before it.
     let is_before_gap = match (mode, &newest.manifest) {
@@ -174,7 +174,7 @@ fn restore_with(
 
         // The former primary may have stored more entries before the claim fenced it.
         let downloaded = target.entries;
-        let newest = primaries::find_newest(objects, epoch, Some(target), 0)?;
+        let newest = primaries::find_newest(objects, epoch, Some(target), NO_LOOKAHEAD)?;
         losses.add(&newest.lost)?;
         target = require_complete(newest.manifest)?;
         if target.entries != downloaded {
@@ -232,12 +232,9 @@ fn append_empty_segment(disk: &Disk, target: &BackupManifest) -> Result<()> {
         payload_crc: 0,
     };
     let file = disk.create(&segments::name(number))?;
-    file.write_at(
-        &mut [IoSlice::new(
-            &[format.encode_segment(number, 0), format.encode(&commit)].concat(),
-        )],
-        0,
-    )?;
+    let segment_header = format.encode_segment(number, UNKNOWN_PREDECESSOR);
+    let bytes = [segment_header, format.encode(&commit)].concat();
+    file.write_at(&mut [IoSlice::new(&bytes)], 0)?;
     file.sync()?;
     disk.sync_folder(segments::FOLDER)
 }
@@ -355,7 +352,7 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
         // The index is derived from the log, so opening the store rebuilds it.
         std::fs::remove_dir_all(disk.path(index::FOLDER))
             .map_err(|e| Error::io("remove the index", e))?;
-        disk.sync_folder("")?;
+        disk.sync_root()?;
     }
 
     for file in &target.files {
@@ -441,10 +438,10 @@ fn reusable_segments(
     previous: &BackupManifest,
     target: &BackupManifest,
 ) -> BTreeMap<u32, BackedUpSegment> {
-    let mut reusable = previous.segments.clone();
-    reusable.retain(|number, local| {
+    let mut reusable = BTreeMap::new();
+    for (number, local) in &previous.segments {
         let Some(wanted) = target.segments.get(number) else {
-            return false;
+            continue;
         };
         let shared_parts = local
             .parts
@@ -452,16 +449,20 @@ fn reusable_segments(
             .zip(&wanted.parts)
             .take_while(|(local, wanted)| local == wanted)
             .count();
-        local.parts.truncate(shared_parts);
 
         // A finished segment may have holes locally, so it cannot be reused as the unfinished last
         // segment, which must have none.
-        if wanted.is_finished {
+        let is_reusable = if wanted.is_finished {
             shared_parts == wanted.parts.len()
         } else {
             !local.is_finished
+        };
+        if is_reusable {
+            let mut segment = local.clone();
+            segment.parts.truncate(shared_parts);
+            reusable.insert(*number, segment);
         }
-    });
+    }
     reusable
 }
 
@@ -491,6 +492,7 @@ fn download_segments(
             continue;
         }
 
+        // Cut off the bytes that cannot be reused, then extend the file with a hole.
         file.truncate(present_len.into())?;
         file.truncate(segment.len().into())?;
 
@@ -527,8 +529,9 @@ fn open_or_create(disk: &Disk, name: &str) -> Result<DiskFile> {
 fn download_index(remote: &RemoteLog, files: &[BackedUpFile]) -> Result<()> {
     let disk = &remote.disk;
     let folders = index::keep_only(disk, |name| files.iter().any(|file| file.name == name))?;
+    let [_, index_folder, _] = &folders;
     in_parallel_phase("Restoring the index", files, |file| {
-        let name = format!("{}/{}", folders[1], file.name);
+        let name = format!("{index_folder}/{}", file.name);
         if has_file(disk, &name, file) {
             return disk.open(&name)?.sync();
         }
@@ -579,7 +582,9 @@ pub(super) fn append_tail(
             let bytes = remote.objects.decrypt(&row_name(row.end), row.body)?;
             // A row skips bytes that were in the backup, so check that this manifest has them too.
             let first_byte = LogPosition(row.end.saturating_sub(bytes.len() as u64));
-            if row.start > end.0 || (first_byte > end && first_byte.offset() > 0) {
+            let starts_segment = first_byte.offset() == 0;
+            let skips_missing_bytes = first_byte > end && !starts_segment;
+            if row.start > end.0 || skips_missing_bytes {
                 return Err(gap_error());
             }
 

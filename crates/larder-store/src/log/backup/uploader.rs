@@ -12,7 +12,7 @@ use crate::log::appender::Replica;
 use crate::log::backup_format::manifest::{
     self, BackupEntry, BackupManifest, EndMark, EntryRange, PendingDeletion,
 };
-use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS};
+use crate::log::backup_format::primaries::{self, EpochMarker, MAX_DELTAS, NO_EPOCH, NO_LOOKAHEAD};
 use crate::log::backup_format::{RemoteLog, TailStore, ensure_segment_header, in_parallel};
 use crate::log::engine::Engine;
 use crate::log::format::position::LogPosition;
@@ -113,7 +113,7 @@ impl BackupContext {
         backup: BackupDeps,
         tail: Option<Arc<dyn TailStore>>,
     ) -> Self {
-        let deps = Self {
+        let context = Self {
             engine,
             remote,
             backup,
@@ -121,12 +121,12 @@ impl BackupContext {
             progress: Mutex::default(),
             trusted_clock: OnceLock::new(),
         };
-        let local = deps.remote.local();
-        deps.update_status(&local.manifest);
+        let local = context.remote.local();
+        context.update_status(&local.manifest);
         if local.is_detached {
-            deps.confirm(BackupRole::Detached);
+            context.confirm(BackupRole::Detached);
         }
-        deps
+        context
     }
 
     pub(super) fn role(&self) -> BackupRole {
@@ -138,7 +138,8 @@ impl BackupContext {
     pub(super) fn report_loss(&self, names: &[String]) {
         let mut progress = self.progress.lock();
         for name in names {
-            if progress.status.lost_objects.insert(name.clone()) {
+            let is_new = progress.status.lost_objects.insert(name.clone());
+            if is_new {
                 tracing::warn!(name, "backup object missing or damaged");
                 progress.is_check_wanted = true;
             }
@@ -159,13 +160,13 @@ impl BackupContext {
 
     fn trusted_time(&self) -> TrustedTime {
         let now = (self.backup.now)();
-        self.trusted_clock.get().map_or(
-            TrustedTime {
+        match self.trusted_clock.get() {
+            Some(clock) => clock(),
+            None => TrustedTime {
                 earliest: now,
                 latest: now,
             },
-            |clock| clock(),
-        )
+        }
     }
 
     /// Returns the number of log bytes that are not in the backup yet.
@@ -178,8 +179,8 @@ impl BackupContext {
     /// acknowledged writes are then uploaded at once, and without any step that would wait for the
     /// tail.
     fn is_tail_down(&self) -> bool {
-        self.engine.appender.committed_end().is_some()
-            && self.tail.as_ref().is_some_and(|tail| !tail.is_available())
+        let is_replicating = self.engine.appender.committed_end().is_some();
+        is_replicating && self.tail.as_ref().is_some_and(|tail| !tail.is_available())
     }
 
     fn bytes_since(&self, start: LogPosition) -> u64 {
@@ -234,7 +235,7 @@ impl Uploader {
             draft: ManifestDraft::default(),
             needs_full_manifest: false,
             pending_entry: None,
-            last_epoch: 0,
+            last_epoch: NO_EPOCH,
             last_primary_check: Timestamp(0),
             last_marker_check: Timestamp(0),
             recorded_entries: EntryRange::default(),
@@ -253,7 +254,12 @@ impl Uploader {
         self.adopt(newest, tail.epoch())?;
         self.needs_full_manifest = true;
         let log_end = context.engine.appender.end();
-        while self.upload_next(Urgency::Now)? && context.progress.lock().end < log_end {}
+        while self.upload_next(Urgency::Now)? {
+            if context.progress.lock().end >= log_end {
+                break;
+            }
+        }
+
         context.remote.update(|local| local.has_tail = true)?;
         tail.reset(log_end.0)?;
         let large_bytes = context.backup.settings.bypass.large_bytes();
@@ -264,14 +270,9 @@ impl Uploader {
 
     /// Stops uploading, because the store has detached from its backup.
     pub(super) fn detach(&mut self) {
-        self.context
-            .remote
-            .removable_before
-            .store(u32::MAX, Ordering::Release);
-        self.context
-            .engine
-            .is_behind_backup
-            .store(false, Ordering::Relaxed);
+        let BackupContext { engine, remote, .. } = &*self.context;
+        remote.removable_before.store(u32::MAX, Ordering::Release);
+        engine.is_behind_backup.store(false, Ordering::Relaxed);
         *self.context.progress.lock() = Progress::default();
         self.context.progress.lock().status.role = BackupRole::Detached;
     }
@@ -299,7 +300,7 @@ impl Uploader {
     /// again, and compacted segments are dropped.
     pub(super) fn replace_objects(&mut self, lost: &[String]) -> Result<()> {
         // Claim an epoch first, because that resets the draft.
-        self.needs_full_manifest |= self.draft.epoch == 0;
+        self.needs_full_manifest |= !self.draft.has_epoch();
         self.upload_next(Urgency::Now)?;
         self.is_index_wanted |= !self.compacted_segments().is_empty();
         let BackupManifest { index, files, .. } = &mut self.draft.manifest;
@@ -308,6 +309,7 @@ impl Uploader {
             .flat_map(|index| &mut index.files)
             .chain(files);
         for file in all_files.filter(|file| lost.contains(&file.object)) {
+            // A wrong checksum makes the file look changed, so that it is uploaded again.
             file.checksum = 0;
             self.is_index_wanted = true;
         }
@@ -408,17 +410,18 @@ impl Uploader {
         }
 
         if is_due {
-            if self.draft.epoch == 0 {
+            if !self.draft.has_epoch() {
                 self.claim()?;
             }
             self.prepare_entry(&files, now)?;
             self.store_entry()?;
         }
 
-        // While changes keep coming, each entry is soon vouched for by the next one.
+        // Record which entry is the last, so that its loss can be detected. While changes keep
+        // coming, this can wait, because the next entry would reveal the gap.
         let current = &self.draft.manifest;
         let is_quiet = unsent_since.is_none() && has_elapsed(current.time, interval_ns, now);
-        let is_unrecorded = self.draft.epoch > 0
+        let is_unrecorded = self.draft.has_epoch()
             && current.entries.epoch == self.draft.epoch
             && current.entries != self.recorded_entries;
         if is_unrecorded && (is_quiet || urgency == Urgency::Now) {
@@ -428,7 +431,8 @@ impl Uploader {
 
         let mut progress = context.progress.lock();
         if progress.end >= log_end {
-            progress.unsent_since = (context.engine.appender.end() > progress.end).then_some(now);
+            let has_log_grown = context.engine.appender.end() > progress.end;
+            progress.unsent_since = if has_log_grown { Some(now) } else { None };
         }
         Ok(is_due || is_retry)
     }
@@ -446,9 +450,9 @@ impl Uploader {
             Some((last, None)) if last > known_epoch => {
                 return Err(primaries::lost_error(&[primaries::marker_name(last)]));
             }
-            found => found.map_or(0, |(last, _)| last),
+            found => found.map_or(NO_EPOCH, |(last, _)| last),
         };
-        self.adopt_newest(None, 0)
+        self.adopt_newest(None, NO_EPOCH)
     }
 
     /// Adopts the newest manifest in the object store. If the store has lost entries, continues
@@ -456,7 +460,12 @@ impl Uploader {
     /// unnecessary.
     fn adopt_newest(&mut self, cached: Option<BackupManifest>, epoch: u32) -> Result<()> {
         let context = self.context.clone();
-        let newest = primaries::find_newest(&context.remote.objects, self.last_epoch, cached, 0)?;
+        let newest = primaries::find_newest(
+            &context.remote.objects,
+            self.last_epoch,
+            cached,
+            NO_LOOKAHEAD,
+        )?;
 
         // Until the store has been reached, an empty one is more likely the wrong store than an
         // emptied one.
@@ -589,7 +598,7 @@ impl Uploader {
         let remote = &self.context.remote;
         match primaries::primary(&remote.objects, self.last_epoch + 1)? {
             // This is our own claim, whose response was lost.
-            Some(next) if self.draft.epoch == 0 && next.token == remote.local().token => {}
+            Some(next) if !self.draft.has_epoch() && next.token == remote.local().token => {}
             Some(next) => return Err(self.replaced_by(next)),
             None => {}
         }
@@ -799,14 +808,11 @@ impl Uploader {
         if self.context.role() != BackupRole::Primary {
             return Ok(());
         }
-        if self.left_to_prune == 0
-            && has_elapsed(
-                self.draft.manifest.last_pruned,
-                DAY_NS,
-                (self.context.backup.now)(),
-            )
-        {
-            self.begin_pruning(false)?;
+        let last_pruned = self.draft.manifest.last_pruned;
+        let is_idle = self.left_to_prune == 0;
+        if is_idle && has_elapsed(last_pruned, DAY_NS, (self.context.backup.now)()) {
+            let force = false;
+            self.begin_pruning(force)?;
         }
         self.prune_batch().map(drop)
     }
@@ -821,7 +827,8 @@ impl Uploader {
         while self.left_to_prune > 0 {
             count += self.prune_batch()?;
         }
-        self.upload_next(Urgency::WhenDue).map(|_| count)
+        self.upload_next(Urgency::WhenDue)?;
+        Ok(count)
     }
 
     /// Deletes the expired pending deletions of the last stored manifest, without storing a new
@@ -840,8 +847,8 @@ impl Uploader {
             }
         }
         for batch in names.chunks(PRUNE_BATCH_SIZE) {
-            self.check_own_marker()
-                .and_then(|()| self.check_not_fenced())?;
+            self.check_own_marker()?;
+            self.check_not_fenced()?;
             in_parallel(batch, |name| self.context.remote.objects.delete(name))?;
         }
         Ok(!names.is_empty())
@@ -872,15 +879,14 @@ impl Uploader {
             return Ok(());
         }
 
-        if self.draft.epoch == 0 {
+        if !self.draft.has_epoch() {
             self.needs_full_manifest = true;
             self.upload_next(Urgency::Now)?;
         }
         self.draft.manifest.last_pruned = now;
-        self.draft
-            .manifest
-            .pending_deletions
-            .sort_by_key(|deletion| !is_thinned(deletion));
+        // Move the thinned restore points to the front, where pruning starts.
+        let pending = &mut self.draft.manifest.pending_deletions;
+        pending.sort_by_key(|deletion| !is_thinned(deletion));
         self.needs_full_manifest = true;
         self.upload_next(Urgency::Now)?;
 
@@ -921,7 +927,11 @@ impl Uploader {
             ownership_check.and_then(|()| in_parallel(&names, |name| objects.delete(name)));
         // This error is not shown in the status, because a bucket that forbids deletion is still a
         // valid backup. The next round retries.
-        deleted.inspect_err(|_| self.left_to_prune = 0)?;
+        if let Err(error) = deleted {
+            self.left_to_prune = 0;
+            return Err(error);
+        }
+
         self.draft.manifest.pending_deletions.drain(..count);
         self.left_to_prune -= count;
         self.needs_full_manifest |= self.left_to_prune == 0;
@@ -938,7 +948,7 @@ impl Uploader {
             ..
         } = &*self.context.clone();
         let name = primaries::marker_name(self.last_epoch);
-        if self.last_epoch == 0 {
+        if self.last_epoch == NO_EPOCH {
             return Ok(());
         }
 
@@ -948,8 +958,9 @@ impl Uploader {
             Err(_) => {
                 self.check_not_fenced()?;
                 // Another drive may have started a backup in the emptied bucket.
-                let last = primaries::last_primary(&remote.objects, 0)?.map_or(0, |(last, _)| last);
-                let found = primaries::find_newest(&remote.objects, last, None, 0)?.manifest;
+                let last = primaries::last_epoch(&remote.objects, NO_EPOCH)?;
+                let found =
+                    primaries::find_newest(&remote.objects, last, None, NO_LOOKAHEAD)?.manifest;
                 if found.is_some_and(|found| found.store_id != engine.segments.format().store_id) {
                     return Err(other_drive_error());
                 }

@@ -121,8 +121,9 @@ impl Check {
             // Compaction may have deleted the segment.
             let repaired = existing(repair(context, number, &segment, &lost))?.unwrap_or_default();
             for part in segment.named_parts(number) {
-                if let Some(loss) = lost.get(&part.0)
-                    && !repaired.contains(&part.0)
+                let (name, _) = &part;
+                if let Some(loss) = lost.get(name)
+                    && !repaired.contains(name)
                 {
                     self.lost_parts.push(LostPart::new(number, part, *loss));
                 }
@@ -228,10 +229,10 @@ impl Check {
 pub(super) fn last_check(context: &BackupContext) -> Result<Option<Timestamp>> {
     let found =
         primaries::look_up::<([u8; 16], Option<Timestamp>)>(&context.remote.objects, LAST_CHECK)?;
-    Ok(found
-        .ok()
-        .filter(|(token, _)| *token == context.remote.local().token)
-        .and_then(|(_, time)| time))
+    match found {
+        Ok((token, time)) if token == context.remote.local().token => Ok(time),
+        _ => Ok(None),
+    }
 }
 
 /// If chunk `id` is unreadable because the backup has lost an object, quarantines all chunks that
@@ -346,24 +347,24 @@ fn repair(
     }
 
     for part in segment.named_parts(number) {
-        let Some(loss) = lost.get(&part.0) else {
+        let (name, range) = &part;
+        let Some(loss) = lost.get(name) else {
             continue;
         };
 
         // The intact frames of a damaged object may be the only copy of offloaded chunks, including
         // chunks that only older restore points need.
         if *loss == Loss::Damaged && segment.is_finished && remote.local().has_holes {
-            if !remote.has_space(part.1.len() as u64) {
+            if !remote.has_space(range.len() as u64) {
                 continue;
             }
             remote.salvage_part(number, &file, &part)?;
         }
 
-        let (name, range) = part;
-        if is_intact(context, number, &range)? {
+        if is_intact(context, number, range)? {
             let bytes = segments.read_exact(LogPosition::new(number, range.start), range.len())?;
-            remote.objects.put(&name, &bytes)?;
-            repaired.push(name);
+            remote.objects.put(name, &bytes)?;
+            repaired.push(name.clone());
         }
     }
 
@@ -398,17 +399,19 @@ pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Resu
 
         let parts: Vec<_> = segment.named_parts(*number).collect();
         let losses = in_parallel(&parts, |part| {
-            if has_meta && is_intact(context, *number, &part.1)? {
+            let (_, range) = part;
+            if has_meta && is_intact(context, *number, range)? {
                 return Ok(None);
             }
-            engine.reserve.check(part.1.len() as u64)?;
+            engine.reserve.check(range.len() as u64)?;
             remote.salvage_part(*number, &file, part)
         })?;
         finish_salvage(engine.segments.format(), *number, &file)?;
 
         for (part, loss) in parts.into_iter().zip(losses) {
+            let (_, range) = &part;
             if let Some(loss) = loss
-                && !is_intact(context, *number, &part.1)?
+                && !is_intact(context, *number, range)?
             {
                 lost.push(LostPart::new(*number, part, loss));
             }
@@ -425,11 +428,14 @@ pub(super) fn fetch_all(context: &BackupContext, throttle: Throttle<'_>) -> Resu
 fn is_intact(context: &BackupContext, number: u32, range: &Range<u32>) -> Result<bool> {
     let engine = &context.engine;
     let is_needed = |header: &Header| {
-        header.kind != RecordKind::Chunk
-            || engine.check_complete().is_err()
-            || existing(engine.require_location(&header.id)).map_or(true, |location| {
-                location == Some(RecordLocation::from_header(header))
-            })
+        if header.kind != RecordKind::Chunk || engine.check_complete().is_err() {
+            return true;
+        }
+        match existing(engine.require_location(&header.id)) {
+            Ok(location) => location == Some(RecordLocation::from_header(header)),
+            // When in doubt, the chunk counts as needed.
+            Err(_) => true,
+        }
     };
     let mut records = RecordReader::open(
         &engine.segments,

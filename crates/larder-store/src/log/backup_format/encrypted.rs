@@ -136,16 +136,12 @@ impl EncryptedObjects {
     /// Checks an object that should have `len` plaintext bytes. Returns `None` if it is intact.
     pub(crate) fn check(&self, name: &str, len: u64, depth: CheckDepth) -> Result<Option<Loss>> {
         let len = len as usize;
-        let is_complete = match depth {
-            CheckDepth::Quick => self
-                .find_range(name, len, len - 1..len)
-                .map(|found| found.map(|_| true)),
-            CheckDepth::Full => self
-                .find(name)
-                .map(|found| found.map(|bytes| bytes.len() == len)),
+        let found = match depth {
+            CheckDepth::Quick => self.find_range(name, len, len - 1..len),
+            CheckDepth::Full => self.find(name),
         };
-        match is_complete {
-            Ok(Some(true)) => Ok(None),
+        match found {
+            Ok(Some(bytes)) if depth == CheckDepth::Quick || bytes.len() == len => Ok(None),
             Ok(None) => Ok(Some(Loss::Missing)),
             Err(error) if error.kind() != ErrorKind::Corrupt => Err(error),
             _ => Ok(Some(Loss::Damaged)),
@@ -169,6 +165,8 @@ impl EncryptedObjects {
             Err(error) if error.kind() != ErrorKind::Corrupt => return Err(error),
             Err(_) => {}
         }
+
+        // Read the object again without decrypting it, and keep the frames that are intact.
         let ciphertext = self.get_with_retry(name, None, Ok)?.unwrap_or_default();
         for (frame, bytes) in ciphertext.chunks(ENCRYPTED_FRAME_BYTES).enumerate() {
             if let Ok(plaintext) = self.decrypt_frames(name, len, frame, bytes.to_vec()) {
@@ -180,15 +178,19 @@ impl EncryptedObjects {
 
     fn find_range(&self, name: &str, len: usize, part: Range<usize>) -> Result<Option<Vec<u8>>> {
         let first_frame = part.start / FRAME_BYTES;
-        let frames = part.end.div_ceil(FRAME_BYTES);
-        let end = (frames * FRAME_BYTES).min(len) + frames * PartCipher::OVERHEAD_BYTES;
-        let range = (first_frame * ENCRYPTED_FRAME_BYTES) as u64..end as u64;
-        let wanted = part.start - first_frame * FRAME_BYTES..part.end - first_frame * FRAME_BYTES;
+        let end_frame = part.end.div_ceil(FRAME_BYTES);
+        let encrypted_start = first_frame * ENCRYPTED_FRAME_BYTES;
+        let encrypted_end =
+            (end_frame * FRAME_BYTES).min(len) + end_frame * PartCipher::OVERHEAD_BYTES;
+        let range = encrypted_start as u64..encrypted_end as u64;
+
+        let skipped_bytes = first_frame * FRAME_BYTES;
+        let wanted = part.start - skipped_bytes..part.end - skipped_bytes;
         self.get_with_retry(name, Some(range), |ciphertext| {
             let mut plaintext = self.decrypt_frames(name, len, first_frame, ciphertext)?;
-            plaintext
-                .get(wanted.clone())
-                .ok_or_else(|| damaged_error(name))?;
+            if plaintext.get(wanted.clone()).is_none() {
+                return Err(damaged_error(name));
+            }
             plaintext.truncate(wanted.end);
             plaintext.drain(..wanted.start);
             Ok(plaintext)

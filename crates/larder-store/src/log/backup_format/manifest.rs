@@ -257,9 +257,11 @@ impl BackedUpSegment {
 
     /// Returns the name and byte range of each part of segment `number`.
     pub(crate) fn named_parts(&self, number: u32) -> impl Iterator<Item = (String, Range<u32>)> {
-        self.parts.iter().scan(0, move |start, part| {
-            let range = std::mem::replace(start, part.end)..part.end;
-            Some((part_name(part.epoch, number, &range), range))
+        let mut start = 0;
+        self.parts.iter().map(move |part| {
+            let range = start..part.end;
+            start = part.end;
+            (part_name(part.epoch, number, &range), range)
         })
     }
 

@@ -17,7 +17,7 @@ pub(crate) use encrypted::{CheckDepth, EncryptedObjects, Loss};
 
 use super::disk::{Disk, DiskFile};
 use super::format::position::LogPosition;
-use super::format::record::{Format, HEADER_BYTES};
+use super::format::record::{Format, HEADER_BYTES, UNKNOWN_PREDECESSOR};
 use larder_core::{Error, ErrorKind, Result, Stop, stop};
 use local::LocalState;
 use manifest::SegmentMetadata;
@@ -192,8 +192,8 @@ impl RemoteLog {
     /// tend to be read together. Returns false if the caller has to fetch its bytes itself.
     ///
     /// # Errors
-    /// `Unavailable` if the object store is. Other errors may not concern these bytes, and are
-    /// ignored.
+    /// `Unavailable` if the object store cannot be reached. Other errors may not concern these
+    /// bytes, and are ignored.
     pub(crate) fn fetch_region(
         &self,
         start: LogPosition,
@@ -218,6 +218,7 @@ impl RemoteLog {
 
         let mut missed = self.missed_regions.lock();
         let Some((_, fetch)) = missed.iter().find(|(other, _)| *other == region).cloned() else {
+            // This is the first miss in the region, so only remember it.
             if missed.len() == MAX_MISSED_REGIONS {
                 missed.pop_front();
             }
@@ -254,7 +255,7 @@ impl RemoteLog {
 
     /// Returns how many fetched bytes may still be written back.
     pub(crate) fn available_bytes(&self) -> Result<u64> {
-        let (free, size) = self.disk.free_bytes()?;
+        let (free, size) = self.disk.free_and_size_bytes()?;
         Ok(free.saturating_sub(MIN_FREE_BYTES.min(size / 8)))
     }
 
@@ -294,12 +295,13 @@ impl RemoteLog {
     /// Like [`RemoteLog::fetch_meta`], for a segment that has lost a part, so that only its
     /// metadata object can help. Returns true if the metadata is on disk.
     pub(crate) fn salvage_meta(&self, number: u32, file: &DiskFile) -> Result<bool> {
-        if self
+        let has_meta_object = self
             .local()
             .manifest
             .segments
             .get(&number)
-            .is_some_and(|segment| segment.meta.is_some())
+            .is_some_and(|segment| segment.meta.is_some());
+        if has_meta_object
             && let Err(error) = self.fetch_meta(number, file)
             && error.kind() != ErrorKind::Corrupt
         {
@@ -400,7 +402,8 @@ pub(crate) fn finish_salvage(format: Format, number: u32, file: &DiskFile) -> Re
 /// Replaces a zeroed header of segment `number`, which would make the segment look fully offloaded.
 pub(crate) fn ensure_segment_header(format: Format, number: u32, file: &DiskFile) -> Result<()> {
     if file.read_at(0, HEADER_BYTES)?.iter().all(|byte| *byte == 0) {
-        file.write_at(&mut [IoSlice::new(&format.encode_segment(number, 0))], 0)?;
+        let header = format.encode_segment(number, UNKNOWN_PREDECESSOR);
+        file.write_at(&mut [IoSlice::new(&header)], 0)?;
         file.sync()?;
     }
     Ok(())
@@ -459,6 +462,7 @@ fn run_requests<T: Sync, R: Send>(
         while let Some(index) = { next.lock().next() } {
             let result = stop::check().and_then(|()| request(&items[index]));
             if result.is_err() {
+                // Leave no items for any worker.
                 *next.lock() = 0..0;
             }
             // The receiver outlives all senders.

@@ -15,6 +15,11 @@ use larder_core::{Error, ErrorKind, Result, Timestamp};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+/// Precedes the first epoch, which is 1.
+pub(crate) const NO_EPOCH: u32 = 0;
+/// Keeps [`find_newest`] from probing for entries after a missing one.
+pub(crate) const NO_LOOKAHEAD: u32 = 0;
+
 /// The maximum number of deltas after a manifest. A restore reads them sequentially.
 pub(crate) const MAX_DELTAS: u32 = 64;
 /// The maximum number of epochs that one claim tries. Each interrupted claim uses up one epoch.
@@ -64,6 +69,11 @@ pub(crate) fn primary(objects: &EncryptedObjects, epoch: u32) -> Result<Option<E
         .transpose()
 }
 
+/// Like [`last_primary`], but returns only the epoch, or [`NO_EPOCH`].
+pub(crate) fn last_epoch(objects: &EncryptedObjects, known_epoch: u32) -> Result<u32> {
+    Ok(last_primary(objects, known_epoch)?.map_or(NO_EPOCH, |(epoch, _)| epoch))
+}
+
 /// Returns the latest epoch, if any, and its primary, unless the marker is lost. The search starts
 /// at `known_epoch`.
 ///
@@ -74,7 +84,7 @@ pub(crate) fn last_primary(
     known_epoch: u32,
 ) -> Result<Option<(u32, Option<EpochMarker>)>> {
     let marker = |epoch| look_up::<EpochMarker>(objects, &marker_name(epoch));
-    let mut last = 0;
+    let mut last = NO_EPOCH;
     let mut found = None;
     // Exponential search: double the step while markers exist, and reset it to 1 after a miss.
     let mut step = known_epoch.max(1);
@@ -90,10 +100,9 @@ pub(crate) fn last_primary(
             return Err(wrong_key_error());
         }
 
+        let is_next_or_known = step == 1 || epoch == known_epoch;
         match next {
-            Err(Loss::Missing)
-                if (step == 1 || epoch == known_epoch) && has_traces(objects, epoch)? =>
-            {
+            Err(Loss::Missing) if is_next_or_known && has_traces(objects, epoch)? => {
                 // Read the marker again, because it may have been written in the meantime.
                 found = marker(epoch)?.ok();
                 last = epoch;
@@ -102,14 +111,15 @@ pub(crate) fn last_primary(
             Err(Loss::Missing) if step == 1 => break,
             Err(Loss::Missing) => step = 1,
             next => {
-                step = if last == 0 { 1 } else { step * 2 };
+                // The first step was the jump to `known_epoch`, so do not double it.
+                step = if last == NO_EPOCH { 1 } else { step * 2 };
                 found = next.ok();
                 last = epoch;
             }
         }
     }
 
-    if last == 0 {
+    if last == NO_EPOCH {
         return Ok(None);
     }
     if found.is_some() {
@@ -143,9 +153,8 @@ fn has_traces(objects: &EncryptedObjects, epoch: u32) -> Result<bool> {
 pub(crate) fn lost_markers(objects: &EncryptedObjects, last: u32) -> Result<Vec<u32>> {
     let epochs: Vec<u32> = (1..=last).collect();
     let lost = in_parallel(&epochs, |epoch| {
-        Ok(look_up_bytes(objects, &marker_name(*epoch))?
-            .is_err()
-            .then_some(*epoch))
+        let is_lost = look_up_bytes(objects, &marker_name(*epoch))?.is_err();
+        Ok(is_lost.then_some(*epoch))
     })?;
     Ok(lost.into_iter().flatten().collect())
 }
@@ -195,7 +204,7 @@ pub(crate) fn newest_manifest(
     last_epoch: u32,
     cached: Option<BackupManifest>,
 ) -> Result<Option<BackupManifest>> {
-    let newest = find_newest(objects, last_epoch, cached, 0)?;
+    let newest = find_newest(objects, last_epoch, cached, NO_LOOKAHEAD)?;
     if newest.lost.is_empty() {
         Ok(newest.manifest)
     } else {
@@ -223,7 +232,7 @@ pub(crate) fn find_newest(
         // Start from the cached manifest if it is current, and otherwise from the hint.
         let mut found = cached
             .clone()
-            .filter(|cached| cached.id().0 == epoch && cached.id().1 >= first);
+            .filter(|cached| cached.entries.epoch == epoch && cached.entries.first >= first);
         if found.is_none()
             && let Ok((number, copy)) = hint(objects, epoch)?
         {
@@ -236,8 +245,10 @@ pub(crate) fn find_newest(
             Some(found) => found.entries.last + 1,
             None => readable_manifest_before(objects, epoch, first)?,
         };
+        // The lost entries since the last readable manifest.
         let mut gap = Vec::new();
         loop {
+            let may_be_past_end = stored.is_none_or(|highest| number > highest);
             let name = entry_name(epoch, number);
             match look_up(objects, &name)? {
                 Ok(BackupEntry::Manifest(next)) => {
@@ -257,12 +268,12 @@ pub(crate) fn find_newest(
                         newest.end = Some(end);
                     }
                 }
-                Err(Loss::Missing) if stored < Some(number) => {
-                    let later: Vec<u32> = (number + 1..=number + lookahead).collect();
-                    let later = in_parallel(&later, |later| {
+                Err(Loss::Missing) if may_be_past_end => {
+                    let later_numbers: Vec<u32> = (number + 1..=number + lookahead).collect();
+                    let existing = in_parallel(&later_numbers, |later| {
                         Ok(exists(objects, &entry_name(epoch, *later))?.then_some(*later))
                     })?;
-                    stored = later.into_iter().flatten().max();
+                    stored = existing.into_iter().flatten().max();
                     if stored.is_none() {
                         break;
                     }
@@ -270,7 +281,7 @@ pub(crate) fn find_newest(
                     // meantime.
                     continue;
                 }
-                Err(_) if stored < Some(number) && gap.len() >= MAX_DAMAGED => break,
+                Err(_) if may_be_past_end && gap.len() >= MAX_DAMAGED => break,
                 Err(_) => gap.push(name),
             }
             number += 1;
@@ -349,7 +360,8 @@ pub(crate) fn store_entry(
         epoch, first, last, ..
     } = current.entries;
     objects.put(&entry_name(epoch, last), entry)?;
-    if first == last {
+    let is_full_manifest = first == last;
+    if is_full_manifest {
         objects.put(&hint_name(epoch), &manifest::encode(&(first, current)))?;
     }
     Ok(())

@@ -62,8 +62,7 @@ impl DiskFile {
         while bytes.len() < len {
             let at = offset + bytes.len() as u64;
             let remaining = len - bytes.len();
-            let mut rest = bytes.spare_capacity_mut();
-            rest = &mut rest[..remaining];
+            let rest = &mut bytes.spare_capacity_mut()[..remaining];
             match rustix::io::pread(&self.file, rest, at).map(|(filled, _)| filled.len()) {
                 Ok(0) => break,
                 Ok(read) => {
@@ -104,7 +103,9 @@ impl DiskFile {
     pub(crate) fn read_ahead(&self, offset: u64, len: u64) {
         if let Some(len) = std::num::NonZeroU64::new(len) {
             let hinted = fs::fadvise(&self.file, offset, Some(len), fs::Advice::WillNeed);
-            hinted.unwrap_or_else(|error| tracing::debug!(%error, "read-ahead hint failed"));
+            if let Err(error) = hinted {
+                tracing::debug!(%error, "read-ahead hint failed");
+            }
         }
     }
 

@@ -17,6 +17,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// The name of the data directory, relative to itself.
+const ROOT: &str = "";
+
 /// A data directory, or another folder with files that must survive a power cut.
 #[derive(Clone, Debug)]
 pub struct Disk {
@@ -64,6 +67,11 @@ impl Disk {
         }
     }
 
+    /// Returns true for a handle from [`Disk::overlay`].
+    pub(crate) fn is_overlay(&self) -> bool {
+        self.base.is_some()
+    }
+
     /// Returns the directory that an overlay reads, or `None` if this is not an overlay.
     pub(crate) fn base(&self) -> Option<&Path> {
         self.base.as_deref()
@@ -97,7 +105,9 @@ impl Disk {
             .recursive(true)
             .mode(0o700)
             .create(&self.root);
-        created.map_err(|e| self.io_error("create", "", e))?;
+        created.map_err(|e| self.io_error("create", ROOT, e))?;
+
+        // Sync the parent of each new directory.
         (1..=missing).try_for_each(|levels| match self.sync_folder(&"../".repeat(levels)) {
             // The user may be allowed to create directories there, but not to read the parent.
             Err(error) if error.kind() == ErrorKind::Denied => Ok(()),
@@ -159,15 +169,13 @@ impl Disk {
 
     /// Returns the superblock, if it exists, is intact and has a supported format.
     pub(crate) fn superblock(&self) -> Result<Option<Superblock>> {
-        Ok(
-            match self
-                .read(superblock::FILE_NAME)?
-                .map(|bytes| Superblock::decode(&bytes))
-            {
-                Some(DecodedSuperblock::Valid(found)) => Some(found),
-                _ => None,
-            },
-        )
+        let Some(bytes) = self.read(superblock::FILE_NAME)? else {
+            return Ok(None);
+        };
+        match Superblock::decode(&bytes) {
+            DecodedSuperblock::Valid(found) => Ok(Some(found)),
+            _ => Ok(None),
+        }
     }
 
     /// Replaces the content of the file `name` atomically: after a power cut the file has the old
@@ -184,7 +192,7 @@ impl Disk {
         file.write_at(&mut [IoSlice::new(bytes)], 0)?;
         file.sync()?;
         self.rename(&temp_name, name)?;
-        self.sync_folder("")
+        self.sync_root()
     }
 
     /// Renames `from` to `to`.
@@ -203,6 +211,11 @@ impl Disk {
             Err(e) => return Err(self.io_error("remove", name, e)),
         }
         Ok(())
+    }
+
+    /// Like [`Disk::sync_folder`], for the data directory itself.
+    pub(crate) fn sync_root(&self) -> Result<()> {
+        self.sync_folder(ROOT)
     }
 
     /// Makes the directory entries in `name` durable.
@@ -271,10 +284,18 @@ impl Disk {
     ///
     /// # Errors
     /// `Unavailable` if the data directory is missing; any error from statvfs(2).
-    pub(crate) fn free_bytes(&self) -> Result<(u64, u64)> {
+    pub(crate) fn free_and_size_bytes(&self) -> Result<(u64, u64)> {
         let free =
-            free_bytes(&self.root).map_err(|e| self.io_error("measure the free space of", "", e));
+            free_bytes(&self.root).map_err(|e| self.io_error("measure the free space of", ROOT, e));
         free.map_err(unavailable_if_missing)
+    }
+
+    pub(crate) fn free_bytes(&self) -> Result<u64> {
+        self.free_and_size_bytes().map(|(free, _)| free)
+    }
+
+    pub(crate) fn size_bytes(&self) -> Result<u64> {
+        self.free_and_size_bytes().map(|(_, size)| size)
     }
 
     fn open_with(&self, name: &str, flags: OFlags) -> io::Result<DiskFile> {

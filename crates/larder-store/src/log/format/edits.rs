@@ -16,6 +16,9 @@ const PART_BYTES: usize = 1 << 20;
 pub(crate) const MAX_INLINE_BYTES: usize = 3 << 10;
 /// The initial buffer capacity. Most commits fit without reallocating.
 const INITIAL_CAPACITY: usize = 1 << 10;
+/// A payload starts with its number of edits, which is filled in when the part is closed.
+const EDIT_COUNT_BYTES: usize = 4;
+/// The value length that marks a deleted key.
 const NO_VALUE: u32 = u32::MAX;
 const CHANGES_PER_PART: usize = 8192;
 /// The byte that introduces a project number.
@@ -57,18 +60,18 @@ pub(crate) fn encode(project: ProjectNumber, batch: &WriteBatch) -> Result<Vec<E
     for (key, value) in &batch.edits {
         let needs_own_part = value.as_ref().is_some_and(|value| is_large(value));
         if needs_own_part || part.bytes.len() > PART_BYTES {
-            parts.extend(part.close(project, &[]));
+            part.close_into(&mut parts, project, &[]);
         }
         part.push(key, value.as_deref())?;
         if needs_own_part {
-            parts.extend(part.close(project, &[]));
+            part.close_into(&mut parts, project, &[]);
         }
     }
     // Feed entries come last, so that a reader has already seen the edits that they announce.
     for changes in batch.changes.chunks(CHANGES_PER_PART) {
-        parts.extend(part.close(project, changes));
+        part.close_into(&mut parts, project, changes);
     }
-    parts.extend(part.close(project, &[]));
+    part.close_into(&mut parts, project, &[]);
     Ok(parts)
 }
 
@@ -96,7 +99,7 @@ impl BatchPart {
         let key_len = u16::try_from(key.len()).map_err(too_long)?;
         if self.bytes.is_empty() {
             self.bytes.reserve(INITIAL_CAPACITY);
-            self.bytes.extend_from_slice(&[0; 4]);
+            self.bytes.extend_from_slice(&[0; EDIT_COUNT_BYTES]);
         }
         self.edit_count += 1;
         self.is_format_2 |= !is_format_1_key(key);
@@ -111,24 +114,26 @@ impl BatchPart {
         Ok(())
     }
 
-    fn close(
+    /// Adds this part with `changes` to `parts`, unless both are empty, and starts a new part.
+    fn close_into(
         &mut self,
+        parts: &mut Vec<EncodedPayload>,
         project: ProjectNumber,
         changes: &[CatalogChange],
-    ) -> Option<EncodedPayload> {
+    ) {
         let BatchPart {
             edit_count,
             mut bytes,
             mut is_format_2,
         } = std::mem::take(self);
         if edit_count == 0 && changes.is_empty() {
-            return None;
+            return;
         }
 
         if bytes.is_empty() {
-            bytes.extend_from_slice(&[0; 4]);
+            bytes.extend_from_slice(&[0; EDIT_COUNT_BYTES]);
         }
-        bytes[..4].copy_from_slice(&edit_count.to_le_bytes());
+        bytes[..EDIT_COUNT_BYTES].copy_from_slice(&edit_count.to_le_bytes());
 
         if !changes.is_empty() {
             if project != ProjectNumber::HOME {
@@ -139,11 +144,11 @@ impl BatchPart {
             bytes = postcard::to_extend(changes, bytes).expect("plain records always encode");
         }
 
-        Some(EncodedPayload {
+        parts.push(EncodedPayload {
             bytes,
             edit_count: edit_count as usize,
             is_format_2,
-        })
+        });
     }
 }
 
@@ -179,6 +184,7 @@ pub(crate) fn decode(payload: &[u8]) -> Result<DecodedPayload<'_>> {
     let mut rest = payload;
 
     let count = u32::from_le_bytes(*take::<4>(&mut rest).ok_or_else(corrupt)?);
+    // Limit the allocation, because the count may be damaged.
     let mut edits = Vec::with_capacity(count.min(1 << 16) as usize);
     for _ in 0..count {
         let key_len = u16::from_le_bytes(*take::<2>(&mut rest).ok_or_else(corrupt)?);

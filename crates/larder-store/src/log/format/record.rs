@@ -7,6 +7,10 @@ use larder_core::ChunkId;
 
 /// The length of a segment header and of a record header in bytes.
 pub(crate) const HEADER_BYTES: usize = 64;
+/// Stands in for the length of the previous segment, where that length does not matter.
+pub(crate) const UNKNOWN_PREDECESSOR: u32 = 0;
+/// The [`Header::flags`] of a payload that is neither compressed nor encrypted.
+pub(crate) const PLAIN: u8 = 0;
 /// Flag in [`Header::flags`]: the payload is compressed.
 pub(crate) const ZSTD: u8 = 1;
 /// Flag in [`Header::flags`]: the payload is encrypted.
@@ -130,13 +134,13 @@ impl Format {
             3 => RecordKind::Commit,
             _ => return None,
         };
-        let raw_position = u64::from(read_u32(bytes, 20)) << 32 | u64::from(read_u32(bytes, 16));
+        let raw_position = bytes[16..24].try_into().expect("the range has 8 bytes");
         let header = Header {
             kind,
             flags: bytes[5],
             stored_len: read_u32(bytes, 8),
             raw_len: read_u32(bytes, 12),
-            position: LogPosition(raw_position),
+            position: LogPosition(u64::from_le_bytes(raw_position)),
             id: ChunkId(bytes[24..56].try_into().expect("the range has 32 bytes")),
             payload_crc: payload_crc(bytes),
         };
@@ -146,7 +150,7 @@ impl Format {
     }
 
     /// Encodes the header of segment `number`. `predecessor_bytes` is the length of the previous
-    /// segment, or 0.
+    /// segment, or [`UNKNOWN_PREDECESSOR`].
     pub(crate) fn encode_segment(&self, number: u32, predecessor_bytes: u32) -> [u8; HEADER_BYTES] {
         let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&SEGMENT_MAGIC);

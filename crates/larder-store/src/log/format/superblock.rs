@@ -10,6 +10,7 @@ pub(crate) const FILE_NAME: &str = "superblock";
 pub(crate) const SUPERBLOCK_BYTES: usize = 128;
 
 const MAGIC: [u8; 8] = *b"LRDSUPER";
+const CRC_OFFSET: usize = 124;
 
 /// The version of the format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -87,8 +88,8 @@ impl Superblock {
         bytes[96..108].copy_from_slice(&chunker_bytes());
         bytes[108..112].copy_from_slice(&u32::from(self.closed_cleanly).to_le_bytes());
         bytes[112..120].copy_from_slice(&self.key_check);
-        let crc = crc32c::crc32c(&bytes[..124]);
-        bytes[124..].copy_from_slice(&crc.to_le_bytes());
+        let crc = crc32c::crc32c(&bytes[..CRC_OFFSET]);
+        bytes[CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
         bytes
     }
 
@@ -98,7 +99,7 @@ impl Superblock {
             return DecodedSuperblock::Damaged;
         };
         let word = |at| u32::from_le_bytes(read_array(bytes, at));
-        if bytes[..8] != MAGIC || word(124) != crc32c::crc32c(&bytes[..124]) {
+        if bytes[..8] != MAGIC || word(CRC_OFFSET) != crc32c::crc32c(&bytes[..CRC_OFFSET]) {
             return DecodedSuperblock::Damaged;
         }
 
@@ -135,6 +136,7 @@ fn read_array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes[at..at + N].try_into().expect("the slice has N bytes")
 }
 
+/// Encodes this build's chunk sizes, which a store must match.
 fn chunker_bytes() -> [u8; 12] {
     let mut bytes = [0; 12];
     let sizes = [chunker::MIN_BYTES, chunker::AVG_BYTES, chunker::MAX_BYTES];
@@ -149,8 +151,8 @@ fn chunker_bytes() -> [u8; 12] {
 pub(crate) fn fuzz_check(bytes: &[u8]) {
     let mut bytes = bytes.to_vec();
     bytes.resize(SUPERBLOCK_BYTES, 0);
-    let crc = crc32c::crc32c(&bytes[..124]);
-    bytes[124..].copy_from_slice(&crc.to_le_bytes());
+    let crc = crc32c::crc32c(&bytes[..CRC_OFFSET]);
+    bytes[CRC_OFFSET..].copy_from_slice(&crc.to_le_bytes());
     let DecodedSuperblock::Valid(block) = Superblock::decode(&bytes) else {
         return;
     };

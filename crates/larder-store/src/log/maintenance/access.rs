@@ -176,10 +176,11 @@ impl<'a> Maintenance<'a> {
         current_slot: Option<&[u8]>,
         location: RecordLocation,
     ) -> Result<bool> {
+        let (_, value) = edit;
         let Some(current_slot) = current_slot else {
-            return Ok(edit.1.is_none());
+            return Ok(value.is_none());
         };
-        Ok(match (edit.1, Slot::decode(current_slot)?) {
+        Ok(match (value, Slot::decode(current_slot)?) {
             (Some(_), Slot::Pointer(indexed)) => indexed == location,
             (Some(value), indexed) => self
                 .codec
@@ -195,7 +196,8 @@ impl<'a> Maintenance<'a> {
     /// # Errors
     /// `Unavailable` if the store is rejecting writes; disk errors other than `NoSpace`.
     pub(crate) fn roll_if_disk_full(&self) -> Result<()> {
-        if self.reserve.shortfall(chunker::MAX_BYTES as u64)? == 0 {
+        let has_room_for_chunk = self.reserve.shortfall(chunker::MAX_BYTES as u64)? == 0;
+        if has_room_for_chunk {
             return Ok(());
         }
         let mut log = self.engine.appender.lock()?;
@@ -361,6 +363,7 @@ impl<'a> Maintenance<'a> {
         let is_full = tables.active.replay_bytes() >= self.engine.settings.memtable_bytes;
         drop(tables);
 
+        // Add one header for the COMMIT record, which is not in `headers`.
         let bytes = headers
             .iter()
             .map(|header| u64::from(header.record_bytes()))
@@ -384,6 +387,7 @@ impl<'a> Maintenance<'a> {
             flags,
         } = location;
         let stored = self.segments.payload(position, stored_len, |stored| {
+            // Decode only to verify the body.
             self.codec
                 .decode_chunk(id, flags, raw_len, stored.clone())?;
             Ok(stored)
@@ -439,7 +443,8 @@ impl<'a> Maintenance<'a> {
         tables.active.set(key, None);
         tables.active.set(quarantine_key, slot);
         drop(tables);
-        self.engine.after_append(log, false);
+        let is_memtable_full = false;
+        self.engine.after_append(log, is_memtable_full);
         Ok(true)
     }
 
@@ -472,17 +477,15 @@ impl<'a> Maintenance<'a> {
     /// still have; disk errors. The old index stays in use on error.
     pub(crate) fn rebuild(&self, accept_loss: bool) -> Result<()> {
         if !accept_loss {
-            return self.engine.rebuild_now(false).map(drop);
+            return self.engine.rebuild_now(accept_loss).map(drop);
         }
-        if self
-            .engine
-            .check_complete()
-            .and_then(|()| self.engine.check_index())
-            .is_ok()
-        {
+
+        let is_old_index_usable =
+            self.engine.check_complete().is_ok() && self.engine.check_index().is_ok();
+        if is_old_index_usable {
             self.reappend_lost(&mut ScrubStats::default())?;
         }
-        let holes = self.engine.rebuild_now(true)?;
+        let holes = self.engine.rebuild_now(accept_loss)?;
         self.segments.forget_missing()?;
         self.engine.record_harmless_holes(&holes)
     }
@@ -525,7 +528,8 @@ impl<'a> Maintenance<'a> {
         self.for_each_difference(rebuilt, |key| {
             match self.current_edit(&key) {
                 Ok(Some((location, edit))) => {
-                    pending_bytes += edit.0.len() + edit.1.as_ref().map_or(0, Vec::len);
+                    let (_, value) = &edit;
+                    pending_bytes += key.len() + value.as_ref().map_or(0, Vec::len);
                     pending.push((location, edit));
                     stats.recovered += 1;
                 }
@@ -586,22 +590,29 @@ impl<'a> Maintenance<'a> {
     ) -> Result<()> {
         let mut rebuilt_pairs = rebuilt.range(Bound::Unbounded, &[]).peekable();
         self.engine.for_each_slot(&[], |key, slot| {
-            while let Some(other) = rebuilt_pairs
-                .next_if(|other: &Result<KeyValue>| other.as_ref().is_ok_and(|other| other.0 < key))
-            {
-                visit(other?.0)?;
+            // Visit the smaller keys that only `rebuilt` has.
+            let is_before =
+                |pair: &Result<KeyValue>| pair.as_ref().is_ok_and(|(other, _)| *other < key);
+            while let Some(pair) = rebuilt_pairs.next_if(is_before) {
+                let (rebuilt_key, _) = pair?;
+                visit(rebuilt_key)?;
             }
-            let other = rebuilt_pairs
-                .next_if(|other: &Result<KeyValue>| {
-                    other.as_ref().map_or(true, |other| other.0 == key)
-                })
-                .transpose()?;
-            if other.is_none_or(|(_, other)| other != slot) {
-                visit(key)
-            } else {
-                Ok(())
+
+            let is_match_or_error = |pair: &Result<KeyValue>| match pair {
+                Ok((other, _)) => *other == key,
+                Err(_) => true,
+            };
+            match rebuilt_pairs.next_if(is_match_or_error) {
+                Some(Err(error)) => Err(error),
+                Some(Ok((_, rebuilt_slot))) if rebuilt_slot == slot => Ok(()),
+                _ => visit(key),
             }
         })?;
-        rebuilt_pairs.try_for_each(|other| visit(other?.0))
+
+        for pair in rebuilt_pairs {
+            let (rebuilt_key, _) = pair?;
+            visit(rebuilt_key)?;
+        }
+        Ok(())
     }
 }

@@ -48,8 +48,9 @@ pub(crate) fn compact_sparse(
 
     for below_percent in [normal_percent, COMPACT_IF_FULL_PERCENT] {
         for number in sparse_segments(log, end, live_chunk_bytes, below_percent)? {
-            let is_normal_pass = below_percent == normal_percent;
-            if !should_continue() || (!is_normal_pass && stats.freed_bytes() >= target_bytes) {
+            let is_full_disk_pass = below_percent != normal_percent;
+            let has_freed_enough = is_full_disk_pass && stats.freed_bytes() >= target_bytes;
+            if !should_continue() || has_freed_enough {
                 return Ok(());
             }
 
@@ -180,8 +181,8 @@ fn compact(
 /// Returns the space available for moving records out of segment `number`. Deleting an offloaded
 /// segment frees little disk space, so its move must not use the reserve.
 fn space_for_move(log: &Maintenance<'_>, number: u32, size: u64) -> Result<u64> {
-    let is_offloaded =
-        log.segments.removable_before().is_some() && log.segments.occupied_bytes(number) < size / 2;
+    let has_backup = log.segments.removable_before().is_some();
+    let is_offloaded = has_backup && log.segments.occupied_bytes(number) < size / 2;
     if is_offloaded {
         log.reserve.available_bytes()
     } else {
@@ -303,6 +304,7 @@ fn for_each_record(
     Ok(true)
 }
 
+/// Returns the live edits of a META record, and their uncompressed size in bytes.
 fn live_edits(
     log: &Maintenance<'_>,
     header: &Header,
@@ -311,17 +313,13 @@ fn live_edits(
 ) -> Result<(Vec<OwnedEdit>, usize)> {
     let mut live = Vec::new();
     let mut bytes = 0;
-    for edit in edits::decode(plain)?.edits {
-        let current = log.slot(edit.0)?;
-        if (edit.1.is_some() || !is_oldest)
-            && log.is_live(
-                edit,
-                current.as_deref(),
-                RecordLocation::from_header(header),
-            )?
-        {
-            bytes += edit.0.len() + edit.1.map_or(0, <[u8]>::len) + EDIT_OVERHEAD_BYTES;
-            live.push((edit.0.to_vec(), edit.1.map(<[u8]>::to_vec)));
+    let location = RecordLocation::from_header(header);
+    for (key, value) in edits::decode(plain)?.edits {
+        let current = log.slot(key)?;
+        let is_obsolete_tombstone = value.is_none() && is_oldest;
+        if !is_obsolete_tombstone && log.is_live((key, value), current.as_deref(), location)? {
+            bytes += key.len() + value.map_or(0, <[u8]>::len) + EDIT_OVERHEAD_BYTES;
+            live.push((key.to_vec(), value.map(<[u8]>::to_vec)));
         }
     }
     Ok((live, bytes))

@@ -144,6 +144,7 @@ pub(crate) fn evict(
     };
     for pass in 0..=MAX_EXTRA_PASSES {
         let (cutoff, remaining_bytes) = select_cutoff(log, &plan)?;
+        // The first pass compacts even if there is nothing to delete.
         if pass > 0 && cutoff.is_none() {
             break;
         }
@@ -160,11 +161,12 @@ pub(crate) fn evict(
             &|id| lru.last_use(id) > last_use,
             &mut stats.gc,
         )?;
+        let mut unthrottled = |_: u64| ();
         compact_sparse(
             log,
             &live_chunk_bytes,
             &mut stats.gc,
-            &mut |_| (),
+            &mut unthrottled,
             should_continue,
         )?;
         stats.remaining_bytes = remaining_bytes;

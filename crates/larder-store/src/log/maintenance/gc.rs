@@ -97,17 +97,14 @@ pub(crate) fn collect(
     };
 
     let is_dead = |id: &ChunkId, _| !sweep.is_live(id);
-    delete_where(
-        log,
-        QUARANTINED,
-        is_dead,
-        &|_| false,
-        &mut GcStats::default(),
-    )?;
-    let live_chunk_bytes = delete_where(log, CHUNK, is_dead, &|_| false, &mut stats)?;
+    let keep_none = |_: &ChunkId| false;
+    let mut ignored_stats = GcStats::default();
+    delete_where(log, QUARANTINED, is_dead, &keep_none, &mut ignored_stats)?;
+    let live_chunk_bytes = delete_where(log, CHUNK, is_dead, &keep_none, &mut stats)?;
     drop(sweep);
 
-    compact_sparse(log, &live_chunk_bytes, &mut stats, throttle, &|| true)?;
+    let never_stop = || true;
+    compact_sparse(log, &live_chunk_bytes, &mut stats, throttle, &never_stop)?;
     stats.shortfall_bytes = compaction_shortfall(log, &live_chunk_bytes)?;
     Ok(stats)
 }

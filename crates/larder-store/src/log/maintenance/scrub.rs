@@ -32,7 +32,7 @@ pub(crate) fn scrub(log: &mut Maintenance<'_>, throttle: Throttle<'_>) -> Result
 
     let end = log.end();
     for number in log.segments.numbers() {
-        if number > end.segment() || !log.segments.contains_range(number, number) {
+        if number > end.segment() || !log.segments.contains(number) {
             continue;
         }
         // Skip fully offloaded segments. `larder backup verify` checks the data that exists only in
@@ -41,7 +41,8 @@ pub(crate) fn scrub(log: &mut Maintenance<'_>, throttle: Throttle<'_>) -> Result
             continue;
         }
 
-        if log.segments.removable_before().is_some() && !is_meta_intact(log, number, end)? {
+        let has_backup = log.segments.removable_before().is_some();
+        if has_backup && !is_meta_intact(log, number, end)? {
             tracing::warn!(segment = number, "damaged segment read from the backup");
             log.segments.repair(number)?;
         }
@@ -85,7 +86,8 @@ fn recheck_all_quarantined(log: &Maintenance<'_>, stats: &mut ScrubStats) -> Res
         if let Some(location) = log.quarantined_at(&id)? {
             log.recheck_quarantined(&id, location)?;
         }
-        if log.slot(&slot::chunk_key(&id))?.is_none() {
+        let is_restored = log.slot(&slot::chunk_key(&id))?.is_some();
+        if !is_restored {
             stats.damaged.push(id);
         }
         Ok(())
@@ -146,7 +148,7 @@ fn scrub_segment(
         throttle(header.record_bytes().into());
 
         log.yield_lock();
-        if !log.segments.contains_range(number, number) {
+        if !log.segments.contains(number) {
             // The segment was compacted meanwhile. Returning closes its file, which frees the
             // space.
             return Ok(());

@@ -23,18 +23,23 @@ const HOLE_PREFIX: u8 = b'h';
 /// Returns the holes that have not been recorded as harmless. `has_key` checks whether the index
 /// has a key.
 pub(crate) fn unresolved(
-    mut holes: Vec<Hole>,
+    holes: Vec<Hole>,
     has_key: impl Fn(&[u8]) -> Result<bool>,
 ) -> Result<Vec<Hole>> {
-    let mut outcome = Ok(());
-    holes.retain(|hole| match has_key(&key(hole)) {
-        Ok(is_harmless) => !is_harmless,
-        Err(error) => {
-            outcome = Err(error);
-            true
+    let mut unresolved = Vec::new();
+    let mut last_error = None;
+    for hole in holes {
+        match has_key(&key(&hole)) {
+            Ok(true) => {}
+            Ok(false) => unresolved.push(hole),
+            Err(error) => last_error = Some(error),
         }
-    });
-    outcome.map(|()| holes)
+    }
+
+    match last_error {
+        Some(error) => Err(error),
+        None => Ok(unresolved),
+    }
 }
 
 /// Describes the number and position of `holes`, or returns `None` if there are none.

@@ -70,11 +70,16 @@ fn describe_early_end(segments: &Segments, superblock: &Superblock) -> Result<Op
             // that case, because the superblock does not record where the previous segment should
             // end.
             let is_complete = log_end >= checkpoint || checkpoint.offset() == HEADER_BYTES as u32;
-            (!is_complete).then(|| format!("ends at {log_end}"))
+            if is_complete {
+                None
+            } else {
+                Some(format!("ends at {log_end}"))
+            }
         }
         // An empty log is valid only if the first startup was interrupted. After that, the last
         // segment always exists.
-        None => (superblock.generation > 0).then(|| "is empty".to_owned()),
+        None if superblock.generation == 0 => None,
+        None => Some("is empty".to_owned()),
     })
 }
 

@@ -59,7 +59,7 @@ pub(crate) fn recover(
     let disk = Arc::new(disk);
     let codec = Codec::new(deps.key.as_ref());
     let (mut superblock, same_boot) = load_superblock(&disk, deps, &codec, settings.is_cache)?;
-    let settings = settings.for_file_system(disk.free_bytes()?.1);
+    let settings = settings.for_file_system(disk.size_bytes()?);
     let reserve = Reserve::open(disk.clone(), &settings)?;
 
     let format = Format {
@@ -89,6 +89,7 @@ pub(crate) fn recover(
     } else {
         checkpoint
     };
+    // A power loss can only tear the part of the log that was not known to be durable.
     let policy_at = |at: LogPosition| {
         if same_boot || at < checkpoint.max(backed_up_end) {
             DamagePolicy::Skip
@@ -97,8 +98,11 @@ pub(crate) fn recover(
         }
     };
 
-    let mut builder = IndexBuilder::new(&index, quarantined);
-    builder.spill_threshold_bytes = rebuilt.then_some(settings.memtable_bytes);
+    let mut builder = IndexBuilder::new(&index);
+    builder.has_quarantined = quarantined;
+    if rebuilt {
+        builder.spill_threshold_bytes = Some(settings.memtable_bytes);
+    }
     let span = from..LogPosition::MAX;
     let earliest_end = earliest_end(&segments, checkpoint);
     let log = LogRange {
@@ -127,7 +131,7 @@ pub(crate) fn recover(
     // clear it on a full disk.
     let closed_cleanly =
         superblock.closed_cleanly && !replayed.damaged && replayed.end <= checkpoint;
-    let unsynced = if disk.base().is_some() {
+    let unsynced = if disk.is_overlay() {
         // The segments of the base cannot be changed, so the log continues in a new one.
         let end = LogPosition::first_in(segments.numbers().last().map_or(1, |last| last + 1));
         end..end
@@ -178,13 +182,13 @@ pub(crate) fn recover(
 fn backed_up_end(disk: &Disk, backup: Option<&RemoteLog>) -> LogPosition {
     let local = match backup {
         Some(backup) => Some(backup.local()),
-        None if disk.base().is_some() => LocalState::load(disk).ok().flatten().map(Arc::new),
+        None if disk.is_overlay() => LocalState::load(disk).ok().flatten().map(Arc::new),
         None => None,
     };
-    LogPosition::new(
-        local.map_or(0, |local| local.manifest.first_unfinished_segment()),
-        0,
-    )
+    match local {
+        Some(local) => LogPosition::new(local.manifest.first_unfinished_segment(), 0),
+        None => LogPosition(0),
+    }
 }
 
 fn empty_index(disk: &Disk, settings: &LogSettings) -> Result<Index> {
@@ -270,7 +274,7 @@ fn load_superblock(
     };
 
     let found = match disk.read(superblock::FILE_NAME) {
-        Err(error) if disk.base().is_some() && error.kind() != ErrorKind::Denied => {
+        Err(error) if disk.is_overlay() && error.kind() != ErrorKind::Denied => {
             Some(superblock::DecodedSuperblock::Damaged)
         }
         read => read?.map(|bytes| Superblock::decode(&bytes)),
@@ -300,7 +304,7 @@ fn load_superblock(
                 };
                 (superblock, true)
             }
-            None if disk.base().is_some() => {
+            None if disk.is_overlay() => {
                 return Err(Error::corrupt(
                     "there is neither an intact superblock nor an intact segment",
                 ));
@@ -483,7 +487,8 @@ fn truncate_lost_end(
     // Keep the later segments if they contain damaged records, which may become readable again.
     // After a power loss, delete them regardless.
     let has_later_damage = replayed.holes.last().is_some_and(|hole| hole.end > end);
-    if !nothing_lost || !has_later_damage {
+    let keeps_later_segments = nothing_lost && has_later_damage;
+    if !keeps_later_segments {
         for number in segments.numbers() {
             if number > end.segment() {
                 segments.remove(number)?;

@@ -21,8 +21,9 @@ impl Engine {
     /// `Unavailable` while other maintenance is running; any error from [`Engine::rebuild_now`].
     pub(crate) fn try_rebuild(&self) -> Result<()> {
         let maintenance_guard = self.maintenance.try_lock();
+        let accept_loss = false;
         let outcome = match maintenance_guard {
-            Some(_) => self.rebuild_now(false).map(drop),
+            Some(_) => self.rebuild_now(accept_loss).map(drop),
             None => Err(Error::unavailable(
                 "the index will be rebuilt once the running maintenance finishes",
             )),
@@ -72,12 +73,12 @@ impl Engine {
         let span = self.segments.first_record()..end;
         let filled = self.fill_index(&new_index, span, damage_policy);
         let built = filled.and_then(|holes| {
-            let incomplete = if accept_loss {
+            let log_gaps = if accept_loss {
                 None
             } else {
                 holes::describe(&holes)
             };
-            match &incomplete {
+            match &log_gaps {
                 Some(holes) if is_old_index_usable => {
                     // If the current index is incomplete too, report that instead, because a scrub
                     // could not help.
@@ -89,14 +90,15 @@ impl Engine {
                     next.index = IndexState::Lost;
                 }
                 None => {
+                    // This only records that the index is complete up to `end`.
                     new_index.write(&Memtable::default(), Some(end))?;
                     next.index = IndexState::Usable;
                 }
             }
             self.replace_superblock(&next)?;
-            Ok((holes, incomplete))
+            Ok((holes, log_gaps))
         });
-        let (holes, incomplete) = match built {
+        let (holes, log_gaps) = match built {
             Ok(built) => built,
             Err(error) => {
                 new_index.discard();
@@ -111,7 +113,7 @@ impl Engine {
         checkpointer.attempts += 1;
         checkpointer.rebuild_requested = false;
         checkpointer.index_lost = false;
-        checkpointer.log_gaps = incomplete;
+        checkpointer.log_gaps = log_gaps;
         checkpointer.last_error = None;
         checkpointer.checkpoint = end;
         self.checkpointer_changed.notify_all();
@@ -167,7 +169,7 @@ impl Engine {
         span: Range<LogPosition>,
         damage_policy: DamagePolicy,
     ) -> Result<Vec<Hole>> {
-        let mut builder = IndexBuilder::new(new_index, false);
+        let mut builder = IndexBuilder::new(new_index);
         builder.spill_threshold_bytes = Some(self.settings.memtable_bytes);
         let earliest_end = span.end;
         let log = LogRange {

@@ -4,7 +4,7 @@ use super::scan::Scan;
 use crate::log::codec::Codec;
 use crate::log::format::edits;
 use crate::log::format::position::LogPosition;
-use crate::log::format::record::{Header, RecordKind, meta_version};
+use crate::log::format::record::{Header, RecordKind, UNKNOWN_PREDECESSOR, meta_version};
 use crate::log::format::superblock::Version;
 use crate::log::index::Index;
 use crate::log::memtable::Memtable;
@@ -64,6 +64,7 @@ struct Replay<'a, F> {
     codec: &'a Codec,
     sink: F,
     scan: Scan<'a>,
+    /// The META records that are waiting for their COMMIT, with their payloads.
     pending: Vec<(Header, Vec<u8>)>,
     outcome: ReplayOutcome,
     span_end: LogPosition,
@@ -166,9 +167,8 @@ impl LogRange<'_> {
 
             // A segment without records is part of the log too: a backup may already end after its
             // header.
-            if replay.outcome.end < begin
-                && matches!(segments.predecessor_bytes(number), Ok(Some(_)))
-            {
+            let has_valid_header = || matches!(segments.predecessor_bytes(number), Ok(Some(_)));
+            if replay.outcome.end < begin && has_valid_header() {
                 replay.outcome.end = begin;
             }
             if is_last {
@@ -185,9 +185,7 @@ impl LogRange<'_> {
 /// Returns true if the segment before `number`, which ends at `reached`, used to be longer.
 fn is_cut_short(segments: &Segments, number: u32, reached: LogPosition) -> bool {
     reached.segment() + 1 == number
-        && segments
-            .predecessor_bytes(number)
-            .is_ok_and(|bytes| bytes > Some(reached.offset()))
+        && matches!(segments.predecessor_bytes(number), Ok(Some(len)) if len > reached.offset())
 }
 
 /// Returns true if the log, read up to `reached`, ends before segment `number`. A power loss can
@@ -207,9 +205,10 @@ fn ends_before(
     let Some(predecessor_bytes) = segments.predecessor_bytes(number)? else {
         return Ok(true);
     };
-    let end = LogPosition::new(number - 1, predecessor_bytes);
+    let expected_end = LogPosition::new(number - 1, predecessor_bytes);
+    let are_bytes_missing = predecessor_bytes != UNKNOWN_PREDECESSOR && expected_end > reached;
     // Nothing before the checkpoint can have been lost, although it may have been compacted away.
-    Ok(predecessor_bytes > 0 && end > reached && truncates(LogPosition(end.0 - 1)))
+    Ok(are_bytes_missing && truncates(LogPosition(expected_end.0 - 1)))
 }
 
 impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
@@ -388,11 +387,11 @@ pub(crate) struct IndexBuilder<'a> {
 
 impl<'a> IndexBuilder<'a> {
     /// Creates an empty table on top of `index`.
-    pub(crate) fn new(index: &'a Index, has_quarantined: bool) -> Self {
+    pub(crate) fn new(index: &'a Index) -> Self {
         Self {
             table: Memtable::default(),
             spill_threshold_bytes: None,
-            has_quarantined,
+            has_quarantined: false,
             index,
         }
     }
@@ -413,7 +412,8 @@ impl<'a> IndexBuilder<'a> {
             .is_some_and(|limit| self.table.bytes() >= limit)
         {
             self.index.write(&self.table, None)?;
-            self.index.merge(|| false)?;
+            let stop_after_one_step = || false;
+            self.index.merge(stop_after_one_step)?;
             self.table = Memtable::default();
         }
         Ok(())

@@ -32,14 +32,12 @@ impl SegmentList {
     pub(super) fn open(disk: Arc<Disk>, format: Format, is_current: bool) -> Result<Self> {
         if !is_current {
             disk.remove(FILE_NAME)?;
-            disk.sync_folder("")?;
+            disk.sync_root()?;
         }
         let found = match disk.read(FILE_NAME) {
             Ok(None) => Some(BTreeSet::new()),
-            found => found
-                .ok()
-                .flatten()
-                .and_then(|bytes| decode(&bytes, format)),
+            Ok(Some(bytes)) => decode(&bytes, format),
+            Err(_) => None,
         };
         let is_saved = found.is_some();
         Ok(Self {
@@ -74,7 +72,7 @@ impl SegmentList {
         match self.replace(kept) {
             Err(error) if error.kind().is_full() => {
                 self.disk.remove(FILE_NAME)?;
-                self.disk.sync_folder("")
+                self.disk.sync_root()
             }
             replaced => replaced,
         }

@@ -71,7 +71,7 @@ impl Segments {
             // Without a segment list, lost segments cannot be told apart from compacted ones.
             // Recreate every absent segment that is in the backup, as a restore would.
             for number in backup.local().manifest.segments.keys() {
-                if !segments.contains_range(*number, *number) {
+                if !segments.contains(*number) {
                     missing.insert(*number);
                 }
             }
@@ -89,7 +89,7 @@ impl Segments {
 
     /// Returns true if the segments are only read, through a [`Disk::overlay`].
     pub(crate) fn is_overlay(&self) -> bool {
-        self.disk.base().is_some()
+        self.disk.is_overlay()
     }
 
     /// Returns the format of the headers.
@@ -154,15 +154,19 @@ impl Segments {
             .retain(|number, _| *number < end.segment() && numbers.binary_search(number).is_ok());
         let mut bytes = u64::from(end.offset());
         for number in numbers.into_iter().filter(|number| *number < end.segment()) {
-            bytes += match lengths.get(&number) {
-                Some(len) => *len,
-                None => match self.file(number).and_then(|file| file.len()) {
-                    Ok(len) => *lengths.entry(number).or_insert(len),
-                    // The segment was compacted and deleted meanwhile.
-                    Err(error) if error.kind() == ErrorKind::NotFound => 0,
-                    Err(error) => return Err(error),
-                },
-            };
+            if let Some(len) = lengths.get(&number) {
+                bytes += len;
+                continue;
+            }
+            match self.file(number).and_then(|file| file.len()) {
+                Ok(len) => {
+                    lengths.insert(number, len);
+                    bytes += len;
+                }
+                // The segment was compacted and deleted meanwhile.
+                Err(error) if error.kind() == ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
         }
         Ok(bytes)
     }
@@ -214,6 +218,11 @@ impl Segments {
             .iter()
             .map(|(_, range)| range.len() as u64)
             .sum()
+    }
+
+    /// Returns true if segment `number` exists.
+    pub(crate) fn contains(&self, number: u32) -> bool {
+        self.numbers.lock().contains(&number)
     }
 
     /// Returns true if all segments from `from` to `to` exist.
@@ -391,7 +400,7 @@ impl Segments {
         // If the segment was compacted away, skip the backup. The caller will find the record at
         // its new location.
         let backup = match &self.backup {
-            Some(backup) if self.contains_range(start.segment(), start.segment()) => backup,
+            Some(backup) if self.contains(start.segment()) => backup,
             _ => return Err(error),
         };
 
@@ -407,7 +416,7 @@ impl Segments {
         if is_offloaded {
             let has_region = backup.fetch_region(start, len, write_back)?;
             if has_region && let Ok(found) = read_from_disk() {
-                backup.count_fetched(start, true);
+                backup.count_fetched(start, is_offloaded);
                 return Ok(found);
             }
         }
@@ -438,18 +447,19 @@ impl Segments {
     }
 
     fn has_hole(&self, start: LogPosition, len: u32) -> bool {
-        if self
+        let is_backed_up = self
             .backup
             .as_ref()
-            .is_none_or(|backup| backup.finished_len(start.segment()).is_none())
-        {
+            .is_some_and(|backup| backup.finished_len(start.segment()).is_some());
+        if !is_backed_up {
             return false;
         }
         let Ok(file) = self.file(start.segment()) else {
             return false;
         };
-        // A fetched region can cover either end of a record, and the blocks that a record shares
-        // with its neighbors may be present in any case.
+
+        // Probe several offsets, because a fetched region can cover either end of a record, and the
+        // blocks that a record shares with its neighbors may be present in any case.
         let last = len.saturating_sub(1);
         let probes = [
             len / 2,
@@ -492,11 +502,12 @@ impl Segments {
     /// Returns the first segment that must not be deleted because it may not be backed up yet, or
     /// `None` if there is no backup.
     pub(crate) fn removable_before(&self) -> Option<u32> {
-        let before = self
-            .backup
-            .as_ref()
-            .map(|backup| backup.removable_before.load(Ordering::Acquire));
-        before.filter(|before| *before < u32::MAX)
+        let backup = self.backup.as_ref()?;
+        match backup.removable_before.load(Ordering::Acquire) {
+            // The store has been detached from its backup.
+            u32::MAX => None,
+            before => Some(before),
+        }
     }
 
     /// Replaces finished segment `number` with a hole of its length. Readers that have it open can
@@ -512,7 +523,7 @@ impl Segments {
         let Some(len) = len else {
             return Ok(());
         };
-        if !self.contains_range(number, number) {
+        if !self.contains(number) {
             return Ok(());
         }
 
@@ -523,6 +534,7 @@ impl Segments {
         self.disk.rename(&temp_name, &name(number))?;
 
         let file = Arc::new(self.disk.open(&name(number))?);
+        // `keep_open` makes room for the file, but does not replace the old one.
         self.keep_open(number, &file);
         self.open.lock().insert(number, file);
         self.sync_dir()
@@ -582,14 +594,14 @@ pub(crate) fn detect_format(disk: &Disk) -> Result<Option<Format>> {
             .open(&name(number))
             .and_then(|file| file.read_at(0, HEADER_BYTES))
         {
-            Err(_) if disk.base().is_some() => continue,
+            Err(_) if disk.is_overlay() => continue,
             read => read?,
         };
-        if let Some(format) = bytes
+        if let Some((format, _)) = bytes
             .as_array()
             .and_then(|bytes| Format::decode_segment(bytes, number))
         {
-            return Ok(Some(format.0));
+            return Ok(Some(format));
         }
     }
     Ok(None)
@@ -605,11 +617,12 @@ pub(crate) fn numbers(disk: &Disk) -> Result<BTreeSet<u32>> {
     for root in disk.base().into_iter().chain([disk.root()]) {
         for entry in std::fs::read_dir(root.join(FOLDER)).map_err(failed)? {
             let name = entry.map_err(failed)?.file_name();
-            numbers.extend(
-                name.to_str()
-                    .filter(|n| n.len() == 8)
-                    .and_then(|n| n.parse::<u32>().ok()),
-            );
+            if let Some(name) = name.to_str()
+                && name.len() == 8
+                && let Ok(number) = name.parse::<u32>()
+            {
+                numbers.insert(number);
+            }
         }
     }
     Ok(numbers)
