@@ -134,7 +134,11 @@ impl Capacity {
         );
         let reason = state.reason.take().unwrap_or(EvictionReason::Idle);
         state.evictions_started += 1;
-        (!state.is_shut_down).then_some(reason)
+        if state.is_shut_down {
+            None
+        } else {
+            Some(reason)
+        }
     }
 
     /// Reports a finished eviction and wakes the waiting writers.
@@ -145,10 +149,11 @@ impl Capacity {
     /// reset once a fetch finds the log within its limit.
     pub fn finish_eviction(&self, remaining_bytes: Option<u64>) {
         let mut state = self.state.lock();
-        self.set_thresholds(
-            &mut state,
-            remaining_bytes.unwrap_or(u64::MAX).max(self.limit_bytes),
-        );
+        let floor = match remaining_bytes {
+            Some(bytes) => bytes.max(self.limit_bytes),
+            None => u64::MAX,
+        };
+        self.set_thresholds(&mut state, floor);
         state.last_finished_eviction = state.evictions_started;
         self.changed.notify_all();
     }
@@ -230,7 +235,8 @@ impl Capacity {
             state.last_finished_eviction < number && !state.is_shut_down
         };
 
-        if max_wait > MAX_FETCH_WAIT && state.local_waiters < MAX_LOCAL_WAITERS {
+        let is_local_write = max_wait > MAX_FETCH_WAIT;
+        if is_local_write && state.local_waiters < MAX_LOCAL_WAITERS {
             state.local_waiters += 1;
             self.changed
                 .wait_while_for(&mut state, is_pending, max_wait);
@@ -248,7 +254,7 @@ impl Capacity {
 pub struct CapacityStore {
     store: Arc<LogStore>,
     capacity: Arc<Capacity>,
-    waits_for_capacity: bool,
+    is_for_fetches: bool,
 }
 
 impl CapacityStore {
@@ -258,7 +264,7 @@ impl CapacityStore {
         Self {
             store,
             capacity,
-            waits_for_capacity: false,
+            is_for_fetches: false,
         }
     }
 
@@ -267,7 +273,7 @@ impl CapacityStore {
         Self {
             store,
             capacity,
-            waits_for_capacity: true,
+            is_for_fetches: true,
         }
     }
 
@@ -279,7 +285,7 @@ impl CapacityStore {
         if !is_full || !self.could_fit(len)? {
             return result;
         }
-        let max_wait = if self.waits_for_capacity {
+        let max_wait = if self.is_for_fetches {
             MAX_FETCH_WAIT
         } else {
             MAX_LOCAL_WAIT
@@ -316,7 +322,7 @@ impl ChunkStore for CapacityStore {
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
         self.capacity.lru.touch(id);
-        if self.waits_for_capacity {
+        if self.is_for_fetches {
             self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
         }
         self.with_eviction(body.len() as u64, || self.store.put(lease, id, body))
@@ -326,7 +332,7 @@ impl ChunkStore for CapacityStore {
         for (id, _) in chunks {
             self.capacity.lru.touch(id);
         }
-        if self.waits_for_capacity {
+        if self.is_for_fetches {
             self.capacity.wait_for_capacity(|| self.store.log_bytes())?;
         }
         let len: u64 = chunks.iter().map(|(_, body)| body.len() as u64).sum();
@@ -336,7 +342,7 @@ impl ChunkStore for CapacityStore {
     fn missing(&self, ids: &[ChunkId]) -> Result<Vec<ChunkId>> {
         // A fetch skips chunks that are already stored and relies on them, so they count as used
         // from now on.
-        if self.waits_for_capacity {
+        if self.is_for_fetches {
             for id in ids {
                 self.capacity.lru.touch(id);
             }

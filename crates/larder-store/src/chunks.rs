@@ -215,7 +215,9 @@ pub(crate) fn check_fits(len: u64, free: u64) -> Result<()> {
 
 /// The active leases of a store.
 #[derive(Clone, Default)]
-pub struct Leases(Arc<LeasesInner>);
+pub struct Leases {
+    inner: Arc<LeasesInner>,
+}
 
 #[derive(Default)]
 struct LeasesInner {
@@ -227,7 +229,7 @@ struct LeasesInner {
 impl Leases {
     /// Starts a lease.
     pub fn start(&self) -> Lease {
-        let number = self.0.next_number.fetch_add(1, Ordering::Relaxed);
+        let number = self.inner.next_number.fetch_add(1, Ordering::Relaxed);
         Lease {
             number,
             leases: self.clone(),
@@ -239,30 +241,30 @@ impl Leases {
     /// Returns the shortage signal, which requests garbage collection when writers run out of
     /// space.
     pub fn shortage(&self) -> &SpaceShortage {
-        &self.0.shortage
+        &self.inner.shortage
     }
 
     /// Marks the start of a sweep. Chunks of leases that end from now on stay protected until
     /// [`Leases::end_sweep`].
     pub fn begin_sweep(&self) {
-        self.0.chunks.lock().begin_sweep();
+        self.inner.chunks.lock().begin_sweep();
     }
 
     /// Marks the end of a sweep.
     pub fn end_sweep(&self) {
-        self.0.chunks.lock().end_sweep();
+        self.inner.chunks.lock().end_sweep();
     }
 
     /// Returns true if a lease protects `id`, or has protected it at any time since the sweep
     /// began. Rare false positives are possible.
     pub fn protects(&self, id: &ChunkId) -> bool {
-        self.0.chunks.lock().contains(id.prefix())
+        self.inner.chunks.lock().contains(id.prefix())
     }
 
     /// Returns a counter that increases whenever [`Leases::protects`] may have become false for a
     /// chunk.
     pub fn release_count(&self) -> u64 {
-        self.0.chunks.lock().release_count()
+        self.inner.chunks.lock().release_count()
     }
 }
 
@@ -286,7 +288,11 @@ impl Lease {
 
     /// Protects `id`. A store must call this before it looks up whether it has the chunk.
     pub fn protect(&self, id: &ChunkId) {
-        self.leases.0.chunks.lock().add(self.number, id.prefix());
+        self.leases
+            .inner
+            .chunks
+            .lock()
+            .add(self.number, id.prefix());
     }
 
     /// Returns true if a put under this lease should wait for garbage collection when the disk is
@@ -303,10 +309,10 @@ impl Lease {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        let had_chunks = self.leases.0.chunks.lock().release(self.number);
+        let had_chunks = self.leases.inner.chunks.lock().release(self.number);
         if had_chunks {
             self.leases
-                .0
+                .inner
                 .shortage
                 .report_lease_released(*self.bytes.get_mut());
         }

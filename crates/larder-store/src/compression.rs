@@ -49,10 +49,11 @@ pub fn compress(body: &[u8]) -> Option<Vec<u8>> {
         None => Compressor::new(ZSTD_LEVEL).ok()?,
     };
 
-    let compressed = match try_compress(&mut compressor, sample) {
-        Some(_) if sample.len() < body.len() => try_compress(&mut compressor, body),
-        compressed => compressed,
-    };
+    let mut compressed = try_compress(&mut compressor, sample);
+    let sample_shrinks = compressed.is_some();
+    if sample_shrinks && sample.len() < body.len() {
+        compressed = try_compress(&mut compressor, body);
+    }
     release(&COMPRESSORS, compressor);
     compressed
 }

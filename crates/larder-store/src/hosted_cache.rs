@@ -53,10 +53,10 @@ impl HostedCache {
 
     fn protect(&self, chunks: &dyn ChunkStore, id: &ChunkId, bytes: u64) {
         let mut groups = self.0.lock();
-        if groups
+        let needs_new_group = groups
             .back()
-            .is_none_or(|group| group.bytes >= LIMIT_BYTES / GROUPS)
-        {
+            .is_none_or(|group| group.bytes >= LIMIT_BYTES / GROUPS);
+        if needs_new_group {
             groups.push_back(Group {
                 lease: chunks.lease(),
                 bytes: 0,

@@ -16,6 +16,7 @@ const BITMAP_BITS: u64 = 1 << 27;
 /// The chunks of all leases of a store. Leases are identified by numbers.
 #[derive(Debug, Default)]
 pub(crate) struct LeasedChunks {
+    /// The chunk id prefixes of each lease, by lease number.
     listed: HashMap<u64, HashSet<u64>>,
     /// During a sweep, the chunks of leases released since it began.
     released_during_sweep: Option<HashSet<u64>>,
@@ -48,14 +49,15 @@ impl LeasedChunks {
     /// Returns true if a lease has the chunk, or had it since the sweep began.
     pub(crate) fn contains(&self, chunk: u64) -> bool {
         let (word, bit) = bit_position(chunk);
-        self.bitmap
-            .get(word)
-            .is_some_and(|bitmap| bitmap & bit != 0)
-            || self
-                .released_during_sweep
-                .as_ref()
-                .is_some_and(|released_during_sweep| released_during_sweep.contains(&chunk))
-            || self.listed.values().any(|listed| listed.contains(&chunk))
+        if self.bitmap.get(word).is_some_and(|bits| bits & bit != 0) {
+            return true;
+        }
+        if let Some(released) = &self.released_during_sweep
+            && released.contains(&chunk)
+        {
+            return true;
+        }
+        self.listed.values().any(|listed| listed.contains(&chunk))
     }
 
     /// Removes a lease. Returns true if it had chunks.

@@ -88,8 +88,11 @@ impl<K: Kv> ProjectKv<K> {
             return Some(key.to_vec());
         }
         let (kind, rest) = key.split_first()?;
+        if kind & PROJECT_BIT != 0 {
+            return None;
+        }
         let number = self.project.0.to_be_bytes();
-        (kind & PROJECT_BIT == 0).then(|| [&[kind | PROJECT_BIT][..], &number, rest].concat())
+        Some([&[kind | PROJECT_BIT][..], &number, rest].concat())
     }
 
     /// Maps a key in the server's index back to the project's key.

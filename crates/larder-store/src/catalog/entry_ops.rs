@@ -34,30 +34,32 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
 
         let mut changes = Vec::new();
         for step in &entry.steps {
-            match step {
-                OutboxStep::Create { node, .. } => known_alive.insert(node.node.id),
-                OutboxStep::Undelete { node, .. } => known_alive.insert(*node),
-                _ => false,
-            };
+            if let OutboxStep::Create { node: created, .. } = step {
+                known_alive.insert(created.node.id);
+            } else if let OutboxStep::Undelete { node, .. } = step {
+                known_alive.insert(*node);
+            }
 
             let (preconditions, step_ops) = step_to_ops(step.clone());
             for expect in preconditions {
-                let is_needed = match &expect {
-                    Expect::Alive(id) => known_alive.insert(*id),
-                    _ => true,
-                };
-                if is_needed {
-                    ops.push(Op::Expect(expect));
+                if let Expect::Alive(id) = &expect {
+                    let is_first_check = known_alive.insert(*id);
+                    if !is_first_check {
+                        continue;
+                    }
                 }
+                ops.push(Op::Expect(expect));
             }
             changes.extend(step_ops);
         }
         ops.extend(changes);
 
         // An unlink or move may have removed a folder from the tree.
-        let removes_name = entry.steps.iter().any(|step| {
-            matches!(step, OutboxStep::Unlink { .. }) || step.touched().names.len() > 1
-        });
+        let is_move = |step: &OutboxStep| step.touched().names.len() > 1;
+        let removes_name = entry
+            .steps
+            .iter()
+            .any(|step| matches!(step, OutboxStep::Unlink { .. }) || is_move(step));
         if removes_name {
             known_alive.clear();
         }
@@ -68,7 +70,7 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
 /// Returns the preconditions and operations that the server commits for one step.
 pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
     match step {
-        OutboxStep::Create { at, node } => (vec![Expect::Alive(at.0)], create_ops(at, *node)),
+        OutboxStep::Create { at, node } => (vec![expect_parent_alive(&at)], create_ops(at, *node)),
         OutboxStep::Content {
             node,
             was,
@@ -128,9 +130,9 @@ pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
             over,
         } => {
             let mut expect = vec![
-                Expect::Name(from.0, from.1.clone(), Some(node)),
-                Expect::Alive(to.0),
-                Expect::Name(to.0, to.1.clone(), over.as_ref().map(|(id, _)| *id)),
+                expect_name(&from, Some(node)),
+                expect_parent_alive(&to),
+                expect_name(&to, over.as_ref().map(|(id, _)| *id)),
             ];
             if let Some((id, Some(was))) = over {
                 expect.push(Expect::Content(id, was));
@@ -142,16 +144,22 @@ pub fn step_to_ops(step: OutboxStep) -> (Vec<Expect>, Vec<Op>) {
             a: (a, first),
             b: (b, second),
         } => {
-            let expect = vec![
-                Expect::Name(a.0, a.1.clone(), Some(first)),
-                Expect::Name(b.0, b.1.clone(), Some(second)),
-            ];
+            let expect = vec![expect_name(&a, Some(first)), expect_name(&b, Some(second))];
             (expect, vec![Op::Exchange { a, b }])
         }
-        OutboxStep::Undelete { node, to } => {
-            (vec![Expect::Alive(to.0)], vec![Op::Revive { node, to }])
-        }
+        OutboxStep::Undelete { node, to } => (
+            vec![expect_parent_alive(&to)],
+            vec![Op::Revive { node, to }],
+        ),
     }
+}
+
+fn expect_name((parent, name): &Location, node: Option<NodeId>) -> Expect {
+    Expect::Name(*parent, name.clone(), node)
+}
+
+fn expect_parent_alive((parent, _): &Location) -> Expect {
+    Expect::Alive(*parent)
 }
 
 fn create_ops((parent, name): Location, source: NodeWithXattrs) -> Vec<Op> {

@@ -8,12 +8,14 @@ macro_rules! forward_catalog {
     ($this:ident => $inner:expr; $($method:ident),+) => {
         $($crate::forward_catalog! { @$method [$this => $inner] })+
     };
+    // Generates one method from its signature.
     ([$this:ident => $inner:expr] $method:ident($($arg:ident: $type:ty),*) -> $returned:ty) => {
         fn $method(&self, $($arg: $type),*) -> $returned {
             let $this = self;
             $inner.$method($($arg),*)
         }
     };
+    // The remaining rules look up a method's signature by its name.
     (@node $to:tt) => { $crate::forward_catalog! { $to node(id: NodeId) -> Result<Node> } };
     (@names $to:tt) => { $crate::forward_catalog! { $to names(id: NodeId) -> Result<Vec<Location>> } };
     (@xattr $to:tt) => { $crate::forward_catalog! { $to

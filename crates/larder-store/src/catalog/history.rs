@@ -117,6 +117,11 @@ pub struct Arrival {
     pub version: u64,
 }
 
+impl Arrival {
+    /// The `version` that marks the creation of a node.
+    pub(crate) const CREATED: u64 = 0;
+}
+
 /// The history of a [`Catalog`](super::Catalog): old versions, deleted nodes, former names and
 /// authors.
 pub trait CatalogHistory {

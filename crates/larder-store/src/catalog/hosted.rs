@@ -63,7 +63,8 @@ impl HostedContent {
     /// # Errors
     /// `Corrupt` if the record is damaged; index errors.
     pub fn read(catalog: &dyn Catalog, root: &ManifestRoot) -> Result<Option<Self>> {
-        Ok(Self::read_with_precondition(catalog, root)?.0)
+        let (hosted, _) = Self::read_with_precondition(catalog, root)?;
+        Ok(hosted)
     }
 
     /// Reads the record for a file's current content, falling back to its newest device-hosted
@@ -80,8 +81,10 @@ impl HostedContent {
         }
         let mut newest = None;
         for old in versions(catalog, file).take(MAX_VERSIONS_SEARCHED) {
-            if let Some(root) = old?.node.manifest_root() {
-                newest = Self::read(catalog, root)?.or(newest);
+            if let Some(root) = old?.node.manifest_root()
+                && let Some(hosted) = Self::read(catalog, root)?
+            {
+                newest = Some(hosted);
             }
         }
         Ok(newest)

@@ -96,7 +96,8 @@ fn walk_up(
 /// Returns the parent of a node, or `None` if the node is deleted.
 fn parent_of(catalog: &dyn Catalog, id: NodeId) -> Result<Option<NodeId>> {
     match catalog.node(id) {
-        Ok(node) => Ok((node.nlink > 0).then_some(node.parent)),
+        Ok(node) if node.nlink == 0 => Ok(None),
+        Ok(node) => Ok(Some(node.parent)),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error),
     }
@@ -142,7 +143,8 @@ impl LockHolder {
         let mut checked = HashSet::new();
         for changed in ops.iter().flat_map(|op| changed_nodes(catalog, op)) {
             let deep = changed.affects_descendants;
-            if checked.insert((changed.node, deep)) {
+            let is_first_check = checked.insert((changed.node, deep));
+            if is_first_check {
                 let ancestor_ids = walk_up(changed.node, &mut cached_parent)?;
                 let locks = catalog.locks().read(self.uptime);
                 locks.check(self, changed.node, deep, &ancestor_ids)?;

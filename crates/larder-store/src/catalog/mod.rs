@@ -140,8 +140,7 @@ pub trait Catalog:
     }
 
     /// Returns a node's names in sorted order, including names in deleted folders. If a file's hard
-    /// links were created by a server, only the newest may be
-    /// known.
+    /// links were created by a server, only the newest may be known.
     ///
     /// # Errors
     /// `NotFound`.

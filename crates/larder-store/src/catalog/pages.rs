@@ -62,10 +62,20 @@ pub fn paginate_pages<T: Clone>(
         if is_done {
             return None;
         }
-        let page = read(last.as_ref());
-        last = page.as_ref().ok().and_then(|page| page.last().cloned());
-        is_done = last.is_none();
-        Some(page).filter(|page| page.is_err() || !is_done)
+        match read(last.as_ref()) {
+            Ok(page) if page.is_empty() => {
+                is_done = true;
+                None
+            }
+            Ok(page) => {
+                last = page.last().cloned();
+                Some(Ok(page))
+            }
+            Err(error) => {
+                is_done = true;
+                Some(Err(error))
+            }
+        }
     })
 }
 

@@ -36,15 +36,14 @@ impl Op {
     /// Returns the size of the content that the operation stores, without holes; 0 if it stores
     /// none.
     pub fn content_bytes(&self) -> u64 {
-        let root = match self {
+        match self {
             Self::Create { node, .. } => match &node.content {
-                NodeContent::File(root) => Some(root),
-                _ => None,
+                NodeContent::File(root) => root.allocated_bytes,
+                _ => 0,
             },
-            Self::SetContent { root, .. } => Some(root),
-            _ => None,
-        };
-        root.map_or(0, |root| root.allocated_bytes)
+            Self::SetContent { root, .. } => root.allocated_bytes,
+            _ => 0,
+        }
     }
 
     /// Returns the node that the operation restores if it is deleted.

@@ -53,7 +53,7 @@ pub enum RawTable {
     /// [`documents`](crate::kv_catalog::documents).
     Documents = 16,
     /// Cached metadata of photos and videos, keyed by the digest of the manifest root. It can be
-    /// read again.
+    /// extracted from the files again.
     Media = 17,
 }
 

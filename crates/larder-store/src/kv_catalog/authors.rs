@@ -23,6 +23,7 @@ struct LastChange {
 
 /// Returns the author of the changes made at `time`.
 pub(super) fn author_at(kv: &dyn Kv, time: Timestamp) -> Result<Author> {
+    // Author keys sort newest first, so this finds the last record at or before `time`.
     let found = kv.scan(keys::AUTHORS, Some(&keys::before_author(time)), 1)?;
     match found.first() {
         Some((_, value)) => keys::decode(value),
@@ -81,15 +82,16 @@ pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Res
 
 /// Records the author for a single instant, preserving the author of the surrounding period.
 fn insert_author(txn: &mut Txn<'_>, at: Timestamp, author: &Author) -> Result<()> {
-    let previous = txn.pairs_after(keys::AUTHORS, &keys::before_author(at), 1)?;
-    let previous = previous
-        .first()
-        .map(|(_, author)| keys::decode::<Author>(author))
-        .transpose()?;
-    let previous = previous.unwrap_or_default();
+    let found = txn.pairs_after(keys::AUTHORS, &keys::before_author(at), 1)?;
+    let previous: Author = match found.first() {
+        Some((_, value)) => keys::decode(value)?,
+        None => Author::default(),
+    };
     if previous == *author {
         return Ok(());
     }
+
+    // The previous author's period resumes one nanosecond later.
     let next = keys::author(Timestamp(at.0.saturating_add(1)));
     if txn.read(&next)?.is_none() {
         txn.write(next, Some(keys::encode(&previous)));

@@ -140,7 +140,7 @@ impl KvCatalog {
                 project_kv::key_project(key)?,
                 Totals::decode(value)?.counts(),
             ));
-            Ok(true)
+            Ok(())
         })?;
         Ok(projects)
     }
@@ -149,7 +149,7 @@ impl KvCatalog {
         let mut totals = Totals::empty();
         self.for_each_pair(keys::NODES, |_, value| {
             totals.add(&keys::decode(value)?);
-            Ok(true)
+            Ok(())
         })?;
         Ok(totals)
     }

@@ -105,7 +105,8 @@ impl Txn<'_> {
                 return Err(too_deep(name));
             }
 
-            // The link count of a deleted folder does not say how many subfolders it has.
+            // A folder's link count is 2 plus the number of its subfolders. A deleted folder has a
+            // count of 0, so all of its entries must be read.
             let mut remaining_subfolders = if nlink == 0 {
                 u32::MAX
             } else {
@@ -122,9 +123,13 @@ impl Txn<'_> {
             {
                 for (_, id) in &page? {
                     let child = self.node(keys::decode_id(id)?)?;
+                    if !child.is_folder() {
+                        continue;
+                    }
                     // While a mirror receives changes one by one, a folder may have two names for a
                     // moment.
-                    if child.is_folder() && seen.insert(child.id) {
+                    let is_new = seen.insert(child.id);
+                    if is_new {
                         remaining_subfolders = remaining_subfolders.saturating_sub(1);
                         folders.push((child.id, child.nlink, level + 1));
                     }

@@ -52,9 +52,10 @@ struct VacatedName {
 
 /// Returns the node that currently holds a document. The node may be deleted.
 pub fn current_node(catalog: &dyn Catalog, document: NodeId) -> Result<NodeId> {
-    catalog
-        .record(TABLE, &document_key(document))?
-        .map_or(Ok(document), |id| keys::decode_id(&id))
+    match catalog.record(TABLE, &document_key(document))? {
+        Some(id) => keys::decode_id(&id),
+        None => Ok(document),
+    }
 }
 
 /// Returns the id of the document that `node` holds, or `None` if its document has passed to
@@ -62,7 +63,8 @@ pub fn current_node(catalog: &dyn Catalog, document: NodeId) -> Result<NodeId> {
 pub fn document_id(catalog: &dyn Catalog, node: NodeId) -> Result<Option<NodeId>> {
     match catalog.record(TABLE, &node_key(node))? {
         Some(bytes) => Ok(Some(keys::decode::<Document>(&bytes)?.id)),
-        None => Ok((current_node(catalog, node)? == node).then_some(node)),
+        None if current_node(catalog, node)? == node => Ok(Some(node)),
+        None => Ok(None),
     }
 }
 
@@ -164,6 +166,7 @@ fn name_lost(
         return Ok(());
     }
 
+    // If this is a rename, one of the next changes has the new name.
     document.location = after
         .iter()
         .take(MAX_RENAME_CHANGES)
@@ -176,19 +179,23 @@ fn name_lost(
             _ => None,
         });
 
-    // A backup can have any name if the editor deletes it afterward.
+    // An editor may move the old file to any name, write the new file, and then delete the old
+    // file. That deletion completes the save.
+    let is_deleted = document.location.is_none();
     for vacated in &document.vacated {
+        let (parent, name) = &vacated.location;
         if let Some(successor) = vacated.successor
-            && document.location.is_none()
+            && is_deleted
             && is_near(vacated.changed_at, changed_at)
-            && txn.entry(vacated.location.0, &vacated.location.1)? == Some(successor)
+            && txn.entry(*parent, name)? == Some(successor)
             && load(txn, successor)?.is_none()
         {
             return hand_over(txn, document.id, node, successor, vacated.location.clone());
         }
     }
 
-    // The next file with a backup's name may be the backup of an unrelated file.
+    // Do not remember a backup name, because the next file with that name may be the backup of an
+    // unrelated file.
     let was_backup = document
         .vacated
         .iter()
@@ -274,6 +281,7 @@ fn name_taken(
     store(txn, previous, &document)
 }
 
+/// Passes the document `id` from the node `from` to the node `to`, which is at `location`.
 fn hand_over(
     txn: &mut Txn<'_>,
     id: NodeId,

@@ -34,7 +34,7 @@ pub(super) fn drop_drafts(catalog: &KvCatalog, at: Timestamp) -> Result<()> {
 
         let mut ops = Vec::new();
         for (key, _) in &drafts {
-            let node = catalog.node(keys::decode_id(&key[1..])?)?;
+            let node = catalog.node(keys::decode_id(&key[keys::DRAFTS.len()..])?)?;
             if node.is_folder() {
                 ops.push(Op::Discard { node: node.id });
             } else if let Some(name) = node.name {
@@ -88,18 +88,22 @@ impl Txn<'_> {
     }
 
     /// Links a draft folder under its name, which makes its contents visible too.
-    pub(super) fn publish_folder(&mut self, mut node: Node, to: Location) -> Result<()> {
+    pub(super) fn publish_folder(
+        &mut self,
+        mut node: Node,
+        (parent, name): Location,
+    ) -> Result<()> {
         if !node.draft {
             return Err(Error::denied("cannot hard-link a folder"));
         }
-        self.check_move_depth(&node, None, to.0, &to.1)?;
+        self.check_move_depth(&node, None, parent, &name)?;
         self.write(keys::draft(node.id), None);
         node.draft = false;
-        node.parent = to.0;
-        node.name = Some(to.1.clone());
+        node.parent = parent;
+        node.name = Some(name.clone());
         self.save_changed(node.clone())?;
-        self.record_arrival(to.0, &to.1, &node)?;
-        self.link_entry(to.0, to.1, &node)
+        self.record_arrival(parent, &name, &node)?;
+        self.link_entry(parent, name, &node)
     }
 
     /// Discards a draft folder. If it was previously linked, it returns to the history. Otherwise
@@ -183,6 +187,7 @@ impl Txn<'_> {
             return Err(missing());
         }
 
+        // The draft flag marks a version as expired. See `OldVersion::is_expired`.
         let content = NodeContent::File(ManifestRoot::default());
         let tombstone = OldVersion {
             node: Node {
@@ -278,11 +283,8 @@ impl Txn<'_> {
         // be outside the tree.
         let seen = RefCell::new(HashSet::new());
         let find_unseen_node = |id: NodeId| {
-            if seen.borrow_mut().insert(id) {
-                self.find_node(id)
-            } else {
-                Ok(None)
-            }
+            let is_new = seen.borrow_mut().insert(id);
+            if is_new { self.find_node(id) } else { Ok(None) }
         };
         let is_in_tree =
             |folder| depth_in_tree(folder, find_unseen_node).map(|depth| depth.is_some());
@@ -293,7 +295,7 @@ impl Txn<'_> {
             return Ok(false);
         }
 
-        let mut count = 0;
+        let mut unreachable_links = 0;
         for (folder, name) in self.links(file.id)? {
             // The link record may be stale if the file lost this name while it was the file's only
             // name.
@@ -301,10 +303,10 @@ impl Txn<'_> {
                 if is_in_tree(folder)? {
                     return Ok(false);
                 }
-                count += 1;
+                unreachable_links += 1;
             }
         }
-        Ok(count >= file.nlink)
+        Ok(unreachable_links >= file.nlink)
     }
 
     /// Returns true if the node is in the tree. A node that is or was hard-linked is assumed to be.
@@ -342,7 +344,7 @@ impl Txn<'_> {
 /// tree. The ancestors of a node that is or was hard-linked are not counted.
 fn depth_in_tree(
     id: NodeId,
-    node: impl Fn(NodeId) -> Result<Option<Node>>,
+    find_node: impl Fn(NodeId) -> Result<Option<Node>>,
 ) -> Result<Option<usize>> {
     let mut current = id;
     // While a mirror receives changes one by one, folders may form a cycle for a moment.
@@ -350,12 +352,17 @@ fn depth_in_tree(
         if current == NodeId::ROOT {
             return Ok(Some(depth));
         }
-        let Some(node) =
-            node(current)?.filter(|node| node.nlink > 0 && (!node.draft || node.is_folder()))
-        else {
+        let Some(node) = find_node(current)? else {
             return Ok(None);
         };
-        if node.name.is_none() || (!node.is_folder() && node.nlink > 1) {
+        let is_draft_file = node.draft && !node.is_folder();
+        if node.nlink == 0 || is_draft_file {
+            return Ok(None);
+        }
+
+        let was_hard_linked = node.name.is_none();
+        let is_hard_linked = !node.is_folder() && node.nlink > 1;
+        if was_hard_linked || is_hard_linked {
             return Ok(Some(depth));
         }
         current = node.parent;

@@ -14,6 +14,9 @@ const FORMAT: u8 = 1;
 /// The initial buffer capacity. Most records fit without reallocating.
 const INITIAL_CAPACITY: usize = 128;
 
+const ID_BYTES: usize = 8;
+/// Most keys start with a one-byte kind and a node id. This is the offset of the rest.
+const ID_END: usize = 1 + ID_BYTES;
 /// The length of the suffix after the name in a history key: a zero byte, a time and a node id.
 const HISTORY_SUFFIX_BYTES: usize = 17;
 
@@ -189,8 +192,10 @@ pub(super) fn link(file: NodeId, parent: NodeId, name: &Name) -> Vec<u8> {
 
 /// Returns the folder and the name in a key of [`link`].
 pub(super) fn parse_link(key: &[u8]) -> Result<(NodeId, Name)> {
-    // Without its first eight bytes, the key has the name at the same offset as an entry key.
-    Ok((decode_id(&key[9..17])?, parse_name(&key[8..])?))
+    // A link key has one more id than an entry key. Skipping that many bytes puts the folder and
+    // the name at the same offsets as in an entry key.
+    let shifted = &key[ID_BYTES..];
+    Ok((parse_id(shifted)?, parse_name(shifted)?))
 }
 
 /// Returns a key that sorts after all records of this kind for a name in a folder.
@@ -207,9 +212,14 @@ pub(super) fn parse_history_key(key: &[u8]) -> Result<(NodeId, Name)> {
     let end = key
         .len()
         .checked_sub(HISTORY_SUFFIX_BYTES)
-        .filter(|end| *end > 9);
+        .filter(|end| *end > ID_END);
     let end = end.ok_or_else(|| Error::corrupt("name history key has no timestamp"))?;
-    Ok((decode_id(&key[1..9])?, parse_name(&key[..end])?))
+    Ok((parse_id(key)?, parse_name(&key[..end])?))
+}
+
+/// Returns the node id that follows the key's one-byte prefix.
+pub(super) fn parse_id(key: &[u8]) -> Result<NodeId> {
+    decode_id(&key[1..ID_END])
 }
 
 /// Returns the name that follows the key's one-byte prefix and eight-byte id.
@@ -220,7 +230,7 @@ pub(super) fn parse_name(key: &[u8]) -> Result<Name> {
 
 /// Returns the same part of the key as [`parse_name`], without validating it.
 pub(super) fn name_bytes(key: &[u8]) -> &[u8] {
-    &key[9..]
+    &key[ID_END..]
 }
 
 /// Encodes a value of the index.
@@ -253,7 +263,8 @@ pub(super) fn decode_id(bytes: &[u8]) -> Result<NodeId> {
 
 fn history_with_name(prefix: &[u8], parent: NodeId, name: &Name) -> Vec<u8> {
     // Reserve space for the time and node id that follow.
-    let mut key = Vec::with_capacity(prefix.len() + name.as_bytes().len() + 25);
+    let mut key =
+        Vec::with_capacity(prefix.len() + ID_BYTES + name.as_bytes().len() + HISTORY_SUFFIX_BYTES);
     key.extend_from_slice(prefix);
     key.extend_from_slice(&parent.0.to_be_bytes());
     key.extend_from_slice(name.as_bytes());
@@ -277,7 +288,7 @@ fn sortable(at: Timestamp) -> u64 {
 fn with_id(prefix: &[u8], id: NodeId, rest: &[u8]) -> Vec<u8> {
     // This is faster than `concat`, which matters because resolving a path builds two keys per
     // component.
-    let mut key = Vec::with_capacity(prefix.len() + 8 + rest.len());
+    let mut key = Vec::with_capacity(prefix.len() + ID_BYTES + rest.len());
     key.extend_from_slice(prefix);
     key.extend_from_slice(&id.0.to_be_bytes());
     key.extend_from_slice(rest);

@@ -24,7 +24,7 @@ impl KvCatalog {
         for prefix in [kind.to_vec(), project_kv::projects_prefix(kind)] {
             self.for_each_pair(&prefix, |key, value| {
                 visit(project_kv::key_project(key)?, value)?;
-                Ok(true)
+                Ok(())
             })?;
         }
         Ok(())
@@ -61,15 +61,17 @@ impl KvCatalog {
     ) -> Result<u64> {
         // A mirror does not have the pages that it never fetched.
         let is_partial = is_mirror(&*self.kv)?;
-        let mut pages: BTreeMap<(ProjectNumber, ChunkRetention), PageMarker<'_>> = BTreeMap::new();
+        let mut markers: BTreeMap<(ProjectNumber, ChunkRetention), PageMarker<'_>> =
+            BTreeMap::new();
         let mut mark = |project, root: &ManifestRoot, retention| {
             larder_core::stop::check()?;
-            let pages = pages
+            let marker = markers
                 .entry((project, retention))
                 .or_insert_with(|| PageMarker::new(chunks, is_partial));
-            pages.reports_chunks = retention != ChunkRetention::Hosted;
-            pages.mark(root, &mut |id: &ChunkId| {
-                mark_live(project, id, retention != ChunkRetention::HostedAndKept)
+            marker.reports_chunks = retention != ChunkRetention::Hosted;
+            let is_possessed = retention != ChunkRetention::HostedAndKept;
+            marker.mark(root, &mut |id: &ChunkId| {
+                mark_live(project, id, is_possessed)
             })
         };
 
@@ -96,7 +98,7 @@ impl KvCatalog {
             mark(ProjectNumber::HOME, root, retention)
         })?;
 
-        Ok(pages.values().map(|pages| pages.unreadable_pages).sum())
+        Ok(markers.values().map(|marker| marker.unreadable_pages).sum())
     }
 
     /// Returns the nodes, deleted ones included, whose current or previous content uses a chunk
@@ -146,7 +148,7 @@ impl KvCatalog {
         self.mark_local_content(
             chunks,
             in_use,
-            Some(PageMarker::new(chunks, true)),
+            Some(PageMarker::skipping_missing(chunks)),
             &mut mark_live,
         )
     }
@@ -170,11 +172,11 @@ impl KvCatalog {
         for prefix in [keys::VERSIONS, keys::INTERIMS] {
             self.for_each_pair(prefix, |_, value| {
                 edited.insert(keys::decode::<OldVersion>(value)?.node.id);
-                Ok(true)
+                Ok(())
             })?;
         }
 
-        let mut sent = PageMarker::new(chunks, true);
+        let mut sent = PageMarker::skipping_missing(chunks);
         for id in edited.difference(changed) {
             if let Ok(node) = crate::Catalog::node(self, *id)
                 && !node.draft
@@ -198,16 +200,16 @@ impl KvCatalog {
         mut server_pages: Option<PageMarker<'_>>,
         mut mark_live: &mut dyn FnMut(&ChunkId),
     ) -> Result<u64> {
-        let mut local_pages = PageMarker::new(chunks, true);
+        let mut local_pages = PageMarker::skipping_missing(chunks);
         self.for_each_pair(keys::RECORD_ROOTS, |_, value| {
             local_pages.mark(&versioned_records::decode_root(value)?, &mut mark_live)?;
-            Ok(true)
+            Ok(())
         })?;
 
         self.for_each_pair(keys::NODES, |_, value| {
             let node: Node = keys::decode(value)?;
             let Some(root) = node.manifest_root() else {
-                return Ok(true);
+                return Ok(());
             };
             // The server may never have had a deleted node.
             if node.draft || node.nlink == 0 || in_use.contains(&node.id) {
@@ -215,7 +217,7 @@ impl KvCatalog {
             } else if let Some(server_pages) = &mut server_pages {
                 server_pages.mark_pages_with_local_chunks(root, &mut mark_live)?;
             }
-            Ok(true)
+            Ok(())
         })?;
 
         for prefix in [keys::VERSIONS, keys::INTERIMS] {
@@ -223,7 +225,7 @@ impl KvCatalog {
                 if let Some(root) = keys::decode::<OldVersion>(value)?.node.manifest_root() {
                     local_pages.mark(root, &mut mark_live)?;
                 }
-                Ok(true)
+                Ok(())
             })?;
         }
 
@@ -241,7 +243,7 @@ impl KvCatalog {
                 .iter()
                 .filter_map(OutboxStep::manifest_root)
                 .try_for_each(&mut visit)?;
-            Ok(true)
+            Ok(())
         })
     }
 }

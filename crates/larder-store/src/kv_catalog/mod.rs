@@ -57,6 +57,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// commits keep changing them between the reads.
 const MAX_READ_ATTEMPTS: usize = 100;
 
+/// The position of a commit that wrote nothing. See [`Committed::position`].
+const END_OF_LOG: u64 = 0;
+
 /// A user id and a group id.
 pub type Owner = (u32, u32);
 
@@ -89,12 +92,12 @@ impl KvCatalog {
     }
 
     fn open_dyn(kv: Arc<dyn Kv>, at: Timestamp, owner: Owner) -> Result<Self> {
-        let totals = kv
-            .get(keys::TOTALS)?
-            .map(|bytes| Totals::decode(&bytes))
-            .transpose()?;
-        let is_new = totals.is_none();
-        let totals = totals.unwrap_or_else(Totals::empty);
+        let stored_totals = kv.get(keys::TOTALS)?;
+        let is_new = stored_totals.is_none();
+        let totals = match stored_totals {
+            Some(bytes) => Totals::decode(&bytes)?,
+            None => Totals::empty(),
+        };
         let catalog = Self::with_totals(kv, totals);
         if is_new {
             catalog.create_root(at, owner)?;
@@ -139,13 +142,13 @@ impl KvCatalog {
     }
 
     /// Creates the root folder of a new catalog.
-    fn create_root(&self, at: Timestamp, owner: Owner) -> Result<()> {
+    fn create_root(&self, at: Timestamp, (uid, gid): Owner) -> Result<()> {
         let root = Node {
             id: NodeId::ROOT,
             kind: NodeKind::Folder,
             mode: 0o755,
-            uid: owner.0,
-            gid: owner.1,
+            uid,
+            gid,
             nlink: 2,
             version: 1,
             atime: at,
@@ -176,7 +179,7 @@ impl KvCatalog {
     fn for_each_pair(
         &self,
         prefix: &[u8],
-        visit: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+        visit: impl FnMut(&[u8], &[u8]) -> Result<()>,
     ) -> Result<()> {
         for_each_pair(&*self.kv, prefix, visit)
     }
@@ -226,8 +229,9 @@ impl KvCatalog {
 
         if let Some(op_id) = commit.op_id {
             let key = keys::operation(op_id);
-            if txn.read(&key)?.is_some() {
-                return Ok(Some((Committed::default(), 0)));
+            let is_applied = txn.read(&key)?.is_some();
+            if is_applied {
+                return Ok(Some((Committed::default(), END_OF_LOG)));
             }
             txn.write(key, Some(keys::encode(&commit.at)));
         }
@@ -250,7 +254,7 @@ impl KvCatalog {
 
         let (batch, new_totals, committed) = txn.finish();
         if batch.edits.is_empty() {
-            return Ok(Some((committed, 0)));
+            return Ok(Some((committed, END_OF_LOG)));
         }
         let changes_nodes = batch
             .edits
@@ -345,7 +349,10 @@ impl Catalog for KvCatalog {
 
     fn xattrs(&self, node: NodeId) -> Result<Vec<Vec<u8>>> {
         let keys = self.kv.keys(&keys::xattr(node, &[]), None, usize::MAX)?;
-        Ok(keys.into_iter().map(|key| key[9..].to_vec()).collect())
+        Ok(keys
+            .into_iter()
+            .map(|key| keys::name_bytes(&key).to_vec())
+            .collect())
     }
 
     fn new_id(&self) -> Result<NodeId> {
@@ -375,12 +382,11 @@ impl CatalogRecords for KvCatalog {
         limit: usize,
     ) -> Result<Vec<RawRecord>> {
         let after = after.map(|key| keys::record(table, key));
-        let pairs = self
-            .kv
-            .scan(&keys::record(table, &[]), after.as_deref(), limit)?;
+        let prefix = keys::record(table, &[]);
+        let pairs = self.kv.scan(&prefix, after.as_deref(), limit)?;
         Ok(pairs
             .into_iter()
-            .map(|(key, value)| (key[2..].to_vec(), value))
+            .map(|(key, value)| (key[prefix.len()..].to_vec(), value))
             .collect())
     }
 
@@ -431,15 +437,15 @@ impl CatalogHistory for KvCatalog {
 
     fn deletions_at(
         &self,
-        at: &Location,
+        (parent, name): &Location,
         after: Option<&Deleted>,
         limit: usize,
     ) -> Result<Vec<Deleted>> {
         queries::deletions(
             &*self.kv,
             [
-                keys::deleted_with_name(at.0, &at.1),
-                keys::unlinked_with_name(at.0, &at.1),
+                keys::deleted_with_name(*parent, name),
+                keys::unlinked_with_name(*parent, name),
             ],
             after,
             limit,
@@ -474,13 +480,13 @@ impl CatalogHistory for KvCatalog {
 
     fn former_names(
         &self,
-        at: &Location,
+        (parent, name): &Location,
         after: Option<&FormerName>,
         limit: usize,
     ) -> Result<Vec<FormerName>> {
-        let after = after.map(|former| keys::former(at.0, &at.1, former.moved_at, former.node));
+        let after = after.map(|former| keys::former(*parent, name, former.moved_at, former.node));
         let pairs = self.kv.scan(
-            &keys::former_with_name(at.0, &at.1),
+            &keys::former_with_name(*parent, name),
             after.as_deref(),
             limit,
         )?;
@@ -489,14 +495,14 @@ impl CatalogHistory for KvCatalog {
 
     fn arrivals(
         &self,
-        at: &Location,
+        (parent, name): &Location,
         after: Option<&Arrival>,
         limit: usize,
     ) -> Result<Vec<Arrival>> {
-        let after = after.map(|arrival| keys::arrival(at.0, &at.1, arrival.at, arrival.node));
+        let after = after.map(|arrival| keys::arrival(*parent, name, arrival.at, arrival.node));
         let pairs = self
             .kv
-            .scan(&keys::arrivals(at.0, &at.1), after.as_deref(), limit)?;
+            .scan(&keys::arrivals(*parent, name), after.as_deref(), limit)?;
         pairs.iter().map(|(_, value)| keys::decode(value)).collect()
     }
 
@@ -537,7 +543,7 @@ impl CatalogOverview for KvCatalog {
         let pairs = self.kv.scan(keys::ENTRIES, after.as_deref(), limit)?;
         pairs
             .iter()
-            .map(|(key, _)| Ok((keys::decode_id(&key[1..9])?, keys::parse_name(key)?)))
+            .map(|(key, _)| Ok((keys::parse_id(key)?, keys::parse_name(key)?)))
             .collect()
     }
 
@@ -546,7 +552,7 @@ impl CatalogOverview for KvCatalog {
         let found = self.kv.scan(keys::NODES, before.as_deref(), 1)?;
         found
             .first()
-            .map(|(key, _)| keys::decode_id(&key[1..]))
+            .map(|(key, _)| keys::decode_id(&key[keys::NODES.len()..]))
             .transpose()
     }
 
@@ -554,17 +560,14 @@ impl CatalogOverview for KvCatalog {
         let found = self
             .kv
             .keys(keys::XATTRS, Some(&keys::xattr(from, &[])), 1)?;
-        found
-            .first()
-            .map(|key| keys::decode_id(&key[1..9]))
-            .transpose()
+        found.first().map(|key| keys::parse_id(key)).transpose()
     }
 
     fn newest_ctime(&self) -> Result<Timestamp> {
         let mut newest = Timestamp(i64::MIN);
         self.for_each_pair(keys::NODES, |_, value| {
             newest = newest.max(keys::decode::<Node>(value)?.ctime);
-            Ok(true)
+            Ok(())
         })?;
         Ok(newest)
     }
@@ -574,21 +577,23 @@ impl CatalogOverview for KvCatalog {
     }
 }
 
-/// Calls `visit` for every pair with `prefix` until it returns false.
+/// Calls `visit` for every pair with `prefix`.
 fn for_each_pair(
     kv: &dyn Kv,
     prefix: &[u8],
-    mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<()>,
 ) -> Result<()> {
-    for pair in paginate(|last: Option<&KeyValue>| {
-        kv.scan(prefix, last.map(|(key, _)| key.as_slice()), PAGE_SIZE)
-    }) {
+    for pair in pairs_with_prefix(kv, prefix) {
         let (key, value) = pair?;
-        if !visit(&key, &value)? {
-            break;
-        }
+        visit(&key, &value)?;
     }
     Ok(())
+}
+
+fn pairs_with_prefix(kv: &dyn Kv, prefix: &[u8]) -> impl Iterator<Item = Result<KeyValue>> {
+    paginate(move |last: Option<&KeyValue>| {
+        kv.scan(prefix, last.map(|(key, _)| key.as_slice()), PAGE_SIZE)
+    })
 }
 
 /// Returns true on a device, whose catalog mirrors its server's catalog.

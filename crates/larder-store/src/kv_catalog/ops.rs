@@ -1,6 +1,7 @@
 //! Applies a commit's operations to names and nodes. `apply` is the entry point. Changes are
 //! buffered in the [`Txn`] until all operations have succeeded, so errors need no cleanup.
 
+use super::history::RetireAs;
 use super::keys;
 use super::txn::Txn;
 use super::{expect, times, versioned_records};
@@ -19,6 +20,7 @@ const MAX_LINKS: u32 = 65_000;
 impl Txn<'_> {
     /// Applies an operation, as a commit does.
     pub fn apply(&mut self, op: Op) -> Result<()> {
+        // Other operations may move or delete folders, which invalidates the cached depths.
         if !matches!(op, Op::Create { .. } | Op::SetXattr { .. }) {
             self.depths.clear();
         }
@@ -97,11 +99,12 @@ impl Txn<'_> {
     }
 
     fn create(&mut self, parent: NodeId, name: Name, new_node: NewNode) -> Result<()> {
-        let has_name = !new_node.draft || new_node.kind != NodeKind::Folder;
-        if has_name {
-            self.check_name_free(parent, &name)?
-        } else {
+        // A draft folder gets its name only when it is published.
+        let is_draft_folder = new_node.draft && new_node.kind == NodeKind::Folder;
+        if is_draft_folder {
             self.check_reachable(parent)?
+        } else {
+            self.check_name_free(parent, &name)?
         }
         if new_node.kind == NodeKind::Folder {
             self.check_depth(parent, &name, new_node.id)?;
@@ -130,7 +133,7 @@ impl Txn<'_> {
         }
         self.totals.add(&node);
         self.save(&node);
-        if has_name {
+        if !is_draft_folder {
             self.link_entry(parent, name, &node)?;
         }
         Ok(())
@@ -159,7 +162,7 @@ impl Txn<'_> {
         self.save_changed(node.clone())?;
 
         if self.is_local {
-            self.retire_deletions(parent, &name, &node, false)?;
+            self.retire_deletions(parent, &name, &node, RetireAs::FormerName)?;
         }
         self.retire_removed_links(parent, &name, &node)?;
         self.record_arrival(parent, &name, &node)?;
@@ -249,47 +252,51 @@ impl Txn<'_> {
 
     /// Like [`Op::Rename`], but allows a destination that has a deleted ancestor.
     pub fn rename(&mut self, from: Location, to: Location, replace: Replace) -> Result<()> {
-        let changes_folder = from.0 != to.0;
-        self.folder(from.0)?;
+        let (from_parent, from_name) = from;
+        let (to_parent, to_name) = to;
+        let changes_folder = from_parent != to_parent;
+
+        // Check that both parents are folders.
+        self.folder(from_parent)?;
         if changes_folder {
-            self.folder(to.0)?;
+            self.folder(to_parent)?;
         }
-        let node = self.lookup(from.0, &from.1)?;
-        let target = match self.entry(to.0, &to.1)? {
+        let node = self.lookup(from_parent, &from_name)?;
+        let target = match self.entry(to_parent, &to_name)? {
             Some(id) => Some(self.node(id)?),
             None => None,
         };
 
         // A rename within one folder can neither create a cycle nor increase the depth.
         if changes_folder && node.is_folder() {
-            self.check_not_inside(to.0, node.id)?;
-            self.check_move_depth(&node, Some(from.0), to.0, &to.1)?;
+            self.check_not_inside(to_parent, node.id)?;
+            self.check_move_depth(&node, Some(from_parent), to_parent, &to_name)?;
         }
         if let Some(target) = &target {
             // rename(2): if both names refer to the same node, nothing changes.
             if target.id == node.id {
                 return if replace == Replace::Nothing {
-                    Err(Error::exists(format!("{} already exists", to.1)))
+                    Err(Error::exists(format!("{to_name} already exists")))
                 } else {
                     Ok(())
                 };
             }
-            self.check_replace(&node, target, &to.1, replace)?;
+            self.check_replace(&node, target, &to_name, replace)?;
         }
 
-        self.record_former_name(from.0, &from.1, &node, self.at);
-        self.unlink_entry(from.0, from.1, &node)?;
+        self.record_former_name(from_parent, &from_name, &node, self.at);
+        self.unlink_entry(from_parent, from_name, &node)?;
         if let Some(target) = target {
-            self.detach(to.0, to.1.clone(), target)?;
+            self.detach(to_parent, to_name.clone(), target)?;
         }
 
         // Read again: removing the target may have changed the node if it was inside the target.
         let mut node = self.node(node.id)?;
-        node.parent = to.0;
-        node.name = Some(to.1.clone());
+        node.parent = to_parent;
+        node.name = Some(to_name.clone());
         self.save_changed(node.clone())?;
-        self.record_arrival(to.0, &to.1, &node)?;
-        self.link_entry(to.0, to.1, &node)
+        self.record_arrival(to_parent, &to_name, &node)?;
+        self.link_entry(to_parent, to_name, &node)
     }
 
     fn check_replace(
@@ -331,34 +338,41 @@ impl Txn<'_> {
         }
     }
 
-    fn exchange(&mut self, a: Location, b: Location) -> Result<()> {
-        let first = self.lookup(a.0, &a.1)?;
-        let second = self.lookup(b.0, &b.1)?;
+    fn exchange(
+        &mut self,
+        (a_parent, a_name): Location,
+        (b_parent, b_name): Location,
+    ) -> Result<()> {
+        let first = self.lookup(a_parent, &a_name)?;
+        let second = self.lookup(b_parent, &b_name)?;
         if first.id == second.id {
             return Ok(());
         }
 
-        self.check_reachable(a.0)?;
-        self.check_reachable(b.0)?;
+        self.check_reachable(a_parent)?;
+        self.check_reachable(b_parent)?;
         if first.is_folder() {
-            self.check_not_inside(b.0, first.id)?;
-            self.check_move_depth(&first, Some(a.0), b.0, &b.1)?;
+            self.check_not_inside(b_parent, first.id)?;
+            self.check_move_depth(&first, Some(a_parent), b_parent, &b_name)?;
         }
         if second.is_folder() {
-            self.check_not_inside(a.0, second.id)?;
-            self.check_move_depth(&second, Some(b.0), a.0, &a.1)?;
+            self.check_not_inside(a_parent, second.id)?;
+            self.check_move_depth(&second, Some(b_parent), a_parent, &a_name)?;
         }
 
-        self.record_former_name(a.0, &a.1, &first, self.at);
-        self.record_former_name(b.0, &b.1, &second, self.at);
-        self.unlink_entry(a.0, a.1.clone(), &first)?;
-        self.unlink_entry(b.0, b.1.clone(), &second)?;
+        self.record_former_name(a_parent, &a_name, &first, self.at);
+        self.record_former_name(b_parent, &b_name, &second, self.at);
+        self.unlink_entry(a_parent, a_name.clone(), &first)?;
+        self.unlink_entry(b_parent, b_name.clone(), &second)?;
 
         // Read both nodes again, because one may be the parent of the other, in which case
         // unlinking has changed it.
         let mut first = self.node(first.id)?;
         let mut second = self.node(second.id)?;
-        for (node, (parent, name)) in [(&mut first, b), (&mut second, a)] {
+        for (node, parent, name) in [
+            (&mut first, b_parent, b_name),
+            (&mut second, a_parent, a_name),
+        ] {
             node.parent = parent;
             node.name = Some(name.clone());
             self.save_changed(node.clone())?;

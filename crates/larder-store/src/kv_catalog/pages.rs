@@ -45,6 +45,12 @@ impl<'a> PageMarker<'a> {
         }
     }
 
+    /// Creates a marker that skips the pages that the store does not have.
+    pub(super) fn skipping_missing(chunks: &'a dyn ChunkStore) -> Self {
+        let is_partial = true;
+        Self::new(chunks, is_partial)
+    }
+
     /// Calls `mark_live` for every chunk and page of a content, but skips those on pages that were
     /// read before.
     ///
@@ -92,7 +98,11 @@ impl<'a> PageMarker<'a> {
     }
 
     fn push_page(&mut self, extent: &Extent, level: u8, stack: &mut Vec<Page>) {
-        if level > 0 && !extent.id.is_hole() && self.seen.insert((extent.id, level)) {
+        if level == 0 || extent.id.is_hole() {
+            return;
+        }
+        let is_new = self.seen.insert((extent.id, level));
+        if is_new {
             stack.push((extent.id, level));
         }
     }
@@ -125,7 +135,8 @@ impl<'a> PageMarker<'a> {
                 .map(|e| e.id)
                 .filter(|id| !id.is_hole())
                 .collect();
-            if self.chunks.missing(&ids)?.len() < ids.len() {
+            let has_local_child = self.chunks.missing(&ids)?.len() < ids.len();
+            if has_local_child {
                 mark_live(&page);
             }
 
@@ -166,8 +177,8 @@ impl<'a, F: FnMut(&ChunkId) -> bool> ReferenceFinder<'a, F> {
         })
     }
 
-    fn page_references_target(&mut self, page_references_target: Page) -> bool {
-        if let Some(cached) = self.cache.get(&page_references_target) {
+    fn page_references_target(&mut self, (id, level): Page) -> bool {
+        if let Some(cached) = self.cache.get(&(id, level)) {
             return *cached;
         }
         let mut children = Vec::new();
@@ -175,10 +186,10 @@ impl<'a, F: FnMut(&ChunkId) -> bool> ReferenceFinder<'a, F> {
         // page a target itself.
         let read = self
             .chunks
-            .get(&page_references_target.0)
+            .get(&id)
             .and_then(|bytes| manifest::decode(&bytes, &mut children));
-        let found = read.is_ok() && self.references_target(&children, page_references_target.1 - 1);
-        self.cache.insert(page_references_target, found);
+        let found = read.is_ok() && self.references_target(&children, level - 1);
+        self.cache.insert((id, level), found);
         found
     }
 }

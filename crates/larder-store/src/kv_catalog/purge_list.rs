@@ -1,6 +1,6 @@
 //! Finds expired history for a purge to delete.
 
-use super::{for_each_pair, keys};
+use super::{keys, pairs_with_prefix};
 use crate::catalog::{Arrival, Deleted, FormerName, OldVersion, Op};
 use crate::kv::Kv;
 use larder_core::{DAY_NS, Node, Result, Timestamp};
@@ -28,7 +28,9 @@ pub(super) struct PurgeList {
     cutoffs: Option<(Timestamp, Timestamp)>,
     /// The maximum number of nodes and versions that the current commit deletes.
     limit: usize,
+    /// The keys of old versions, and of other records that can be deleted without further work.
     pub(super) versions: Vec<Vec<u8>>,
+    /// The keys of deletion records, whose nodes must be purged too.
     pub(super) deleted: VecDeque<Vec<u8>>,
 }
 
@@ -52,6 +54,7 @@ impl PurgeBacklog {
             };
 
             let mut remaining = std::mem::take(&mut *self.0.lock());
+            // Skip the deletions that are already gone.
             while let Some(key) = remaining.deleted.front()
                 && kv.get(key)?.is_none()
             {
@@ -61,7 +64,7 @@ impl PurgeBacklog {
             let is_exhausted = remaining.versions.is_empty() && remaining.deleted.is_empty();
             let is_still_expired = remaining
                 .cutoffs
-                .is_some_and(|cutoff| cutoff.0 <= before && cutoff.1 <= interim_before);
+                .is_some_and(|(history, interim)| history <= before && interim <= interim_before);
             if !is_exhausted && is_still_expired {
                 return Ok(PurgeList { limit, ..remaining });
             }
@@ -138,7 +141,7 @@ fn find_expired(
 /// Returns true if `arrival` records the creation of a node whose `btime` a client has set to
 /// `before` or later. Without the record, the node would look new.
 fn corrects_recent_btime(kv: &dyn Kv, arrival: &Arrival, before: Timestamp) -> bool {
-    if arrival.version > 0 {
+    if arrival.version != Arrival::CREATED {
         return false;
     }
     let Ok(Some(bytes)) = kv.get(&keys::node(arrival.node)) else {
@@ -155,12 +158,16 @@ fn collect_expired<T: DeserializeOwned>(
     expired_keys: &mut Vec<Vec<u8>>,
     is_expired: impl Fn(T) -> bool,
 ) -> Result<()> {
-    for_each_pair(kv, prefix, |key, value| {
-        if is_expired(keys::decode(value)?) {
-            expired_keys.push(key.to_vec());
+    for pair in pairs_with_prefix(kv, prefix) {
+        let (key, value) = pair?;
+        if is_expired(keys::decode(&value)?) {
+            expired_keys.push(key);
         }
-        Ok(expired_keys.len() < MAX_EXPIRED_KEYS)
-    })
+        if expired_keys.len() >= MAX_EXPIRED_KEYS {
+            break;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the keys of the author records to delete when purging history older than `before` at

@@ -92,7 +92,7 @@ impl KvCatalog {
         claim: &mut dyn FnMut(&ChunkId) -> u64,
     ) -> Result<ReferencedSpace> {
         // Tolerate missing pages, because garbage collection may run at the same time.
-        let pages = PageMarker::new(chunks, true);
+        let pages = PageMarker::skipping_missing(chunks);
         let mut scan = SpaceScan {
             kv: self.kv.clone(),
             deleted_projects,
@@ -228,7 +228,10 @@ impl SpaceScan<'_> {
 
     /// Returns the known names of a file, or its last name if it is deleted.
     fn names(&self, project: ProjectNumber, file: &Node) -> Result<Vec<Location>> {
-        let mut names = Vec::from_iter(file.name.clone().map(|name| (file.parent, name)));
+        let mut names = Vec::new();
+        if let Some(name) = &file.name {
+            names.push((file.parent, name.clone()));
+        }
         if file.nlink > 1 || names.is_empty() {
             let kv = ProjectKv::new(self.kv.clone(), project);
             for key in kv.keys(&keys::links(file.id), None, usize::MAX)? {
@@ -242,7 +245,7 @@ impl SpaceScan<'_> {
 
     fn file_status(&mut self, project: ProjectNumber, file: &Node) -> Result<Status> {
         let names = self.names(project, file)?;
-        // An unknown hard link may be in the tree.
+        // The name that is closest to the tree decides. An unknown hard link may be in the tree.
         let has_unknown_name = names.len() < file.nlink as usize;
         let mut status = if has_unknown_name {
             Status::Current

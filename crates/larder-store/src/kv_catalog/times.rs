@@ -22,7 +22,8 @@ pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<
     let mut seen = HashSet::new();
     for times in device_times {
         // A second element for a node says when it lost a name, which is not its current ctime.
-        if !seen.insert(times.node) || times.ctime.0 > max_ctime {
+        let is_first = seen.insert(times.node);
+        if !is_first || times.ctime.0 > max_ctime {
             continue;
         }
 
@@ -48,12 +49,14 @@ pub(super) fn apply_accepted(txn: &mut Txn<'_>) -> Result<Vec<Timestamp>> {
         version_before,
     } in std::mem::take(&mut txn.times)
     {
-        let Some(mut node) = txn
-            .find_node(times.node)?
-            .filter(|node| Some(node.version) != version_before)
-        else {
+        let Some(mut node) = txn.find_node(times.node)? else {
             continue;
         };
+        let is_unchanged = Some(node.version) == version_before;
+        if is_unchanged {
+            continue;
+        }
+
         node.ctime = times.ctime;
         node.mtime = times.mtime.unwrap_or(node.mtime);
         txn.save(&node);

@@ -79,19 +79,21 @@ impl Txn<'_> {
     /// Moves a node to a free name. It keeps its version and ctime, and the history does not record
     /// the move.
     pub fn move_untracked(&mut self, from: Location, to: Location) -> Result<()> {
-        let node = self.lookup(from.0, &from.1)?;
+        let (from_parent, from_name) = from;
+        let (to_parent, to_name) = to;
+        let node = self.lookup(from_parent, &from_name)?;
         if node.is_folder() {
-            self.check_not_inside(to.0, node.id)?;
+            self.check_not_inside(to_parent, node.id)?;
             self.depths.clear();
         }
-        self.unlink_entry(from.0, from.1, &node)?;
+        self.unlink_entry(from_parent, from_name, &node)?;
         let node = Node {
-            parent: to.0,
-            name: Some(to.1.clone()),
+            parent: to_parent,
+            name: Some(to_name.clone()),
             ..self.node(node.id)?
         };
         self.save(&node);
-        self.link_entry(to.0, to.1, &node)
+        self.link_entry(to_parent, to_name, &node)
     }
 
     /// Returns up to `limit` names in a folder, in no particular order.
@@ -115,7 +117,7 @@ impl Txn<'_> {
         let drafts = self.keys_with_prefix(keys::DRAFTS, usize::MAX)?;
         drafts
             .iter()
-            .map(|key| self.node(keys::decode_id(&key[1..])?))
+            .map(|key| self.node(keys::decode_id(&key[keys::DRAFTS.len()..])?))
             .collect()
     }
 
@@ -124,7 +126,7 @@ impl Txn<'_> {
         Ok(self
             .keys_with_prefix(&keys::xattr(node, &[]), usize::MAX)?
             .iter()
-            .map(|key| key[9..].to_vec())
+            .map(|key| keys::name_bytes(key).to_vec())
             .collect())
     }
 

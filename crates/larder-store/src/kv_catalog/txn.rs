@@ -175,6 +175,7 @@ impl<'a> Txn<'a> {
         let mut after = after.to_vec();
         loop {
             let page = self.kv.scan(prefix, Some(&after), limit)?;
+            // If the page is full, edits after its last key belong to a later page.
             let end = match page.last() {
                 Some((last, _)) if page.len() == limit => Some(last.clone()),
                 _ => None,
@@ -194,6 +195,7 @@ impl<'a> Txn<'a> {
             }
 
             match end {
+                // This commit has deleted every key of the page.
                 Some(end) if found.is_empty() => after = end,
                 _ => return Ok(found.into_iter().collect()),
             }
@@ -238,7 +240,9 @@ impl<'a> Txn<'a> {
     /// Returns the id of the node that `name` in `parent` refers to.
     pub fn entry(&self, parent: NodeId, name: &Name) -> Result<Option<NodeId>> {
         let key = keys::entry(parent, name);
-        let id = if self.new_folders.contains(&parent) || self.free_names.contains(&key) {
+        let is_absent_from_index =
+            self.new_folders.contains(&parent) || self.free_names.contains(&key);
+        let id = if is_absent_from_index {
             self.edits.get(&key).cloned().flatten()
         } else {
             self.read(&key)?
@@ -260,14 +264,17 @@ impl<'a> Txn<'a> {
         if self.kv.get(&key)?.is_some() {
             return Ok(true);
         }
+
+        // The name is free. Remember how far the gap in the index extends.
         let folder_prefix = keys::entries(parent);
-        let end = if self.free_names.start.starts_with(&folder_prefix) {
+        let is_same_folder_again = self.free_names.start.starts_with(&folder_prefix);
+        let end = if is_same_folder_again {
             match self.kv.scan(&folder_prefix, Some(&key), 1)?.pop() {
                 Some((next, _)) => next,
                 None => keys::entries(NodeId(parent.0.saturating_add(1))),
             }
         } else {
-            // For a single name, a lookup is cheaper than a scan.
+            // For a single name, a lookup is cheaper than a scan. This range holds only `key`.
             [&key[..], &[0]].concat()
         };
         self.free_names = key..end;
@@ -289,11 +296,11 @@ impl<'a> Txn<'a> {
         if !self.free_ids.contains(&id.0) {
             let before = id.0.checked_sub(1).map(|id| keys::node(NodeId(id)));
             let next = self.kv.scan(keys::NODES, before.as_deref(), 1)?;
-            let next = next
-                .first()
-                .map(|(key, _)| keys::decode_id(&key[1..]))
-                .transpose()?;
-            self.free_ids = id.0..next.map_or(u64::MAX, |next| next.0);
+            let next_used_id = match next.first() {
+                Some((key, _)) => keys::decode_id(&key[keys::NODES.len()..])?.0,
+                None => u64::MAX,
+            };
+            self.free_ids = id.0..next_used_id;
         }
         Ok(!self.free_ids.contains(&id.0))
     }
@@ -331,9 +338,11 @@ impl<'a> Txn<'a> {
 
     /// Adds `name` to `parent` and updates the folder.
     pub(super) fn link_entry(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
-        self.record_link(parent, &name, node, true);
+        let link_exists = true;
+        self.record_link(parent, &name, node, link_exists);
         self.put_entry(parent, name, node.id);
-        self.touch_folder(parent, i64::from(node.is_folder()))
+        let subfolder_delta = if node.is_folder() { 1 } else { 0 };
+        self.touch_folder(parent, subfolder_delta)
     }
 
     /// Points `name` in `parent` at `node` and reports the change. Updates neither the node nor the
@@ -359,29 +368,29 @@ impl<'a> Txn<'a> {
 
     /// Removes `name` from `parent` and updates the folder.
     pub(super) fn unlink_entry(&mut self, parent: NodeId, name: Name, node: &Node) -> Result<()> {
-        self.record_link(parent, &name, node, false);
+        let link_exists = false;
+        self.record_link(parent, &name, node, link_exists);
         self.remove_entry(parent, name, node.id);
-        self.touch_folder(parent, -i64::from(node.is_folder()))
+        let subfolder_delta = if node.is_folder() { -1 } else { 0 };
+        self.touch_folder(parent, subfolder_delta)
     }
 
     /// Records, keyed by the file, that one of its several hard links was added or removed.
     pub fn record_link(&mut self, parent: NodeId, name: &Name, file: &Node, exists: bool) {
         if !file.is_folder() && file.nlink > 1 {
-            self.write(keys::link(file.id, parent, name), exists.then(Vec::new));
+            let value = if exists { Some(Vec::new()) } else { None };
+            self.write(keys::link(file.id, parent, name), value);
         }
     }
 
-    fn touch_folder(&mut self, id: NodeId, subfolder_delta: i64) -> Result<()> {
+    fn touch_folder(&mut self, id: NodeId, subfolder_delta: i32) -> Result<()> {
         let mut folder = self.node(id)?;
         folder.mtime = self.at;
         // On a device, the link count may come from the server, which does not know about new
         // subfolders yet, so removing one could make the count too low. Keep it at 2 or more,
         // because only a deleted folder has fewer links.
         if folder.nlink > 0 {
-            folder.nlink = folder
-                .nlink
-                .saturating_add_signed(subfolder_delta as i32)
-                .max(2);
+            folder.nlink = folder.nlink.saturating_add_signed(subfolder_delta).max(2);
         }
         self.save_changed(folder)
     }

@@ -41,9 +41,9 @@ impl LockIndex {
         let permitted = self.count_permitted(holder, node, deep, ancestors);
         // Each exclusive lock requires its token. For shared locks, the token of one is enough.
         // Source: RFC 4918 § 7.
-        if blocking.exclusive > permitted.exclusive
-            || (blocking.shared > 0 && permitted.shared == 0)
-        {
+        let lacks_exclusive_token = blocking.exclusive > permitted.exclusive;
+        let lacks_shared_token = blocking.shared > 0 && permitted.shared == 0;
+        if lacks_exclusive_token || lacks_shared_token {
             return Err(self.locked_by_error(node, ancestors));
         }
         Ok(())
@@ -113,12 +113,11 @@ impl LockIndex {
     /// Returns the error that names the holder of a lock that covers `node` or is below it.
     fn locked_by_error(&self, node: NodeId, ancestors: &[NodeId]) -> Error {
         let covering = self.covering(node, ancestors);
-        let below = || self.any_within(node);
-        let user = covering
-            .first()
-            .copied()
-            .or_else(below)
-            .map_or("another user", |held| &held.lock.user);
+        let blocking = covering.first().copied().or_else(|| self.any_within(node));
+        let user = match blocking {
+            Some(held) => held.lock.user.as_str(),
+            None => "another user",
+        };
         locked_error(format!("locked by {user}"))
     }
 }

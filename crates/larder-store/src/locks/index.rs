@@ -269,7 +269,7 @@ impl LockIndex {
         if !found.is_empty() {
             let ancestors: HashSet<NodeId> = ancestors.iter().copied().collect();
             let covers =
-                |lock: &Lock| lock.root == node || lock.deep && ancestors.contains(&lock.root);
+                |lock: &Lock| lock.root == node || (lock.deep && ancestors.contains(&lock.root));
             found.retain(|held| covers(&held.lock));
         }
         found
@@ -360,12 +360,15 @@ impl LockIndex {
         };
         let parent = entry.parent;
         let counts = entry.within;
-        if parent != node {
+        let has_parent = parent != node;
+        if has_parent {
             if let Some(folder) = self.nodes.get_mut(&parent) {
                 folder.children.remove(&node);
             }
             self.detach(parent, counts);
         }
+
+        // Reset the node, because `attach` adds `counts` to the node itself too.
         if let Some(entry) = self.nodes.get_mut(&node) {
             entry.parent = node;
             entry.within = LockCounts::default();
@@ -384,9 +387,9 @@ impl LockIndex {
             entry.within.add(counts);
             if let Some(child) = child {
                 entry.children.insert(child);
-            }
-            if let Some(child) = child.and_then(|child| self.nodes.get_mut(&child)) {
-                child.parent = current;
+                if let Some(child_entry) = self.nodes.get_mut(&child) {
+                    child_entry.parent = current;
+                }
             }
             child = Some(current);
         }

@@ -100,13 +100,12 @@ impl HeldLock {
             exempts_holder,
             ..lock
         };
-        let [unconfirmed_boot_id, boot_id] =
-            [unconfirmed_boot_id, boot_id].map(|boot_id| (!boot_id.is_empty()).then_some(boot_id));
+        let non_empty = |id: String| if id.is_empty() { None } else { Some(id) };
         Ok(Self {
             lock,
             deadline,
-            boot_id,
-            unconfirmed_boot_id,
+            boot_id: non_empty(boot_id),
+            unconfirmed_boot_id: non_empty(unconfirmed_boot_id),
         })
     }
 }

@@ -140,13 +140,10 @@ impl LockTable {
         for token in released.iter() {
             index.remove(token);
         }
-        for LockWithAncestors {
-            held: lock,
-            ancestors,
-        } in acquired
-        {
-            index.remove(&lock.lock.token);
-            index.insert(lock, &ancestors);
+        for LockWithAncestors { held, ancestors } in acquired {
+            // A renewed lock replaces its previous entry.
+            index.remove(&held.lock.token);
+            index.insert(held, &ancestors);
         }
         self.update_flag(&index);
     }

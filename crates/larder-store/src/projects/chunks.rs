@@ -46,10 +46,7 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
 
     fn is_compressed(&self, id: &ChunkId) -> bool {
         self.shared().is_compressed(id)
-            && self
-                .possession
-                .may_read(self.project, id)
-                .unwrap_or_default()
+            && self.possession.may_read(self.project, id).unwrap_or(false)
     }
 
     fn get_compressed(&self, id: &ChunkId) -> Result<Option<Bytes>> {
@@ -61,10 +58,7 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
     }
 
     fn try_get(&self, id: &ChunkId) -> Option<Bytes> {
-        let may_read = self
-            .possession
-            .may_read(self.project, id)
-            .unwrap_or_default();
+        let may_read = self.possession.may_read(self.project, id).unwrap_or(false);
         if may_read {
             self.shared().try_get(id)
         } else {

@@ -107,7 +107,9 @@ impl<C: ChunkStore + 'static> Projects<C> {
     pub fn mark(&self, mut mark_live: impl FnMut(&ChunkId)) -> Result<u64> {
         let mut repair = PossessionRepair::new(&self.possession);
         let is_new = |key: &HostedKey| {
-            let is_checked = self.possession.checks_reads(key.0);
+            // Only a project with read checks can have device-hosted content.
+            let (project, _) = key;
+            let is_checked = self.possession.checks_reads(*project);
             Ok::<_, Error>(is_checked && self.home.is_hosted(key)?)
         };
         let mut hosted = self.home.hosted_marks(&is_new)?;
@@ -219,13 +221,17 @@ impl<C: ChunkStore + 'static> Projects<C> {
     /// Recounts the nodes and bytes of every project, like [`KvCatalog::recount`], and returns the
     /// projects whose counts were wrong. `at` is the current time.
     pub fn recount(&self, at: Timestamp) -> Result<Vec<(ProjectNumber, CorrectedCounts)>> {
-        let home = self.home.recount()?;
-        let mut corrected = Vec::from_iter(home.map(|counts| (ProjectNumber::HOME, counts)));
+        let mut corrected = Vec::new();
+        if let Some(counts) = self.home.recount()? {
+            corrected.push((ProjectNumber::HOME, counts));
+        }
         for (project, _) in self.home.other_projects()? {
             let deleting = self.deleting.lock();
-            if !deleting.contains(&project) {
-                let counts = self.other_catalog(project, at)?.recount()?;
-                corrected.extend(counts.map(|counts| (project, counts)));
+            if deleting.contains(&project) {
+                continue;
+            }
+            if let Some(counts) = self.other_catalog(project, at)?.recount()? {
+                corrected.push((project, counts));
             }
         }
         Ok(corrected)

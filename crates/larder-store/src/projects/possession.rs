@@ -133,6 +133,7 @@ impl<C: ChunkStore> Possession<C> {
                 continue;
             }
 
+            // A stored chunk without keys belongs to `home`, which now needs a key too.
             if first.is_none() && self.is_stored(id)? {
                 added.insert(key(id, HOME));
             }
@@ -176,7 +177,7 @@ impl<C: ChunkStore> Possession<C> {
         for page in paginate_pages(read) {
             let mut ids = page?
                 .iter()
-                .map(|(key, _)| Ok(parse_key(key)?.0))
+                .map(|(key, _)| parse_key(key).map(|(id, _)| id))
                 .collect::<Result<Vec<_>>>()?;
             ids.dedup();
             self.forget_missing(&self.chunks.missing(&ids)?)?;
@@ -204,10 +205,11 @@ impl<C: ChunkStore> Possession<C> {
     /// one.
     fn first_possessor(&self, id: &ChunkId) -> Result<Option<ProjectNumber>> {
         let found = self.kv.scan(&key_prefix(id), None, 1)?;
-        found
-            .first()
-            .map(|(key, _)| Ok(parse_key(key)?.1))
-            .transpose()
+        let Some((key, _)) = found.first() else {
+            return Ok(None);
+        };
+        let (_, project) = parse_key(key)?;
+        Ok(Some(project))
     }
 
     /// Returns true if chunk `id` is stored or quarantined. Quarantined chunks count because
@@ -216,10 +218,11 @@ impl<C: ChunkStore> Possession<C> {
         if self.chunks.missing(std::slice::from_ref(id))?.is_empty() {
             return Ok(true);
         }
-        Ok(!self
-            .chunks
-            .get(id)
-            .is_err_and(|error| error.kind() == ErrorKind::NotFound))
+        // A quarantined chunk is listed as missing, but reading it does not fail with `NotFound`.
+        match self.chunks.get(id) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+            _ => Ok(true),
+        }
     }
 
     fn apply(&self, edits: Vec<(Vec<u8>, Option<Vec<u8>>)>) -> Result<()> {
@@ -255,12 +258,12 @@ fn key(id: &ChunkId, project: ProjectNumber) -> Vec<u8> {
 
 /// Returns the chunk and the project in a key.
 fn parse_key(key: &[u8]) -> Result<(ChunkId, ProjectNumber)> {
-    let parse_key = key.strip_prefix(PREFIX).and_then(|rest| {
+    let parsed = key.strip_prefix(PREFIX).and_then(|rest| {
         let (id, number) = rest.split_first_chunk::<32>()?;
         Some((
             ChunkId(*id),
             ProjectNumber(u32::from_be_bytes(number.try_into().ok()?)),
         ))
     });
-    parse_key.ok_or_else(|| Error::corrupt("invalid possession key"))
+    parsed.ok_or_else(|| Error::corrupt("invalid possession key"))
 }

@@ -66,7 +66,8 @@ impl KvCatalog {
             // The lock is released between steps, so that another reader that needs the same
             // changes can continue the work.
             let tokens = &mut *self.change_tokens.lock();
-            if self.catch_up(tokens, at)? {
+            let is_end = self.catch_up(tokens, at)?;
+            if is_end {
                 return self.folder_tokens(tokens, folders);
             }
         }
@@ -77,9 +78,10 @@ impl KvCatalog {
 
     /// Issues new tokens for the next batch of changes. Returns true at the end of the feed.
     fn catch_up(&self, tokens: &mut ChangeTokens, at: Timestamp) -> Result<bool> {
-        if tokens.state.is_none() {
-            let stored = self.kv.get(keys::CHANGE_TOKEN_CURSOR)?;
-            tokens.state = stored.map(|bytes| keys::decode(&bytes)).transpose()?;
+        if tokens.state.is_none()
+            && let Some(bytes) = self.kv.get(keys::CHANGE_TOKEN_CURSOR)?
+        {
+            tokens.state = Some(keys::decode(&bytes)?);
         }
         let Some(state) = &tokens.state else {
             self.invalidate_all_tokens(tokens, at)?;
@@ -122,6 +124,7 @@ impl KvCatalog {
         let mut commit_guard = None;
         let mut is_end = false;
         if changes.len() < CHANGES_PER_STEP {
+            // This is the final step. Holding `totals` blocks commits.
             commit_guard = Some(self.totals.lock());
             let (more, end) = self.kv.changes(&cursor, CHANGES_PER_STEP)?;
             is_end = more.len() < CHANGES_PER_STEP;
@@ -210,10 +213,10 @@ impl KvCatalog {
                 None => 0,
             },
         };
-        Ok(tokens
-            .state
-            .as_ref()
-            .map_or(own, |state| state.min_token.max(own)))
+        match &tokens.state {
+            Some(state) => Ok(own.max(state.min_token)),
+            None => Ok(own),
+        }
     }
 
     /// Adds all ancestors of the changed node to `folders`.
@@ -253,7 +256,11 @@ impl KvCatalog {
         mut folder: NodeId,
         folders: &mut HashSet<NodeId>,
     ) -> Result<()> {
-        while folders.insert(folder) && folder != NodeId::ROOT {
+        loop {
+            let is_new = folders.insert(folder);
+            if !is_new || folder == NodeId::ROOT {
+                return Ok(());
+            }
             match self.node(folder) {
                 Ok(node) => folder = node.parent,
                 Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -263,7 +270,6 @@ impl KvCatalog {
                 Err(error) => return Err(error),
             }
         }
-        Ok(())
     }
 }
 

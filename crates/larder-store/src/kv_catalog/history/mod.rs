@@ -4,6 +4,8 @@
 mod names;
 pub(super) mod queries;
 
+pub(super) use names::RetireAs;
+
 use super::txn::Txn;
 use super::{documents, keys};
 use crate::catalog::{Deleted, RawTable};
@@ -17,10 +19,10 @@ pub(super) fn has_one_name(file: &Node) -> bool {
 
 impl Txn<'_> {
     /// Links a node under this name if it is not in the tree.
-    pub(super) fn revive(&mut self, id: NodeId, to: Location) -> Result<()> {
+    pub(super) fn revive(&mut self, id: NodeId, (parent, name): Location) -> Result<()> {
         let node = self.node(id)?;
         if node.nlink == 0 {
-            return self.undelete(id, to);
+            return self.undelete(id, (parent, name));
         }
         let is_new_file = node.draft && !node.is_folder();
         if is_new_file || self.is_visible(id)? {
@@ -28,18 +30,18 @@ impl Txn<'_> {
         }
 
         // A folder above it was deleted, so its present name is not visible.
-        self.check_name_free(to.0, &to.1)?;
+        self.check_name_free(parent, &name)?;
         if node.is_folder() {
-            self.check_not_inside(to.0, id)?;
+            self.check_not_inside(parent, id)?;
         }
-        self.check_move_depth(&node, None, to.0, &to.1)?;
+        self.check_move_depth(&node, None, parent, &name)?;
 
         let newest_name = node.name.clone();
-        if let Some(name) = &newest_name
-            && self.entry(node.parent, name)? == Some(id)
+        if let Some(old_name) = &newest_name
+            && self.entry(node.parent, old_name)? == Some(id)
         {
-            self.record_former_name(node.parent, name, &node, self.at);
-            self.unlink_entry(node.parent, name.clone(), &node)?;
+            self.record_former_name(node.parent, old_name, &node, self.at);
+            self.unlink_entry(node.parent, old_name.clone(), &node)?;
         }
 
         let mut node = self.node(id)?;
@@ -47,36 +49,37 @@ impl Txn<'_> {
             // The file keeps the other names that it has in deleted folders.
             node.nlink += 1;
         }
-        node.parent = to.0;
-        node.name = Some(to.1.clone());
+        node.parent = parent;
+        node.name = Some(name.clone());
         self.save_changed(node.clone())?;
-        self.retire_removed_links(to.0, &to.1, &node)?;
-        self.record_arrival(to.0, &to.1, &node)?;
-        self.link_entry(to.0, to.1, &node)
+        self.retire_removed_links(parent, &name, &node)?;
+        self.record_arrival(parent, &name, &node)?;
+        self.link_entry(parent, name, &node)
     }
 
-    pub(super) fn undelete(&mut self, id: NodeId, to: Location) -> Result<()> {
+    pub(super) fn undelete(&mut self, id: NodeId, (parent, name): Location) -> Result<()> {
         let mut node = self.node(id)?;
         let old_name = match &node.name {
             Some(name) if node.nlink == 0 => name.clone(),
             _ => return Err(Error::invalid(format!("node {id} is not deleted"))),
         };
 
-        self.check_name_free(to.0, &to.1)?;
+        self.check_name_free(parent, &name)?;
         if node.is_folder() {
-            self.check_not_inside(to.0, id)?;
+            self.check_not_inside(parent, id)?;
         }
-        self.check_move_depth(&node, None, to.0, &to.1)?;
+        self.check_move_depth(&node, None, parent, &name)?;
 
-        let was_deleted_here = self.retire_deletions(to.0, &to.1, &node, false)?;
-        let was_linked_here = self.retire_removed_links(to.0, &to.1, &node)?;
-        if (node.parent, &old_name) != (to.0, &to.1) {
-            self.retire_deletions(
-                node.parent,
-                &old_name,
-                &node,
-                was_deleted_here || was_linked_here,
-            )?;
+        let was_deleted_here = self.retire_deletions(parent, &name, &node, RetireAs::FormerName)?;
+        let was_linked_here = self.retire_removed_links(parent, &name, &node)?;
+        if (node.parent, &old_name) != (parent, &name) {
+            // If the node returns under another of its hard links, its last name stays restorable.
+            let retire_as = if was_deleted_here || was_linked_here {
+                RetireAs::RemovedLink
+            } else {
+                RetireAs::FormerName
+            };
+            self.retire_deletions(node.parent, &old_name, &node, retire_as)?;
         }
 
         let restore_key = keys::record(RawTable::Restores, &id.0.to_be_bytes());
@@ -90,11 +93,11 @@ impl Txn<'_> {
         } else {
             1
         };
-        node.parent = to.0;
-        node.name = Some(to.1.clone());
+        node.parent = parent;
+        node.name = Some(name.clone());
         self.save_changed(node.clone())?;
-        self.record_arrival(to.0, &to.1, &node)?;
-        self.link_entry(to.0, to.1, &node)
+        self.record_arrival(parent, &name, &node)?;
+        self.link_entry(parent, name, &node)
     }
 
     fn count_subfolders(&self, id: NodeId) -> Result<u32> {
@@ -150,7 +153,8 @@ impl Txn<'_> {
                     } else {
                         before
                     };
-                    if !self.purge_tree(node, before, limit)? {
+                    let is_complete = self.purge_tree(node, before, limit)?;
+                    if !is_complete {
                         return Ok(());
                     }
                     self.write(key.clone(), None);
@@ -197,8 +201,10 @@ impl Txn<'_> {
             for key in children {
                 let is_live_entry = key.starts_with(keys::ENTRIES);
                 match self.child_node(parent, &key)? {
-                    Some(child) if is_live_entry || deleted.insert(child.id) => {
-                        stack.push((child, Some(key)))
+                    Some(child) if is_live_entry => stack.push((child, Some(key))),
+                    Some(child) if !deleted.contains(&child.id) => {
+                        deleted.insert(child.id);
+                        stack.push((child, Some(key)));
                     }
                     // The node was restored, and only its deletion record is left.
                     _ => {
@@ -217,7 +223,10 @@ impl Txn<'_> {
         }
         let entry_key = key.filter(|key| key.starts_with(keys::ENTRIES));
         let is_folder_entry = entry_key.is_some();
-        self.purged_links |= is_folder_entry && !node.is_folder() && !has_one_name(&node);
+        let is_hard_linked = !node.is_folder() && !has_one_name(&node);
+        if is_folder_entry && is_hard_linked {
+            self.purged_links = true;
+        }
         self.committed.purged += 1;
 
         // Read the node again, because another of its names may have been purged in the meantime.

@@ -14,6 +14,14 @@ use std::collections::BTreeSet;
 /// This saves a record for nearly every file that a mount creates.
 const SHORT_DRAFT_NS: i64 = SECOND_NS;
 
+/// What a deletion record becomes when its node is restored.
+#[derive(Clone, Copy)]
+pub(in crate::kv_catalog) enum RetireAs {
+    FormerName,
+    /// A removed hard link, which can still be restored.
+    RemovedLink,
+}
+
 impl Txn<'_> {
     /// Records that `node` had a name until `moved_at`. A draft needs no record, because it was not
     /// visible.
@@ -86,6 +94,7 @@ impl Txn<'_> {
         if key.starts_with(keys::ENTRIES) {
             return self.lookup(folder, &keys::parse_name(key)?).map(Some);
         }
+        // The key of a deletion record ends with the node's id.
         let id = keys::decode_id(&key[key.len() - 8..])?;
         Ok(self
             .find_node(id)?
@@ -113,9 +122,11 @@ impl Txn<'_> {
         let parents = remaining
             .iter()
             .filter_map(|(_, key)| key.as_deref())
-            .map(|key| keys::decode_id(&key[1..9]));
+            .map(keys::parse_id);
         let mut folders: BTreeSet<NodeId> = parents.collect::<Result<_>>()?;
-        folders.extend(remaining.last().map(|(node, _)| node.id));
+        if let Some((last, _)) = remaining.last() {
+            folders.insert(last.id);
+        }
         for id in folders {
             if let Some(folder) = self.find_node(id)?.filter(Node::is_folder) {
                 self.save(&folder.with_purge_marker());
@@ -137,7 +148,8 @@ impl Txn<'_> {
                 continue;
             };
             let deletion: Deleted = keys::decode(&bytes)?;
-            if deletion.at >= last.as_ref().map_or(time, |last| last.at) {
+            let is_newest = last.as_ref().is_none_or(|last| deletion.at >= last.at);
+            if deletion.at >= time && is_newest {
                 last = Some(deletion);
             }
         }
@@ -147,6 +159,7 @@ impl Txn<'_> {
     /// Moves a file to the history, recording it as deleted under the name in `deletion`, a hard
     /// link that the file lost earlier. The other links are forgotten.
     pub(in crate::kv_catalog) fn move_to_history(&mut self, mut node: Node, deletion: Deleted) {
+        // A removed link is recorded twice: under its folder, and under the file itself.
         for parent in [deletion.parent, node.id] {
             self.write(
                 keys::unlinked(parent, &deletion.name, deletion.at, node.id),
@@ -220,7 +233,7 @@ impl Txn<'_> {
                 Arrival {
                     node: node.id,
                     at,
-                    version: 0,
+                    version: Arrival::CREATED,
                 },
             );
         }
@@ -243,7 +256,11 @@ impl Txn<'_> {
             let expected_key = keys::deleted(node.parent, last_name, node.ctime, node.id);
             if self.read(&expected_key)?.is_some() {
                 let is_match = (node.parent, last_name) == (parent, name);
-                return Ok(Vec::from_iter(is_match.then_some(expected_key)));
+                return Ok(if is_match {
+                    vec![expected_key]
+                } else {
+                    Vec::new()
+                });
             }
         }
         let mut matching_keys =
@@ -252,15 +269,14 @@ impl Txn<'_> {
         Ok(matching_keys)
     }
 
-    /// Turns the records of a node's deletion under a name into former names, because the node is
-    /// no longer deleted. With `has_other_links`, they become removed hard links instead, which can
-    /// still be restored. Returns true if there were any records.
+    /// Converts the records of a node's deletion under a name, because the node is no longer
+    /// deleted. Returns true if there were any records.
     pub(in crate::kv_catalog) fn retire_deletions(
         &mut self,
         parent: NodeId,
         name: &Name,
         node: &Node,
-        has_other_links: bool,
+        retire_as: RetireAs,
     ) -> Result<bool> {
         let mut had_record = false;
         for key in self.deletion_keys(node, parent, name)? {
@@ -268,10 +284,9 @@ impl Txn<'_> {
                 continue;
             };
             let deleted_at = keys::decode::<Deleted>(&bytes)?.at;
-            if has_other_links {
-                self.record_removed_link(parent, name, node, deleted_at);
-            } else {
-                self.record_former_name(parent, name, node, deleted_at);
+            match retire_as {
+                RetireAs::RemovedLink => self.record_removed_link(parent, name, node, deleted_at),
+                RetireAs::FormerName => self.record_former_name(parent, name, node, deleted_at),
             }
             self.write(key, None);
             had_record = true;

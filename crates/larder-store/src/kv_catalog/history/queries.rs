@@ -21,7 +21,9 @@ pub(in crate::kv_catalog) fn next_removed_name(
         let found = kv.keys(&keys::history_in_folder(kind, folder), after.as_deref(), 1)?;
         if let Some(key) = found.first() {
             let (_, name) = keys::parse_history_key(key)?;
-            next = Some(next.map_or(name.clone(), |next| next.min(name)));
+            if next.as_ref().is_none_or(|next| name < *next) {
+                next = Some(name);
+            }
         }
     }
     Ok(next)
@@ -43,7 +45,7 @@ pub(in crate::kv_catalog) fn visit_past_changes(
                 kind,
             })?;
         }
-        Ok(true)
+        Ok(())
     };
 
     // The real creation times of the nodes whose `btime` differs. If a client has set `btime`
@@ -52,10 +54,10 @@ pub(in crate::kv_catalog) fn visit_past_changes(
     let mut created_at: HashMap<NodeId, Timestamp> = HashMap::new();
     for_each_pair(kv, keys::ARRIVALS, |key, value| {
         let Arrival { node, at, version } = keys::decode(value)?;
-        if version == 0 {
+        if version == Arrival::CREATED {
             let earliest = created_at.entry(node).or_insert(at);
             *earliest = at.min(*earliest);
-            return Ok(true);
+            return Ok(());
         }
         let (folder, name) = keys::parse_history_key(key)?;
         emit(at, node, folder, PastChangeKind::Linked(name))
@@ -64,7 +66,7 @@ pub(in crate::kv_catalog) fn visit_past_changes(
     for_each_pair(kv, keys::NODES, |_, value| {
         let node: Node = keys::decode(value)?;
         if node.draft {
-            return Ok(true);
+            return Ok(());
         }
         let at = created_at.get(&node.id).copied().unwrap_or(node.btime);
         emit(at, node.id, node.parent, PastChangeKind::Created)
@@ -85,8 +87,9 @@ pub(in crate::kv_catalog) fn visit_past_changes(
                 ..
             } = keys::decode(value)?;
             // Skip the duplicate record that is keyed by the file itself.
-            if keys::parse_history_key(key)?.0 != parent {
-                return Ok(true);
+            let (keyed_by, _) = keys::parse_history_key(key)?;
+            if keyed_by != parent {
+                return Ok(());
             }
             emit(at, node, parent, PastChangeKind::Unlinked(name))
         })?;
@@ -154,12 +157,13 @@ pub(in crate::kv_catalog) fn deletions(
     after: Option<&Deleted>,
     limit: usize,
 ) -> Result<Vec<Deleted>> {
-    let parent = keys::decode_id(&deleted_prefix[1..9])?;
+    let parent = keys::parse_id(&deleted_prefix)?;
     let deleted_start = after.map(|last| keys::deleted(parent, &last.name, last.at, last.node));
     let unlinked_start = after.map(|last| keys::unlinked(parent, &last.name, last.at, last.node));
 
     let mut found = kv.scan(&deleted_prefix, deleted_start.as_deref(), limit)?;
     found.extend(kv.scan(&unlinked_prefix, unlinked_start.as_deref(), limit)?);
+    // Ignore the first byte, which is the kind of key.
     found.sort_unstable_by(|(a, _), (b, _)| a[1..].cmp(&b[1..]));
     found.truncate(limit);
 
@@ -169,7 +173,7 @@ pub(in crate::kv_catalog) fn deletions(
         // Skip the duplicate records keyed by the file itself. They describe names in other
         // folders.
         if deletion.parent == parent {
-            deletion.had_other_links = key.starts_with(&unlinked_prefix[..1]);
+            deletion.had_other_links = key.starts_with(keys::UNLINKED);
             deletions.push(deletion);
         }
     }

@@ -134,7 +134,7 @@ impl KvCatalog {
         self.for_each_pair(&home_prefix, |key, value| {
             let digest = parse_digest(&key[home_prefix.len()..])?;
             visit((ProjectNumber::HOME, digest), value)?;
-            Ok(true)
+            Ok(())
         })?;
 
         // In the keys of other projects, the project number comes before the table, so scan all
@@ -147,7 +147,7 @@ impl KvCatalog {
                 let project = project_kv::key_project(key)?;
                 visit((project, parse_digest(digest)?), value)?;
             }
-            Ok(true)
+            Ok(())
         })
     }
 }

@@ -120,7 +120,7 @@ fn load_nodes(catalog: &KvCatalog, ids: &[NodeId]) -> Result<Vec<Option<Node>>> 
     catalog
         .kv
         .visit(keys::NODES, Some(&before), range_len, &mut |key, value| {
-            let scanned = keys::decode_id(&key[1..])?;
+            let scanned = keys::decode_id(&key[keys::NODES.len()..])?;
             while let Some((id, position)) = wanted.next_if(|(id, _)| *id <= scanned) {
                 if id == scanned {
                     found[position] = Some(keys::decode(value)?);

@@ -11,7 +11,7 @@ use super::keys;
 use super::txn::Txn;
 use crate::catalog::{Catalog, CatalogChange, Commit, Expect, RawTable, ancestors};
 use crate::locks::{HeldLock, LockChanges, LockOp, LockWithAncestors};
-use larder_core::{NodeId, Result};
+use larder_core::{Node, NodeId, Result};
 use std::collections::HashSet;
 
 /// Checks a commit's `Expect::Unlocked` preconditions.
@@ -45,6 +45,7 @@ pub(super) fn lock_changes(catalog: &dyn Catalog, txn: &mut Txn<'_>) -> Result<L
     for op in std::mem::take(&mut txn.lock_ops) {
         match op {
             LockOp::Acquire { lock, uptime } => {
+                // Check that the node exists.
                 catalog.node(lock.lock.root)?;
                 let lock = with_ancestors(*lock)?;
                 catalog.locks().check_new(&lock, uptime)?;
@@ -120,11 +121,9 @@ fn deleted_or_renamed(txn: &Txn<'_>) -> Result<Vec<NodeId>> {
         let CatalogChange::Unlinked { node, .. } = change else {
             continue;
         };
-        if linked_nodes.contains(node)
-            || !txn
-                .find_node(*node)?
-                .is_some_and(|current| current.nlink > 0 && !current.draft)
-        {
+        let is_renamed = linked_nodes.contains(node);
+        let has_name = |current: Node| current.nlink > 0 && !current.draft;
+        if is_renamed || !txn.find_node(*node)?.is_some_and(has_name) {
             found.push(*node);
         }
     }

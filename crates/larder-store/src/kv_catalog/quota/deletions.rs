@@ -19,7 +19,8 @@ pub(super) fn deletions(txn: &Txn<'_>) -> Result<Deletions> {
         else {
             continue;
         };
-        if !seen.insert(*id) {
+        let is_first_change = seen.insert(*id);
+        if !is_first_change {
             continue;
         }
 

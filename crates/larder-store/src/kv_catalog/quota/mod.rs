@@ -108,12 +108,14 @@ impl DeletedFiles {
             .saturating_add(deletions.bytes)
             .saturating_sub(restored_bytes);
         let bytes = txn.totals.bytes_without(deleted_after);
-        if bytes <= max_bytes.max(before.bytes_without(deleted)) {
+        let has_grown = bytes > before.bytes_without(deleted);
+        if bytes <= max_bytes || !has_grown {
             return Ok(Some(deletions));
         }
 
         // Another commit may have deleted or restored files since `quota` was computed.
-        if !self.is_counted() || (restored_bytes > 0 && change_count != self.change_count) {
+        let is_restored_size_stale = restored_bytes > 0 && change_count != self.change_count;
+        if !self.is_counted() || is_restored_size_stale {
             return Ok(None);
         }
         let message =
@@ -196,6 +198,8 @@ impl KvCatalog {
             }
             quota = self.expected_quota(&commit)?;
         }
+
+        // The last attempt needs no clone. Without a quota, it is the only attempt.
         let busy = || {
             Error::unavailable(
                 "the quota cannot be checked while files are being restored: try again",
@@ -268,6 +272,8 @@ impl KvCatalog {
                 return Ok(());
             }
         }
+
+        // Holding `totals` blocks commits, so this attempt cannot be invalidated.
         let _totals = self.totals.lock();
         self.try_count_deleted().map(drop)
     }
@@ -284,7 +290,7 @@ impl KvCatalog {
                 if node.nlink == 0 {
                     bytes = bytes.saturating_add(self.subtree_bytes(&node)?);
                 }
-                Ok(true)
+                Ok(())
             })?;
         }
         for folder in &before.folders {
@@ -316,7 +322,10 @@ impl KvCatalog {
     /// that may have a hard link elsewhere are not counted.
     fn subtree_bytes(&self, top: &Node) -> Result<u128> {
         let mut bytes = allocated_bytes_in(top.manifest_root());
-        let mut folders = Vec::from_iter(top.is_folder().then_some(top.id));
+        let mut folders = Vec::new();
+        if top.is_folder() {
+            folders.push(top.id);
+        }
         while let Some(folder) = folders.pop() {
             self.for_each_pair(&keys::entries(folder), |_, id| {
                 stop::check()?;
@@ -327,7 +336,7 @@ impl KvCatalog {
                     }
                     _ => {}
                 }
-                Ok(true)
+                Ok(())
             })?;
         }
         Ok(bytes)

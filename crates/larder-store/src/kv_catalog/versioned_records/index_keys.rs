@@ -19,10 +19,10 @@ pub(super) fn entry(table: RecordTable, index_key: &IndexKey, key: &[u8]) -> Vec
 }
 
 /// Returns the common prefix of the entries of all records with this key in an index.
-pub(super) fn entry_prefix(table: RecordTable, index_key: &IndexKey) -> Vec<u8> {
+pub(super) fn entry_prefix(table: RecordTable, (index, key): &IndexKey) -> Vec<u8> {
     [
-        keys::record_index(table, index_key.0),
-        escaped(&index_key.1),
+        keys::record_index(table, *index),
+        escaped(key),
         TERMINATOR.to_vec(),
     ]
     .concat()
@@ -80,6 +80,7 @@ impl Span {
             let (range_prefix, end) = match &scan.range {
                 RecordRange::All => (index_prefix.clone(), None),
                 RecordRange::Exact(key) => {
+                    // Appending a zero byte gives the next possible key.
                     (stored_key(key), Some([&stored_key(key)[..], &[0]].concat()))
                 }
                 RecordRange::StartsWith(key) => (stored_key(key), None),

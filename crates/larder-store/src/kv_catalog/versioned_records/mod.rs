@@ -187,7 +187,8 @@ pub(super) fn put_record(txn: &mut Txn<'_>, record: NewRecord) -> Result<()> {
         txn.write(index_keys::entry(table, index_key, &key), None);
     }
     for index_key in indexes.iter().filter(|new| !old_keys.contains(new)) {
-        if table.is_unique(index_key.0) {
+        let (index, _) = index_key;
+        if table.is_unique(*index) {
             let prefix = index_keys::entry_prefix(table, index_key);
             if !txn.keys_with_prefix(&prefix, 1)?.is_empty() {
                 return Err(Error::exists(
@@ -237,12 +238,12 @@ pub(super) fn remove_record(txn: &mut Txn<'_>, table: RecordTable, key: Vec<u8>)
 /// versions. Because it is based on the clock, it also exceeds any versions lost by restoring a
 /// backup.
 fn next_record_version(txn: &mut Txn<'_>) -> Result<RecordVersion> {
-    let last = txn
-        .read_before(keys::LAST_VERSION)?
-        .map(|bytes| keys::decode::<u64>(&bytes))
-        .transpose()?;
+    let last: u64 = match txn.read_before(keys::LAST_VERSION)? {
+        Some(bytes) => keys::decode(&bytes)?,
+        None => 0,
+    };
     let now_us = u64::try_from(txn.at.0 / 1000).unwrap_or_default();
-    let version = now_us.max(last.unwrap_or_default() + 1);
+    let version = now_us.max(last + 1);
     txn.write(keys::LAST_VERSION.to_vec(), Some(keys::encode(&version)));
     Ok(RecordVersion(version))
 }
@@ -257,11 +258,8 @@ fn report_record(
     let Some(project) = feed_project else {
         return Ok(());
     };
-    if txn
-        .feed_project
-        .replace(project)
-        .is_some_and(|other| other != project)
-    {
+    let previous_project = txn.feed_project.replace(project);
+    if previous_project.is_some_and(|other| other != project) {
         return Err(Error::invalid(
             "a commit cannot notify two projects of record changes",
         ));
@@ -279,13 +277,8 @@ fn report_record(
 /// `Invalid` if node changes would end up in another project's feed.
 pub(super) fn feed_project(txn: &Txn<'_>, own: ProjectNumber) -> Result<ProjectNumber> {
     let project = txn.feed_project.unwrap_or(own);
-    if project == own
-        || txn
-            .committed
-            .changes
-            .iter()
-            .all(|change| matches!(change, CatalogChange::Record { .. }))
-    {
+    let is_record = |change: &CatalogChange| matches!(change, CatalogChange::Record { .. });
+    if project == own || txn.committed.changes.iter().all(is_record) {
         return Ok(project);
     }
     Err(Error::invalid(format!(
