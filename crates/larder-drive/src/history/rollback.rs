@@ -62,7 +62,7 @@ impl TreeRestore<'_> {
         while let Some(folder) = rollback.pending.pop() {
             rollback.compare_folder(&folder)?;
         }
-        self.restore_links()
+        Ok(())
     }
 
     /// Returns true if the name `at` was removed from `file` while the file had other hard links.

@@ -122,6 +122,7 @@ impl<'a> TreeRestore<'a> {
 
     /// Commits the remaining operations, with the idempotency key of the restore.
     pub(super) fn finish(mut self, op_id: Option<OpId>) -> Result<Outcome> {
+        self.restore_links()?;
         self.batches.finish(op_id)?;
         Ok(self.outcome)
     }
@@ -192,7 +193,7 @@ impl<'a> TreeRestore<'a> {
             }
         }
 
-        self.restore_links()
+        Ok(())
     }
 
     fn count_entries(&self, folder: NodeId) -> Result<u64> {
@@ -319,7 +320,7 @@ impl<'a> TreeRestore<'a> {
     }
 
     /// Restores removed hard links. Runs last, once it is known which of their files exist.
-    pub(super) fn restore_links(&mut self) -> Result<()> {
+    fn restore_links(&mut self) -> Result<()> {
         let mut links = std::mem::take(&mut self.links);
         if links.is_empty() {
             return Ok(());

@@ -1,7 +1,7 @@
 //! Tests finding deletions by author and restoring them in bulk.
 
 use super::{Fixture, SECOND, path};
-use larder_core::{ErrorKind, Timestamp};
+use larder_core::{ErrorKind, NodeId, Timestamp};
 use larder_drive::{BulkRestore, ChangeFilter, CommitEvent};
 use larder_testkit::scaled;
 use std::sync::Arc;
@@ -190,4 +190,30 @@ fn restores_thousands_of_deletions_in_one_commit() {
     assert_eq!(f.restore_matching(&by_user("ann")).paths.len(), files);
     assert_eq!(f.tree().len(), files);
     assert_eq!(commits.load(Ordering::Relaxed), 1);
+}
+
+#[test]
+fn restores_removed_hard_links() {
+    for removed in [&["/b"][..], &["/a", "/b"]] {
+        let f = Fixture::new();
+        f.put("/a", "content");
+        f.link("/a", "/b");
+        let before = f.tree();
+        for name in removed {
+            f.rm(name);
+        }
+
+        let deletions = f
+            .drive
+            .catalog()
+            .deleted(NodeId::ROOT, None)
+            .expect("the history is readable");
+        let restored = f
+            .drive
+            .history()
+            .undelete_many(&f.actor, deletions)
+            .expect("the files are restored");
+        assert_eq!(restored.paths.len(), removed.len());
+        assert_eq!(f.tree(), before);
+    }
 }

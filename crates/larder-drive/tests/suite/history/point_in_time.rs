@@ -19,7 +19,7 @@ impl Fixture {
             .expect("the file is renamed");
     }
 
-    fn link(&self, from: &str, to: &str) {
+    pub(super) fn link(&self, from: &str, to: &str) {
         self.advance_secs(1);
         let node = self.drive.resolve(&path(from)).expect("path exists").id;
         let (parent, name) = self.location(to);
