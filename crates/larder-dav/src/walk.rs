@@ -221,8 +221,11 @@ impl Walk {
             budget: &LookupBudget::default(),
         };
         let resolved = tree.walk(folder, std::slice::from_ref(name), FinalSymlink::Follow);
-        let Ok(Resolved::Found(target)) = resolved else {
-            return Ok(None);
+        let target = match resolved {
+            Ok(Resolved::Found(target)) => target,
+            // Leaving the link out would tell a sync client that the file was deleted.
+            Err(error) if error.is_transient() => return Err(error),
+            _ => return Ok(None),
         };
         if target.node.is_folder() && !self.shows_linked_folders {
             return Ok(None);

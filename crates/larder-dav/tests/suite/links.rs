@@ -1,10 +1,11 @@
 //! Tests symbolic links, hard links and special files, which WebDAV cannot represent.
 
 use crate::support::{Server, noise};
-use larder_core::{Name, NodeContent, NodeId, NodeKind, Role};
+use larder_core::{ErrorKind, Name, NodeContent, NodeId, NodeKind, Role};
 use larder_dav::{DavService, DavSettings};
 use larder_store::catalog::NewNode;
 use larder_store::{Durability, Op};
+use larder_testkit::faulty::{Faults, StoreCall};
 
 fn create_node(server: &Server, parent: NodeId, name: &str, kind: NodeKind, content: NodeContent) {
     let id = server.drive.catalog().new_id().expect("an id is reserved");
@@ -302,4 +303,24 @@ fn all_paths_of_a_request_share_one_lookup_budget() {
         "{}",
         rejected.text()
     );
+}
+
+/// A sync client deletes its copy of a file that a complete listing leaves out.
+#[test]
+fn a_transient_error_does_not_hide_a_link() {
+    let faults = Faults::default();
+    let server = Server::with_faults(&faults);
+    server.put("/dav/home/file", "content");
+    link(&server, "", "to-file", "file");
+
+    for successful_reads in 0..30 {
+        faults.fail(StoreCall::Read, successful_reads, 1, ErrorKind::Unavailable);
+        let listing = server.send("PROPFIND", "/dav/home/", &[("Depth", "1")], "");
+        faults.clear();
+        assert!(
+            listing.status == 503 || listing.text().contains("/to-file"),
+            "after {successful_reads} reads: {}",
+            listing.text()
+        );
+    }
 }
