@@ -561,6 +561,16 @@ impl<'a> PublishScan<'a> {
                         interim: None,
                         base,
                     });
+                    if node.mode != change_token.mode {
+                        let attrs = Attrs {
+                            mode: Some(change_token.mode),
+                            ..Attrs::default()
+                        };
+                        ops.push(Op::SetAttrs {
+                            node: node.id,
+                            attrs,
+                        });
+                    }
                     node.id
                 }
                 _ => {

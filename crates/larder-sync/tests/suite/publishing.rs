@@ -14,6 +14,7 @@ use larder_sync::{Publication, PublishSettings, PublishStatus};
 use larder_testkit::Server;
 use larder_testkit::faulty::StoreCall;
 use std::fs;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread;
@@ -263,4 +264,22 @@ fn recreated_folder_is_published_once() {
         thread::yield_now();
     }
     assert_eq!(publication.status().skipped_count, 0);
+}
+
+#[test]
+fn new_mode_is_published_along_with_new_content() {
+    let temp = tempfile::tempdir().expect("the temporary folder is created");
+    let script = temp.path().join("script");
+    let device = Device::new(&Server::new(), &Arc::default());
+
+    for (content, mode) in [("draft", 0o644), ("#!/bin/sh", 0o700)] {
+        fs::write(&script, content).expect("the file is written");
+        fs::set_permissions(&script, fs::Permissions::from_mode(mode)).expect("the mode is set");
+        assert_eq!(publish(&device, temp.path(), None), None);
+
+        let path = DrivePath::parse("/script").expect("the path is valid");
+        let node = device.deps.drive.resolve(&path).expect("the file exists");
+        assert_eq!(node.size_bytes(), content.len() as u64);
+        assert_eq!(u32::from(node.mode), mode);
+    }
 }
