@@ -106,11 +106,12 @@ impl Timetable {
     }
 
     /// Reverses [`Timetable::disabled`]. A timetable that is not disabled is returned unchanged.
-    pub fn enabled(&self) -> Self {
+    /// `direction` is the one for which the timetable was parsed.
+    pub fn enabled(&self, direction: Direction) -> Self {
         let Some(original) = self.text.strip_prefix(DISABLED) else {
             return self.clone();
         };
-        Self::parse(original, Direction::Up).unwrap_or_else(|_| self.clone())
+        Self::parse(original, direction).unwrap_or_else(|_| self.clone())
     }
 
     /// Parses a plain limit (`2MiB/s`, `off`), a limit with windows, or an rclone timetable, any of

@@ -93,9 +93,20 @@ fn a_disabled_limit_can_be_enabled_again() {
         );
         assert_eq!(parse(&disabled.to_string()), disabled);
         assert_eq!(
-            (disabled.enabled(), parse(text).enabled()),
+            (
+                disabled.enabled(Direction::Up),
+                parse(text).enabled(Direction::Up)
+            ),
             (parse(text), parse(text))
         );
     }
     assert_eq!(parse("off").disabled(), parse("off"));
+}
+
+#[test]
+fn enabling_a_limit_keeps_its_direction() {
+    for direction in [Direction::Up, Direction::Down] {
+        let limit = Timetable::parse("08:00,10M:100k", direction).expect("the limit is valid");
+        assert_eq!(limit.clone().disabled().enabled(direction), limit);
+    }
 }

@@ -6,7 +6,7 @@ use crate::reply::{HandlerResult, Reply};
 use crate::values::user_limits::{UserLimits, UserLimitsHandle};
 use larder_api_common::Failure;
 use larder_core::{Error, Result};
-use larder_policy::{MIN_RATE_BYTES_PER_S, Rate, Timetable};
+use larder_policy::{Direction, MIN_RATE_BYTES_PER_S, Rate, Timetable};
 use larder_rest_proto::words;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -78,8 +78,8 @@ pub(crate) fn set(call: &ApiCall) -> HandlerResult {
     };
     let UserLimits { up, down } = limiter(call)?.limits(call.require_caller()?, None, None)?;
     let enabled = UserLimits {
-        up: up.enabled(),
-        down: down.enabled(),
+        up: up.enabled(Direction::Up),
+        down: down.enabled(Direction::Down),
     };
     get_or_set_limits(call, Some(disable_unless(enabled, is_enabled)))
 }
@@ -182,12 +182,13 @@ impl NewBandwidthLimits {
 impl BandwidthLimits {
     fn from_limits(limits: &UserLimits) -> Self {
         let UserLimits { up, down } = limits;
-        let speed = |limit: &Timetable| limit.enabled().lowest_rate().map(Rate::bytes_per_s);
+        let enabled_up = up.enabled(Direction::Up);
+        let enabled_down = down.enabled(Direction::Down);
+        let speed = |limit: &Timetable| limit.lowest_rate().map(Rate::bytes_per_s);
 
         // There is only one list of windows, so the limited directions have to agree on it.
-        let enabled_limits = [up.enabled(), down.enabled()];
-        let mut window_lists = enabled_limits
-            .iter()
+        let mut window_lists = [&enabled_up, &enabled_down]
+            .into_iter()
             .filter(|limit| !limit.is_off())
             .map(Timetable::windows);
         let windows = window_lists.next().unwrap_or_default();
@@ -202,8 +203,8 @@ impl BandwidthLimits {
         Self {
             throttle_start_hour: hours.map(|(from, _)| from),
             throttle_end_hour: hours.map(|(_, to)| to),
-            upload_speed_limit: speed(up),
-            download_speed_limit: speed(down),
+            upload_speed_limit: speed(&enabled_up),
+            download_speed_limit: speed(&enabled_down),
             throttle_enabled: !(up.is_off() && down.is_off()),
             windows,
             upload_limit: up.to_string(),
