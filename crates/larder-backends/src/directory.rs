@@ -118,7 +118,7 @@ impl Directory {
         work: impl FnOnce(&OwnedFd, &str) -> io::Result<T> + Send + 'static,
     ) -> Result<T> {
         stop::check()?;
-        // This also keeps objects apart from temporary files, whose names begin with a dot.
+        // Rejecting a leading dot rules out both `..` and the names of temporary files.
         let has_invalid_part = name
             .split('/')
             .any(|part| part.is_empty() || part.starts_with('.'));

@@ -28,10 +28,15 @@ const MIN_BYTES_PER_S: u64 = 512 << 10;
 /// to expire.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Renews the lease. The condition on the stop column detects a database that has been rolled back.
+// In these statements, `$1` is the drive's name and `token` is the primary's fencing token. `beat`
+// is the heartbeat counter, and `stop` is the log position at which a row or the WAL tail ends.
+
+/// Renews the lease, unless the WAL tail ends before `$3`, which means that the database has been
+/// rolled back.
 const RENEW: &str = "UPDATE larder_drives SET beat = beat + 1 \
     WHERE name = $1 AND token = $2 AND stop >= $3 RETURNING true";
-/// Checks the fencing token and the row order, and inserts the bytes, all in one statement.
+/// Inserts the row for the positions `$3..$4`, provided that the WAL tail ends at `$3`, or already
+/// ends at `$4` because this is a retry.
 const APPEND: &str = "WITH owned AS (
         UPDATE larder_drives SET stop = $4, beat = beat + 1
         WHERE name = $1 AND token = $2 AND stop IN ($3, $4) RETURNING name
@@ -39,6 +44,7 @@ const APPEND: &str = "WITH owned AS (
         INSERT INTO larder_tail (drive, start, stop, body) SELECT name, $3, $4, $5::bytea FROM owned
         ON CONFLICT DO NOTHING
     ) SELECT true FROM owned";
+/// Moves the end of the WAL tail from `$3` to `$4` without inserting a row.
 const RESET: &str = "UPDATE larder_drives SET stop = $4, beat = beat + 1
     WHERE name = $1 AND token = $2 AND stop IN ($3, $4) RETURNING true";
 /// Deletes the oldest WAL tail rows and returns their count. It does not lock the drive's row, so
@@ -260,10 +266,12 @@ impl TailStore for PrimaryLease {
         let position = to_signed(position);
         let lease = self.lease.clone();
         self.driver.run(async move {
-            let before = lease.tail_end.fetch_min(position, Ordering::SeqCst);
-            lease.trim(before).await?;
+            // If the end moves backward, lower `tail_end` first, so that a concurrent renewal does
+            // not mistake the reset for a rollback.
+            let old_end = lease.tail_end.fetch_min(position, Ordering::SeqCst);
+            lease.trim(old_end).await?;
             lease
-                .execute_and_renew(&lease.appends, RESET, &[&before, &position], SHORT_TIMEOUT)
+                .execute_and_renew(&lease.appends, RESET, &[&old_end, &position], SHORT_TIMEOUT)
                 .await?;
             lease.tail_end.store(position, Ordering::SeqCst);
             Ok(())
