@@ -84,8 +84,9 @@ impl Engine {
             return Ok(());
         }
 
+        // Empty the memtables now, so that the next checkpoint needs less space.
         let checkpointed = self.checkpoint();
-        // A change that frees space is accepted as long as the log has space for it.
+        // A write that may use the reserve is admitted even if that checkpoint has failed.
         if reserved == 0 {
             return Ok(());
         }
@@ -139,7 +140,8 @@ impl Engine {
         if free >= needed {
             return Ok(());
         }
-        // If the reserve is not enough, releasing it would only let the next changes use it up.
+        // Release the reserve only if the checkpoint then fits. Otherwise later writes would use
+        // up the released space for nothing.
         if free + reserve_bytes >= needed {
             let was_released = self.reserve.release();
             if was_released {
@@ -166,8 +168,8 @@ fn frees_space(batch: &WriteBatch) -> bool {
     for (key, value) in &batch.edits {
         match value {
             None => deleting_edits += 1,
-            // A permanent deletion takes two edits: the mark, and the record that the next purge
-            // deletes.
+            // Marking a node or version for the next purge writes two keys instead of deleting
+            // any. Count both, because the purge then frees the content.
             Some(value) if is_purge_mark(&key_in_project(key), value) => deleting_edits += 2,
             Some(_) => {}
         }

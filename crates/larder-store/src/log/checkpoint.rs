@@ -104,7 +104,8 @@ impl Engine {
             return Ok(());
         }
 
-        // Writing the index also creates files, so make sure that the directory is still ours.
+        // Writing the index creates files by path. If the data directory has been moved or
+        // replaced, they could end up in another store.
         self.appender.check_in_place()?;
         self.check_checkpoint_space(&frozen)?;
         // The index must never be ahead of the durable log, which is the source of truth after a

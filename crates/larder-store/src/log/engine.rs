@@ -326,8 +326,8 @@ impl Engine {
         let mut may_compress = true;
         let mut payloads = self.payloads_for(project, &batch, may_compress)?;
         match self.raise_format(&payloads) {
-            // The format cannot be raised on a full disk. Retry without compression, because this
-            // batch may free space.
+            // Compressed records need a newer format version, but the disk is too full to rewrite
+            // the superblock. Do without compression, because this batch may free space.
             Err(error) if error.kind().is_full() => {
                 may_compress = false;
                 payloads = self.payloads_for(project, &batch, may_compress)?;
@@ -338,8 +338,8 @@ impl Engine {
 
         let mut log = self.appender.lock()?;
         let headers = self.reserve.with_reserve(|| log.append_batch(&payloads))?;
-        // Possession records accompany the chunks of an upload. Neither has to be durable before
-        // the upload is committed, so responses need not wait for them.
+        // In a cluster, responses wait until all visible batches are replicated. A batch that only
+        // records which project possesses a chunk can wait until its upload is committed.
         if !only_adds_possession(&batch) {
             log.mark_visible();
         }
@@ -463,7 +463,8 @@ impl Engine {
         let end = log.end();
         log.release();
         let mut checkpointer = self.checkpointer.lock();
-        // A checkpoint may have moved past `end` since the lock was released.
+        // Estimate the log's growth since the last checkpoint. The subtractions saturate, because a
+        // checkpoint may have moved past `end` since the lock was released.
         let segments = u64::from(
             end.segment()
                 .saturating_sub(checkpointer.checkpoint.segment()),

@@ -76,6 +76,7 @@ impl Engine {
             limit,
         };
         while reader.changes.len() < limit && reader.position < end {
+            // Jump to the next record with entries if the feed index knows it. Otherwise scan.
             let next = self.next_record_with_changes(&reader, end);
             if let Some(next) = next
                 && next != reader.position
@@ -124,6 +125,8 @@ impl Engine {
             .map(|next| next.min(end))
     }
 
+    /// Adds the entries from one segment to `reader`, and advances its position. Returns at the
+    /// reader's limit, at `end`, or when the next entry is in another segment.
     fn read_feed(
         &self,
         records: &mut RecordReader,
@@ -159,8 +162,8 @@ impl Engine {
             records.skip(&header);
             reader.position = records.position();
 
-            // Once the limit is reached, do not skip ahead, because the cursor must not depend on
-            // concurrent writes.
+            // Skip ahead to the next record with entries, but only below the limit. At the limit,
+            // the position becomes the returned cursor, which must not depend on concurrent writes.
             if reader.changes.len() < reader.limit
                 && let Some(next) = self.next_record_with_changes(reader, end)
             {

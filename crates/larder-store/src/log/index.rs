@@ -186,7 +186,7 @@ impl Index {
     ) -> impl Iterator<Item = Result<KeyValue>> {
         let end = prefix_end(prefix);
         let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        // Never return the index's own key.
+        // Always start after `COMPLETE_TO_KEY`, which is internal to the index.
         let start = match start {
             Bound::Included(key) | Bound::Excluded(key) if key > COMPLETE_TO_KEY => start,
             _ => Bound::Excluded(COMPLETE_TO_KEY),

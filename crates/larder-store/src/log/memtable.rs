@@ -65,6 +65,7 @@ fn key_prefix(key: &[u8]) -> u64 {
     start[..len].copy_from_slice(&key[..len]);
     let kind = u64::from(start[0]) << 56;
     let rest = u128::from_be_bytes(start) << 8;
+    // The top bit of the kind is set in the keys of all projects except `home`.
     let is_home_key = start[0] < 0x80;
     if is_home_key {
         return kind | id_prefix(rest);
@@ -296,6 +297,7 @@ impl Memtables {
             if let Some((key, _)) = &indexed
                 && edited != Some(key.as_slice())
             {
+                // The index's key is smaller, so the edit waits for a later round.
                 edited = None;
             }
 

@@ -165,14 +165,15 @@ impl RecordReader {
                     unreadable = 0;
                 }
                 Err(_) if read_ahead > 0 => {
-                    // Try again without read-ahead, up to the end of the block.
+                    // The bad block may be further ahead. Undo the step above, and retry with a
+                    // read that stops at the end of this block.
                     self.position.0 -= 1;
                     read_ahead = 0;
                     continue;
                 }
                 Err(error) if unreadable > MAX_UNREADABLE_BYTES => return Err(error),
                 Err(_) => {
-                    // Move to the last byte of the unreadable block.
+                    // Move to the last byte of the unreadable block, which the next round skips.
                     self.position.0 += bytes_to_block_end as u64 - 1;
                     unreadable += bytes_to_block_end;
                     all_read = false;

@@ -98,8 +98,8 @@ impl GroupCommit {
             match outcome {
                 Ok(()) => {
                     state.durable = covered;
-                    // Start the next sync before waking the waiters of this one, to keep the disk
-                    // busy.
+                    // To keep the disk busy, first wake one caller that needs the next sync. That
+                    // caller then runs it.
                     self.condvar_for(number + 1).notify_one();
                 }
                 Err(error) => {

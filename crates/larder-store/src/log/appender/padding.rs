@@ -72,8 +72,8 @@ impl Padding {
     /// Writes new padding, if needed, before a sync of the current segment `file`. The log ends at
     /// `log_end`, and the caller must hold the log lock.
     pub(super) fn extend(&mut self, file: &DiskFile, log_end: LogPosition) {
-        // If a new segment was started since the last sync, this exceeds 1 GiB and so does not
-        // count as small.
+        // The high bits of a position are the segment number. If a new segment was started since
+        // the last sync, the difference is therefore huge, and the sync does not count as small.
         let appended = log_end.0.saturating_sub(self.last_sync_end.0);
         self.last_sync_end = log_end;
         let is_small = appended <= SMALL_SYNC_BYTES;

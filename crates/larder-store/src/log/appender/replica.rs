@@ -11,15 +11,16 @@ use std::sync::Arc;
 
 /// The maximum number of log bytes per row.
 const MAX_ROW_BYTES: u32 = 4 << 20;
-/// A row that skips bytes still repeats this many, so that a failover can check that it continues
-/// the backup.
+/// When a row skips bytes because the backup has them, it still includes this many of the last
+/// ones. A failover compares them to check that the row continues the backup.
 const OVERLAP_BYTES: u32 = 4 << 10;
 
 /// The remote replica of the WAL tail.
 pub(crate) struct Replica {
     store: Arc<dyn TailStore>,
     remote: Arc<RemoteLog>,
-    /// A sync of more bytes than this also requests an upload, which may well overtake the rows.
+    /// A sync of more bytes than this also requests an upload to the backup. If the upload finishes
+    /// first, the remaining rows are skipped.
     large_bytes: u64,
     /// The log position at which the last row ends.
     replicated_end: Mutex<LogPosition>,
@@ -44,8 +45,9 @@ impl Replica {
     /// Replicates the log up to `end`. Calls `while_waiting` once while the last row is in flight,
     /// unless an earlier row fails.
     ///
-    /// Even if the backup has all of the bytes, a row is stored, because only the tail is fenced.
-    /// That row proves that the backup entry was stored before the next primary looked for it.
+    /// A row is stored even if the backup has all of the bytes, because only the tail rejects the
+    /// writes of a replaced primary. If the row is accepted, no failover has happened yet, so the
+    /// next primary will find the bytes in the backup.
     pub(super) fn store(
         &self,
         segments: &Segments,
@@ -62,12 +64,13 @@ impl Replica {
         let mut pending: Option<backup_format::PendingRow<'_>> = None;
         while *replicated_end < end {
             let stored_end = uploads.stored_end();
-            // Offset 0 is avoided because it marks a row that continues from the previous segment.
+            // Skip ahead to just before the end of the backup. Never skip to offset 0, because a
+            // failover assumes that a row at offset 0 directly follows the previous segment.
             let overlap_offset = stored_end.offset().saturating_sub(OVERLAP_BYTES).max(1);
             let start = LogPosition::new(stored_end.segment(), overlap_offset).max(*replicated_end);
             let read = read_row(segments, start..end.max(stored_end));
-            // Bytes that have reached the backup in the meantime may have been offloaded during the
-            // read.
+            // If the backup advanced during the read, the bytes may have been offloaded before we
+            // read them. Discard the result and start over.
             if uploads.stored_end() != stored_end {
                 continue;
             }

@@ -21,7 +21,8 @@ struct State {
     log_end: LogPosition,
     /// The end of the last commit at the previous decision.
     committed_end: LogPosition,
-    /// The number of bytes that still have to go through the database.
+    /// How many more bytes must be written before writers may bypass the database again. Commits
+    /// and upload timeouts raise it.
     bytes_until_bypass: u64,
 }
 
@@ -43,7 +44,8 @@ impl Bypass {
         while self.decide_to_bypass(context) {
             let stored_end = uploads.stored_end();
             let backlog_start = stored_end.max(appender.durable_end());
-            // One half of the window is written while the other half is uploaded.
+            // The backlog may grow to `window_bytes`. Request an upload at half of that, so that
+            // writers can fill the other half in the meantime.
             let unrequested = backlog_start.max(uploads.requested_end())..end;
             if segments.bytes_in(unrequested) >= settings.window_bytes / 2 {
                 uploads.request(end);
@@ -78,8 +80,8 @@ impl Bypass {
             state.bytes_until_bypass = state.bytes_until_bypass.saturating_sub(written_bytes);
         }
         if committed_end != state.committed_end {
-            // If someone's commit is waiting behind an upload, more of their commits are likely to
-            // follow.
+            // Someone has committed, and more commits are likely, so suspend the bypass. Suspend
+            // it for longer if the commit is waiting behind a large backlog.
             let is_delayed =
                 segments.bytes_in(appender.durable_end()..committed_end) > settings.large_bytes();
             let bytes = if is_delayed {
@@ -93,7 +95,7 @@ impl Bypass {
         state.committed_end = committed_end;
 
         let is_healthy = context.progress.lock().status.error.is_none();
-        // A backup that has fallen this far behind is slower than the database.
+        // Do not bypass if the backup is two windows behind, because the database is then faster.
         state.bytes_until_bypass == 0
             && is_healthy
             && context.unsent_bytes() < 2 * settings.window_bytes

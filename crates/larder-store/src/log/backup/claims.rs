@@ -83,7 +83,8 @@ pub(super) fn plan_reclaim(remote: &RemoteLog) -> Result<Option<(u32, BackupMani
         return Ok(None);
     };
 
-    // After an interrupted reclaim, the last marker is ours but the newest manifest is not.
+    // There is nothing to reclaim if both the last marker and the newest manifest are ours. The
+    // marker alone is not enough, because an interrupted reclaim may have written it.
     let author = primaries::primary(objects, newest.entries.epoch)?;
     if marker.token == local.token && author.is_some_and(|author| author.token == local.token) {
         return Ok(None);

@@ -57,7 +57,7 @@ impl IndexSnapshot {
     pub(super) fn take(engine: &Engine, mut compacted: BTreeSet<u32>) -> Result<Self> {
         let end = engine.appender.end();
         engine.checkpoint()?;
-        // The first checkpoint may only have completed an earlier one that had failed.
+        // After a failed checkpoint, the next call only finishes that one, and stops before `end`.
         if engine.superblock.lock().checkpoint < end {
             engine.checkpoint()?;
         }
@@ -164,6 +164,7 @@ impl ManifestDraft {
         let start = LogPosition::new(number, range.start);
         let mut bytes = segments.read_exact(start, range.len())?;
         let delta_bytes = &self.manifest.delta_bytes;
+        // `delta_bytes` holds the bytes just before `manifest.end`.
         let deltas_start_here = start.0 + delta_bytes.len() as u64 == self.manifest.end.position.0;
         if deltas_start_here {
             for (byte, sent) in bytes.iter_mut().zip(delta_bytes) {

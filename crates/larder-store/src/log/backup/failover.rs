@@ -130,16 +130,19 @@ pub(super) fn prepare_failover(
         last_primary.is_some_and(|(_, marker)| is_this_directory(remote, marker.as_ref()));
     let keeps_local_data = match &previous {
         Some(previous) if was_primary && remote.local().has_tail => {
-            // An initial end of 0 means that the database may have been lost, in which case it
-            // cannot have any writes that are missing from this disk.
-            (tail.initial_end() == 0 || is_intact(remote, deps)?)
+            // Keep the local data only if the database has no writes that this disk lacks. An empty
+            // database, such as the replacement for a lost one, cannot have any.
+            let is_database_empty = tail.initial_end() == 0;
+            (is_database_empty || is_intact(remote, deps)?)
                 && has_last_bytes(remote, previous, tail)?
         }
+        // A primary that ran without a WAL tail may have the only copy of its last writes.
         Some(_) => was_primary,
+        // There is no backup yet to replace the local data with.
         None => true,
     };
 
-    // Only the last primary's disk has the changes that lost entries contained.
+    // If the backup has lost entries, only the last primary's disk still has their changes.
     let can_repair = was_primary && keeps_local_data;
     if !lost.is_empty() && !can_repair {
         return Err(
@@ -151,7 +154,7 @@ pub(super) fn prepare_failover(
     // the marker would make a stale directory look like the last primary's, and would fence a
     // server that has continued the backup without the database.
     if keeps_local_data {
-        // Save the local state, which holds the token for the marker.
+        // An empty update saves the local state, so the token is durable before a marker uses it.
         remote.update(|_| {})?;
     } else {
         replace_local_data(remote, deps, &require_complete(previous.clone())?, tail)?;

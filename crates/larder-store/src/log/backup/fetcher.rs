@@ -198,7 +198,7 @@ impl Fetcher {
         self.offloader.make_room_for(len);
 
         let is_open = || !engine.checkpointer.lock().closing;
-        // The run may have arrived with a region while it was queued.
+        // While the run was queued, another read may have fetched this part of the segment.
         let is_needed = run
             .iter()
             .any(|(_, at)| engine.segments.is_offloaded(at.position, at.stored_len));
@@ -212,6 +212,7 @@ impl Fetcher {
             }
             remote.write_back(&*engine.segments.file(at.segment())?, at, bytes)
         };
+        // A small run may be fetched together with its surroundings. Otherwise, fetch only the run.
         let is_fetched = remote.fetch_region(first.position, len as u32, write_back)?;
         if !is_fetched {
             let Some(bytes) = remote.read(first.position, len as u32)? else {

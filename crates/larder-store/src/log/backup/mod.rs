@@ -136,6 +136,7 @@ pub(super) fn open(
     if !has_backup(disk.root()) || (tail.is_none() && remote.local().has_tail) {
         remote.update(|local| local.has_tail = false)?;
     }
+    // Version 4 marks a store that cannot be opened without its backup.
     engine.change_format(|_| Version::Four)?;
 
     let capacity_bytes = match backup.settings.drive_bytes {
@@ -420,7 +421,8 @@ impl LogBackup {
             self.context.report_loss(&lost);
             return Err(primaries::lost_error(&lost));
         }
-        // Saving the state during or after `detach` would attach the store to its backup again.
+        // `detach` deletes the state file under the uploader's lock. Check again under that lock,
+        // because recreating the file would attach the store to its backup again.
         let _uploader = self.uploader.lock();
         if self.needs_fetch_back() {
             self.context
@@ -452,8 +454,8 @@ impl LogBackup {
         let _pause = self.offloader.pause();
         let abandons_store = loss == AcceptedLoss::AllOffloaded;
         let is_abandoned = &self.context.remote.objects.is_abandoned;
-        // The uploader must not see an abandoned store, because it would take it for an emptied
-        // one.
+        // While `is_abandoned` is set, every object reads as missing. Block the uploader during
+        // that time, or it would conclude that the bucket has been emptied.
         let uploader = if abandons_store {
             Some(self.uploader.lock())
         } else {
@@ -471,15 +473,16 @@ impl LogBackup {
             return Err(primaries::lost_error(&lost).with_hint(hint));
         }
 
-        // Holes may remain, and recovery would take one after the checkpoint for the end of the
-        // log. The first checkpoint may only complete an earlier one that had failed.
+        // Move the checkpoint past any remaining holes, because recovery would mistake a hole for
+        // the end of the log. This takes two calls if the first only finishes a failed checkpoint.
         if self.has_offloaded() {
             self.context.engine.checkpoint()?;
             self.context.engine.checkpoint()?;
         }
 
         let mut uploader = self.uploader.lock();
-        // This order ensures that after a crash the store is still attached to its backup.
+        // Switch to version 3, the format without a backup, before removing the state file. After
+        // a crash in between, the store is simply still attached.
         self.context.engine.change_format(|_| Version::Three)?;
         uploader.detach();
         self.context.remote.disk.remove(local::FILE_NAME)?;

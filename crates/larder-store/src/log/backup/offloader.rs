@@ -130,7 +130,8 @@ impl Offloader {
         self.bytes_until_check
             .store(min_headroom / CHECKS_PER_HEADROOM, Ordering::Relaxed);
 
-        // Both writers and fetches need headroom, and they stop at different levels.
+        // Writers and fetches must each leave a different amount of disk space free. Go by
+        // whichever has less room left.
         let free = engine
             .reserve
             .available_bytes()?
@@ -180,6 +181,7 @@ impl Offloader {
         numbers.sort_by_key(|number| last_uses.get(number));
         let offloads_everything = bytes == u64::MAX;
         if !offloads_everything {
+            // A segment that is unused since startup may have been offloaded by an earlier process.
             for number in &numbers {
                 if !last_uses.contains_key(number) {
                     self.detect_offloaded(*number);
@@ -188,7 +190,8 @@ impl Offloader {
         }
 
         let mut freed = 0;
-        // The second pass may also offload the segment metadata that the first pass left.
+        // A segment loses its large payloads first, and its metadata only on a later visit. Two
+        // passes allow both steps in one call.
         for _ in 0..2 {
             let mut total = self.occupied_bytes();
             let mut total_meta_bytes: u64 = numbers
@@ -202,6 +205,7 @@ impl Offloader {
                     None => true,
                     // Nothing is left on disk.
                     Some(0) => false,
+                    // Only metadata is left, which stays unless metadata takes most of the space.
                     Some(_) => total_meta_bytes > total / 2,
                 };
                 if freed >= bytes || !is_worthwhile || !self.is_in_backup(*number)? {
@@ -228,9 +232,9 @@ impl Offloader {
         Ok(freed)
     }
 
-    /// Returns true if the object store has all objects of segment `number` right now. After a
-    /// loss, returns false for every segment until the backup is being checked, because the
-    /// manifests may be gone too.
+    /// Returns true if the object store has all objects of segment `number` right now. Once any
+    /// object is found to be lost, the manifests may be gone too, so this returns false for every
+    /// segment until a check of the backup has begun.
     fn is_in_backup(&self, number: u32) -> Result<bool> {
         let BackupContext {
             remote, progress, ..
@@ -255,7 +259,8 @@ impl Offloader {
             Ok(loss.map(|_| name.clone()))
         });
         if checked.is_err() && stop::check().is_ok() {
-            // Keep other writers from waiting for the same timeout.
+            // The request failed, and not because it was canceled. Mark the store as unreachable,
+            // so that other writers do not wait for the same timeout.
             progress.lock().is_unreachable = true;
         }
 

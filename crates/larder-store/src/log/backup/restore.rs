@@ -64,7 +64,7 @@ struct Losses {
 }
 
 impl Losses {
-    /// Records `names`, or returns an error if that would lose data against the user's will.
+    /// Records the lost objects in `names`. If there are any, fails unless losses are accepted.
     fn add(&self, names: &[String]) -> Result<()> {
         if !names.is_empty() && !self.are_accepted {
             return Err(primaries::lost_error(names).with_hint(
@@ -135,12 +135,13 @@ fn restore_with(
 
     let last_epoch = primaries::last_epoch(objects, NO_EPOCH)?;
     let newest = primaries::find_newest(objects, last_epoch, None, MAX_DELTAS)?;
-    // A gap does not matter for a restore point before it.
-    let is_before_gap = match (mode, &newest.manifest) {
+    // Lost entries hide only the changes after the newest readable manifest, so they do not affect
+    // a restore point at or before that manifest.
+    let predates_lost_entries = match (mode, &newest.manifest) {
         (RestoreMode::Inspect { at: Some(at) }, Some(manifest)) => at <= manifest.time,
         _ => false,
     };
-    if !is_before_gap {
+    if !predates_lost_entries {
         losses.add(&newest.lost)?;
     }
 
@@ -324,7 +325,8 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
     let disk = &remote.disk;
     let index = require_index(target)?;
     let previous = remote.local();
-    // The index matches the recorded manifest only if the directory has never been opened.
+    // Reuse the index from an earlier download, unless the directory has a superblock. With a
+    // superblock, the store may have been opened since then, which changes the index.
     let has_index = previous.manifest.index.as_ref() == Some(index)
         && !disk.path(superblock::FILE_NAME).exists();
     let reusable = reusable_segments(&previous.manifest, target);
@@ -368,6 +370,8 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
     }
     remote.update(|local| local.manifest = target.clone())?;
 
+    // Opening the store replays the log that the index does not cover, so fetch the metadata of
+    // those segments now.
     let first_replayed = if is_index_lost {
         0
     } else {
@@ -388,7 +392,8 @@ fn download_with(remote: &RemoteLog, target: &BackupManifest, losses: &Losses) -
     });
 
     if is_index_lost || !losses.names.lock().is_empty() {
-        // If the restore is interrupted, the next attempt must come across the same losses.
+        // Forget what was downloaded. If the restore is interrupted, the next attempt then starts
+        // over and finds the same losses, instead of reusing incomplete files.
         remote.update(|local| {
             local.manifest.segments.clear();
             local.manifest.index = None;
@@ -420,8 +425,8 @@ fn salvage_parts(
         if loss.is_some() {
             let (name, range) = part;
             losses.add(std::slice::from_ref(name))?;
-            // Replace the holes with zeros, because a scrub takes a hole for offloaded data and
-            // skips it.
+            // The lost bytes are still holes, which a scrub would skip as offloaded. Holes read as
+            // zeros, so writing the range back to itself fills them and lets a scrub find the loss.
             let bytes = file.read_at(range.start.into(), range.len())?;
             file.write_at(&mut [IoSlice::new(&bytes)], range.start.into())?;
         }
@@ -450,11 +455,11 @@ fn reusable_segments(
             .take_while(|(local, wanted)| local == wanted)
             .count();
 
-        // A finished segment may have holes locally, so it cannot be reused as the unfinished last
-        // segment, which must have none.
         let is_reusable = if wanted.is_finished {
+            // `download_segments` fetches no parts of a finished segment, so all must match.
             shared_parts == wanted.parts.len()
         } else {
+            // An unfinished segment must have no holes, but a finished local one may have some.
             !local.is_finished
         };
         if is_reusable {
@@ -574,13 +579,16 @@ pub(super) fn append_tail(
         Ok(())
     };
 
+    // The end of the log that has been restored so far.
     let mut end = target.end.position;
     write(end, &target.delta_bytes)?;
     if let Some(tail) = tail {
         // Include the row that ends exactly at the end of the backup, so that it can be compared.
         tail.for_each_row(end.0 - 1, &mut |row| {
             let bytes = remote.objects.decrypt(&row_name(row.end), row.body)?;
-            // A row skips bytes that were in the backup, so check that this manifest has them too.
+            // A row covers `row.start..row.end`, but omits the leading bytes that were already in
+            // the backup, so its data begins at `first_byte`. Both positions must lie within the
+            // restored log, except that `first_byte` may also be the start of a new segment.
             let first_byte = LogPosition(row.end.saturating_sub(bytes.len() as u64));
             let starts_segment = first_byte.offset() == 0;
             let skips_missing_bytes = first_byte > end && !starts_segment;
@@ -588,6 +596,7 @@ pub(super) fn append_tail(
                 return Err(gap_error());
             }
 
+            // The row's bytes before `end` must match the restored log. The rest is appended.
             let new_len = bytes.len().min(row.end.saturating_sub(end.0) as usize);
             let (overlap, new) = bytes.split_at(bytes.len() - new_len);
             if row.start < end.0 && !end_marks::ends_with(disk, end, overlap)? {

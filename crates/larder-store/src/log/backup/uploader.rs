@@ -29,15 +29,16 @@ const UPLOAD_MARGIN_NS: i64 = 3 * SECOND_NS;
 const TAIL_UPLOAD_THRESHOLD_BYTES: u64 = 64 << 20;
 /// The maximum size of a segment part.
 const MAX_PART_BYTES: u32 = 16 << 20;
-/// The same with a WAL tail, where half a bypass window has to keep all concurrent requests busy.
+/// The maximum part size with a WAL tail. Writers then request an upload about every 32 MiB, which
+/// must split into enough parts to keep all four concurrent requests busy.
 const MAX_TAIL_PART_BYTES: u32 = 9 << 20;
 /// The primary looks for its own epoch marker once per this many backup intervals, to notice an
 /// emptied bucket.
 const INTERVALS_PER_MARKER_CHECK: i64 = 5;
 /// Restore points older than this are thinned out to one per hour.
 const THINNING_AGE_NS: i64 = DAY_NS;
-/// Thinning starts a pruning round only for this many restore points. Each round leaves one behind,
-/// which must not wake the disk of an idle server the next day.
+/// The minimum number of restore points to thin out that justifies a pruning round. Each round
+/// creates one such point itself, so without a minimum an idle server would wake its disk daily.
 const MIN_THINNED: usize = 8;
 /// The maximum total size of the deltas after a manifest. Their bytes are uploaded again with the
 /// next one.
@@ -290,7 +291,7 @@ impl Uploader {
         let entries = self.draft.manifest.entries;
         let is_lost = entries.epoch > 0 && !primaries::are_entries_intact(objects, entries)?;
         self.needs_full_manifest |= is_lost;
-        // Recording the entries again is as cheap as checking the record.
+        // Make the next upload call `store_last` again, which is as cheap as checking its object.
         self.recorded_entries = EntryRange::default();
         self.upload_next(Urgency::Now)?;
         Ok(lost_markers.len() as u64 + u64::from(is_lost))
@@ -299,7 +300,8 @@ impl Uploader {
     /// Stores a manifest that does without the `lost` objects where possible: files are uploaded
     /// again, and compacted segments are dropped.
     pub(super) fn replace_objects(&mut self, lost: &[String]) -> Result<()> {
-        // Claim an epoch first, because that resets the draft.
+        // If no epoch is claimed yet, force an upload, which claims one. Claiming resets the draft,
+        // so it would undo the edits below if it came later.
         self.needs_full_manifest |= !self.draft.has_epoch();
         self.upload_next(Urgency::Now)?;
         self.is_index_wanted |= !self.compacted_segments().is_empty();
@@ -334,7 +336,8 @@ impl Uploader {
         if !self.context.is_tail_down() {
             return appender.end();
         }
-        // The backup may already be ahead of the WAL tail.
+        // Upload only what the WAL tail has confirmed, but never go back behind what the backup
+        // already has.
         appender
             .durable_end()
             .max(self.draft.manifest.end.position)
@@ -417,8 +420,8 @@ impl Uploader {
             self.store_entry()?;
         }
 
-        // Record which entry is the last, so that its loss can be detected. While changes keep
-        // coming, this can wait, because the next entry would reveal the gap.
+        // Record the number of the last entry, so that a restore notices if that entry is lost.
+        // While changes keep coming, this can wait, because a later entry reveals the loss too.
         let current = &self.draft.manifest;
         let is_quiet = unsent_since.is_none() && has_elapsed(current.time, interval_ns, now);
         let is_unrecorded = self.draft.has_epoch()
@@ -446,7 +449,7 @@ impl Uploader {
             Some((_, Some(primary))) if primary.token != local.token => {
                 return Err(self.replaced_by(primary));
             }
-            // The lost marker may have been another server's.
+            // There is a newer epoch whose marker is lost, so it may belong to another server.
             Some((last, None)) if last > known_epoch => {
                 return Err(primaries::lost_error(&[primaries::marker_name(last)]));
             }
@@ -467,8 +470,8 @@ impl Uploader {
             NO_LOOKAHEAD,
         )?;
 
-        // Until the store has been reached, an empty one is more likely the wrong store than an
-        // emptied one.
+        // If the store is behind our own manifest, it was either emptied or is the wrong store.
+        // Assume that it was emptied only if this process has already been its primary.
         let was_confirmed = context.role() == BackupRole::Primary;
         let local = context.remote.local();
         let own = if was_confirmed {
@@ -483,6 +486,8 @@ impl Uploader {
             return self.adopt(newest.manifest, epoch);
         }
 
+        // Entries are lost. If the remaining objects mention log data beyond our own manifest,
+        // the local log must have that data.
         if let Some(end) = newest.end
             && end.position > own.end.position
             && context.end_mark(end.position)? != Some(end)
@@ -700,8 +705,8 @@ impl Uploader {
             engine.appender.wait_on_disk(position)?;
         }
 
-        // Rewrite a zeroed header before uploading it. Otherwise the backup would store the zeros,
-        // and scrubs would skip the segment as offloaded.
+        // If damage has zeroed a segment's header, rewrite the header before uploading it. A zeroed
+        // header means that the segment is offloaded, so scrubs would skip the segment.
         let span = self.draft.uploaded_end()..position;
         for (number, range) in engine.segments.ranges(span)? {
             if range.start == 0 {
@@ -791,7 +796,8 @@ impl Uploader {
 
         self.pending_entry = None;
         self.context.update_status(current);
-        // Syncs must learn to skip these bytes before `confirm` allows offloading them.
+        // Report the new end before `confirm` allows offloading. Otherwise a sync could still copy
+        // these bytes to the WAL tail after they have become a hole.
         remote.uploads.report_stored(current.end.position);
         self.context.confirm(BackupRole::Primary);
 
@@ -869,6 +875,8 @@ impl Uploader {
 
         self.left_to_prune = 0;
         let pending = &self.draft.manifest.pending_deletions;
+        // The list is ordered by age, except for thinned restore points that an earlier round moved
+        // to the front.
         let oldest = pending
             .iter()
             .find(|deletion| !is_thinned(deletion))
@@ -879,6 +887,7 @@ impl Uploader {
             return Ok(());
         }
 
+        // Claiming an epoch resets the draft, so trigger the claim before editing the draft.
         if !self.draft.has_epoch() {
             self.needs_full_manifest = true;
             self.upload_next(Urgency::Now)?;
@@ -955,6 +964,7 @@ impl Uploader {
         match primaries::look_up::<EpochMarker>(&remote.objects, &name)? {
             Ok(primary) if primary.token == remote.local().token => {}
             Ok(primary) => return Err(self.replaced_by(primary)),
+            // The marker is missing or damaged.
             Err(_) => {
                 self.check_not_fenced()?;
                 // Another drive may have started a backup in the emptied bucket.

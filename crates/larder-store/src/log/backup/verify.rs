@@ -172,8 +172,8 @@ impl Check {
         }
 
         if is_primary {
-            // A damaged backup is checked again after a restart, which brings the damage back into
-            // the status.
+            // If damage remains, record no time. The status does not survive a restart, and without
+            // a time the next start checks the backup again and rediscovers the damage.
             let time = if report.damaged.is_empty() {
                 Some((context.backup.now)())
             } else {
@@ -304,7 +304,8 @@ fn quarantine(context: &BackupContext, lost: &[LostPart]) -> Result<()> {
             _ => return Ok(()),
         };
 
-        // An emptied bucket must not cost one request per chunk.
+        // An offloaded chunk that lies entirely in a missing object is certainly gone. Skip the
+        // read, because an emptied bucket would otherwise cost one request per chunk.
         let is_gone = part.loss == Loss::Missing
             && part.span.start <= location.position
             && end <= part.span.end
@@ -352,8 +353,8 @@ fn repair(
             continue;
         };
 
-        // The intact frames of a damaged object may be the only copy of offloaded chunks, including
-        // chunks that only older restore points need.
+        // Before overwriting a damaged object, copy its readable bytes to the disk. They may be the
+        // only copy of offloaded chunks, including chunks that only older restore points need.
         if *loss == Loss::Damaged && segment.is_finished && remote.local().has_holes {
             if !remote.has_space(range.len() as u64) {
                 continue;

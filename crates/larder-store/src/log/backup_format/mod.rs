@@ -341,6 +341,7 @@ impl RemoteLog {
         // Write the segment header last, because its presence signals that the rest of the metadata
         // is on disk.
         let header = Mutex::new(Vec::new());
+        // Writes `bytes`, except that it sets the segment header aside in `header`.
         let write = |offset: u32, bytes: &[u8]| {
             let skip = if offset == 0 {
                 HEADER_BYTES.min(bytes.len())
@@ -479,6 +480,7 @@ fn run_requests<T: Sync, R: Send>(
             let thread = std::thread::Builder::new().name("larder-backup".into());
             let spawned = thread.spawn_scoped(scope, move || cancel.scope(|| work(worker_done)));
             if spawned.is_err() {
+                // Without another thread, run the requests on this one.
                 work(done.clone());
             }
         }

@@ -6,6 +6,9 @@
 //! that manifest no longer needs. The new primary therefore never needs a deleted object, however
 //! long either of them pauses. Source: Neon, RFC 025.
 //!
+//! Besides its marker and numbered entries, an epoch has two objects that guide a search. The
+//! *hint* is a copy of a recent manifest, and the *last record* says how far the entries go.
+//!
 //! The absence of one object never ends a search, because the store may have lost that object.
 
 use super::encrypted::{EncryptedObjects, Loss};
@@ -103,7 +106,8 @@ pub(crate) fn last_primary(
         let is_next_or_known = step == 1 || epoch == known_epoch;
         match next {
             Err(Loss::Missing) if is_next_or_known && has_traces(objects, epoch)? => {
-                // Read the marker again, because it may have been written in the meantime.
+                // Other objects show that the epoch exists, so its marker is either lost or was
+                // written just now. Read the marker again to find out.
                 found = marker(epoch)?.ok();
                 last = epoch;
                 step = 1;
@@ -126,7 +130,8 @@ pub(crate) fn last_primary(
         return Ok(Some((last, found)));
     }
 
-    // A damaged marker looks like a wrong key, unless another object can be decrypted.
+    // The last marker is unreadable, either because it is lost or because the key is wrong. The
+    // key is right if it decrypts another object.
     for name in [hint_name(last), entry_name(last, 0), marker_name(last - 1)] {
         if look_up_bytes(objects, &name)?.is_ok() {
             return Ok(Some((last, None)));
@@ -223,11 +228,12 @@ pub(crate) fn find_newest(
 ) -> Result<Newest> {
     let mut newest = Newest::default();
     for epoch in (1..=last_epoch).rev() {
-        let last = look_up::<(EntryRange, EndMark)>(objects, &last_name(epoch))?.ok();
-        newest.end = newest.end.or(last.map(|(_, end)| end));
-        let mut first = last.map_or(0, |(entries, _)| entries.first);
-        // The highest number that is known to have been stored.
-        let mut stored = last.map(|(entries, _)| entries.last);
+        let last_record = look_up::<(EntryRange, EndMark)>(objects, &last_name(epoch))?.ok();
+        newest.end = newest.end.or(last_record.map(|(_, end)| end));
+        // The entry number of a recent full manifest.
+        let mut first = last_record.map_or(0, |(entries, _)| entries.first);
+        // The highest entry number that is known to have been stored.
+        let mut stored = last_record.map(|(entries, _)| entries.last);
 
         // Start from the cached manifest if it is current, and otherwise from the hint.
         let mut found = cached
@@ -277,8 +283,8 @@ pub(crate) fn find_newest(
                     if stored.is_none() {
                         break;
                     }
-                    // Read the entry again, because a running primary may have stored it in the
-                    // meantime.
+                    // A later entry exists. Read this one again before counting it as lost, because
+                    // a running primary may have stored both in the meantime.
                     continue;
                 }
                 Err(_) if may_be_past_end && gap.len() >= MAX_DAMAGED => break,

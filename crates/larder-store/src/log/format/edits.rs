@@ -21,7 +21,8 @@ const EDIT_COUNT_BYTES: usize = 4;
 /// The value length that marks a deleted key.
 const NO_VALUE: u32 = u32::MAX;
 const CHANGES_PER_PART: usize = 8192;
-/// The byte that introduces a project number.
+/// The byte that introduces a project number. Untagged feed entries cannot be mistaken for it,
+/// because they start with their count, which is never 0.
 const PROJECT_TAG: u8 = 0;
 
 /// One change of the index: a key and its new value, or `None` to delete the key.

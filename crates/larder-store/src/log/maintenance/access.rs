@@ -178,6 +178,7 @@ impl<'a> Maintenance<'a> {
     ) -> Result<bool> {
         let (_, value) = edit;
         let Some(current_slot) = current_slot else {
+            // The key does not exist, so only a deletion matches.
             return Ok(value.is_none());
         };
         Ok(match (value, Slot::decode(current_slot)?) {
@@ -214,8 +215,8 @@ impl<'a> Maintenance<'a> {
     /// Checkpoints past segment `number`, so that startup never has to replay it. It must not be
     /// the current segment.
     pub(crate) fn checkpoint_after(&self, number: u32) -> Result<()> {
-        // The first checkpoint may only complete an earlier failed one, which covers less of the
-        // log.
+        // This can take two calls, because after a failed checkpoint, the next call only finishes
+        // that one.
         while self.engine.superblock.lock().checkpoint <= LogPosition::new(number, u32::MAX) {
             self.engine.checkpoint()?;
         }
@@ -516,7 +517,7 @@ impl<'a> Maintenance<'a> {
     }
 
     /// Appends every entry in which the current index differs from `rebuilt`, an index built from a
-    /// log with `holes` or missing segments.
+    /// log with damaged ranges (`holes`) or missing segments.
     fn reappend_difference(
         &self,
         rebuilt: &Index,
@@ -569,6 +570,7 @@ impl<'a> Maintenance<'a> {
         let record_location = match Slot::decode(&slot)? {
             Slot::Chunk(location) => {
                 let id = slot::parse_chunk_key(key)?;
+                // Check that the body is intact.
                 self.read_chunk(&id, location)?;
                 self.rewrite_chunk(&id, location)?;
                 return Ok(None);

@@ -235,8 +235,8 @@ fn move_live(
                     .checked_payload(header.position, header.stored_len);
                 let stored = match read {
                     Ok(stored) => stored,
-                    // The backup is unreachable for now, which does not mean that the segment is
-                    // damaged.
+                    // Without an errno, `Unavailable` comes from the backup and not from the disk.
+                    // An unreachable backup does not mean that the segment is damaged.
                     Err(error)
                         if error.kind() == ErrorKind::Unavailable && error.errno().is_none() =>
                     {
@@ -248,6 +248,7 @@ fn move_live(
                 moved += chunk_bytes;
             }
             RecordKind::Chunk if log.quarantined_at(&header.id)?.is_some() => {
+                // This returns false, which keeps the segment, if the record may still be needed.
                 return log.recheck_quarantined(&header.id, location);
             }
             RecordKind::Chunk | RecordKind::Commit => {}

@@ -144,7 +144,7 @@ pub(crate) fn evict(
     };
     for pass in 0..=MAX_EXTRA_PASSES {
         let (cutoff, remaining_bytes) = select_cutoff(log, &plan)?;
-        // The first pass compacts even if there is nothing to delete.
+        // Stop if there is nothing to delete, except in the first pass, which still compacts.
         if pass > 0 && cutoff.is_none() {
             break;
         }

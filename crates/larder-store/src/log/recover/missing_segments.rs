@@ -15,8 +15,8 @@ use larder_core::{Error, Result};
 /// usable, a missing segment in the middle of the log is tolerated, because everything else is
 /// still available.
 ///
-/// An overlay cannot harm the store, so it opens whatever is left. In that case, the problem is
-/// returned.
+/// A store that is opened read-only, through an overlay, cannot be harmed, so it may open whatever
+/// is left. A description of the problem is then returned instead of an error.
 ///
 /// # Errors
 /// `Corrupt` if segments are missing; disk errors.

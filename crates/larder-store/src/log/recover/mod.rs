@@ -77,7 +77,7 @@ pub(crate) fn recover(
     let checkpoint = superblock.checkpoint;
     let lost_segments = missing_segments::check(&disk, &segments, &superblock, settings.is_cache)?;
     let has_sync_failed = after_failed_sync(&segments, checkpoint)?;
-    let same_boot = same_boot && !has_sync_failed;
+    let has_all_writes = same_boot && !has_sync_failed;
 
     let rebuilt = opened.is_none();
     let (index, quarantined) = match opened {
@@ -91,7 +91,7 @@ pub(crate) fn recover(
     };
     // A power loss can only tear the part of the log that was not known to be durable.
     let policy_at = |at: LogPosition| {
-        if same_boot || at < checkpoint.max(backed_up_end) {
+        if has_all_writes || at < checkpoint.max(backed_up_end) {
             DamagePolicy::Skip
         } else {
             DamagePolicy::Truncate
@@ -127,16 +127,16 @@ pub(crate) fn recover(
     log_outcome(&replayed, rebuilt, from);
     let log_gaps = lost_segments.or(describe_missing_content(&replayed, &tables, &index)?);
 
-    // A clean close covers only the writes before it. The flag may be stale, because startup cannot
-    // clear it on a full disk.
+    // Trust the flag only if nothing follows the checkpoint. It may date from an earlier close,
+    // because startup cannot clear it on a full disk.
     let closed_cleanly =
         superblock.closed_cleanly && !replayed.damaged && replayed.end <= checkpoint;
     let unsynced = if disk.is_overlay() {
-        // The segments of the base cannot be changed, so the log continues in a new one.
+        // The existing segments are read-only, so the log continues in a new one.
         let end = LogPosition::first_in(segments.numbers().last().map_or(1, |last| last + 1));
         end..end
     } else {
-        let nothing_lost = same_boot || closed_cleanly;
+        let nothing_lost = has_all_writes || closed_cleanly;
         let end = truncate_lost_end(&segments, &replayed, nothing_lost, checkpoint)?;
         from.min(checkpoint)..end
     };
@@ -297,7 +297,8 @@ fn load_superblock(
             Some(format) => {
                 let store = disk.base().unwrap_or(disk.root()).display();
                 tracing::warn!(%store, "superblock missing or damaged; rebuilding the index");
-                // If the superblock was deleted, missing segments are treated as permanently lost.
+                // Deleting the superblock is how a user gives up on missing segments, so keep the
+                // segment list only if the superblock is merely damaged.
                 let superblock = Superblock {
                     has_segment_list: is_damaged,
                     ..new_superblock(format.store_id)
@@ -438,8 +439,8 @@ fn describe_missing_content(
     Ok(missing_content)
 }
 
-/// Discards a hole at the very end of the log, which is a torn write from a killed process. Nothing
-/// in it was acknowledged.
+/// Removes a damaged range at the very end of the log from `replayed.holes`. Such a range is a torn
+/// write from a killed process, so nothing in it was acknowledged.
 ///
 /// # Errors
 /// `Unavailable` if the end of the log is currently unreadable, in which case it must not be

@@ -31,8 +31,8 @@ impl Engine {
         if let Err(error) = &outcome {
             let mut checkpointer = self.checkpointer.lock();
             checkpointer.attempts += 1;
-            // The next failed read or the end of the other maintenance will request a rebuild
-            // again. If that maintenance has already finished, request it here.
+            // Normally, clear the request: the next failed read or the end of the other maintenance
+            // renews it. If that maintenance has ended since `try_lock`, keep the request instead.
             let other_maintenance_finished =
                 maintenance_guard.is_none() && !self.maintenance.is_locked();
             checkpointer.rebuild_requested = checkpointer.index_lost && other_maintenance_finished;
@@ -80,8 +80,8 @@ impl Engine {
             };
             match &log_gaps {
                 Some(holes) if is_old_index_usable => {
-                    // If the current index is incomplete too, report that instead, because a scrub
-                    // could not help.
+                    // Keep the old index and suggest a scrub. If the old index is incomplete too,
+                    // a scrub cannot help, so `check_complete` returns its own error first.
                     self.check_complete()?;
                     return Err(damaged_log_error(holes));
                 }

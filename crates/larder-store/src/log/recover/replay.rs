@@ -69,7 +69,7 @@ struct Replay<'a, F> {
     outcome: ReplayOutcome,
     span_end: LogPosition,
     earliest_end: LogPosition,
-    /// True in an overlay, which cannot harm the log. Disk errors then never end the replay, and
+    /// True if the store is opened read-only. Disk errors then never end the replay, and
     /// everything that is left out becomes a hole.
     is_salvage: bool,
 }
@@ -131,6 +131,7 @@ impl LogRange<'_> {
         };
 
         let wanted = from.segment()..=span_end.segment();
+        // The position at which reading the previous segment stopped.
         let mut reached = from;
         for number in segments.numbers() {
             if !wanted.contains(&number) {
@@ -148,6 +149,7 @@ impl LogRange<'_> {
                 };
             if has_ended {
                 if is_salvage {
+                    // An empty hole is enough to report that the rest of the log is left out.
                     replay.record_hole(begin..begin);
                 }
                 replay.outcome.damaged = true;
@@ -165,8 +167,8 @@ impl LogRange<'_> {
             };
             let is_last = replay.replay_segment(&mut records, &policy_at)?;
 
-            // A segment without records is part of the log too: a backup may already end after its
-            // header.
+            // If the segment has a header but no records, the log still extends into it, because
+            // the backup may already contain that header.
             let has_valid_header = || matches!(segments.predecessor_bytes(number), Ok(Some(_)));
             if replay.outcome.end < begin && has_valid_header() {
                 replay.outcome.end = begin;
@@ -203,11 +205,13 @@ fn ends_before(
         return Ok(false);
     }
     let Some(predecessor_bytes) = segments.predecessor_bytes(number)? else {
+        // The header of segment `number` did not survive.
         return Ok(true);
     };
     let expected_end = LogPosition::new(number - 1, predecessor_bytes);
     let are_bytes_missing = predecessor_bytes != UNKNOWN_PREDECESSOR && expected_end > reached;
-    // Nothing before the checkpoint can have been lost, although it may have been compacted away.
+    // Missing bytes end the log only where a power loss could have removed them. Before the
+    // checkpoint, they were durable and may simply have been compacted away.
     Ok(are_bytes_missing && truncates(LogPosition(expected_end.0 - 1)))
 }
 
@@ -237,6 +241,7 @@ impl<F: FnMut(ReplayedEdit) -> Result<()>> Replay<'_, F> {
             {
                 match self.skip_read_error(records.payload(found), policy, at)? {
                     Some(bytes) => payload = bytes,
+                    // Treat a torn payload like a torn header, which ends the log below.
                     None if policy == DamagePolicy::Truncate => header = None,
                     // Only the payload is damaged. The header is valid, so it shows where the next
                     // record starts. The batch that this record belongs to is incomplete.
@@ -400,7 +405,7 @@ impl<'a> IndexBuilder<'a> {
     pub(crate) fn add(&mut self, edit: ReplayedEdit) -> Result<()> {
         self.has_quarantined |= edit.key.first() == Some(&slot::QUARANTINED);
         if self.has_quarantined && edit.key.first() == Some(&slot::CHUNK) && edit.slot.is_some() {
-            // The chunk was put again after scrub had quarantined it.
+            // Storing a chunk ends its quarantine, if any. The log has no edit for that.
             self.table.set(
                 slot::quarantine_key(&slot::parse_chunk_key(&edit.key)?),
                 None,

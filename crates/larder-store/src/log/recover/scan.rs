@@ -92,7 +92,8 @@ impl<'a> Scan<'a> {
         if let Ok(file) = self.segments.file(number)
             && !file.is_hole(step.start.into())
         {
-            // If the first hint is not shortened, the others have no effect.
+            // The kernel may shorten a hint to `MIN_HINT_BYTES`, so repeat it from each such
+            // offset. If the first hint covers the whole step, the others have no effect.
             let end = step.end;
             for start in step.step_by(MIN_HINT_BYTES) {
                 file.read_ahead(start.into(), (end - start).into());

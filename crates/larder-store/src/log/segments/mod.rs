@@ -293,8 +293,8 @@ impl Segments {
         let mut list = self.list.lock();
         list.remove(&BTreeSet::from([number]))?;
         self.disk.remove(&name(number))?;
-        // The number is removed first, so that a concurrent reader does not find it and keep the
-        // file open.
+        // Update `numbers` before `open`, so that a concurrent `keep_open` cannot cache the deleted
+        // file again.
         self.numbers.lock().remove(&number);
         self.open.lock().remove(&number);
         Ok(())
@@ -405,7 +405,8 @@ impl Segments {
         };
 
         let is_offloaded = self.is_meta_missing(start.segment()) || self.has_hole(start, len);
-        // Another reader may have filled the hole meanwhile. That is not damage.
+        // If there is no hole, another reader may have filled it since the first attempt. Read
+        // again before treating the record as damaged.
         if !is_offloaded && let Ok(found) = read_from_disk() {
             return Ok(found);
         }
@@ -422,7 +423,8 @@ impl Segments {
         }
 
         let bytes = match backup.read(start, len) {
-            // The metadata object has a second copy of everything except large payloads.
+            // The backup has lost these bytes. Try the segment's metadata object, which has a
+            // second copy of everything except large payloads.
             Err(lost)
                 if lost.kind() == ErrorKind::Corrupt && self.is_meta_missing(start.segment()) =>
             {
@@ -458,8 +460,8 @@ impl Segments {
             return false;
         };
 
-        // Probe several offsets, because a fetched region can cover either end of a record, and the
-        // blocks that a record shares with its neighbors may be present in any case.
+        // Probe several offsets, because an offloaded record may be partly on disk. Its first and
+        // last blocks are shared with its neighbors, and fetching a neighbor may have filled more.
         let last = len.saturating_sub(1);
         let probes = [
             len / 2,
@@ -534,7 +536,8 @@ impl Segments {
         self.disk.rename(&temp_name, &name(number))?;
 
         let file = Arc::new(self.disk.open(&name(number))?);
-        // `keep_open` makes room for the file, but does not replace the old one.
+        // `keep_open` enforces the limit on open files, but leaves an existing entry in place, so
+        // overwrite that entry too.
         self.keep_open(number, &file);
         self.open.lock().insert(number, file);
         self.sync_dir()
