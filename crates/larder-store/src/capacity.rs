@@ -112,8 +112,8 @@ impl Capacity {
         }
     }
 
-    /// Returns true if a log of `log_bytes` exceeds its limit by more than the last eviction had to
-    /// leave.
+    /// Returns true if a log of `log_bytes` is over its limit. If the last eviction could not get
+    /// below the limit, the log must also have grown noticeably since then.
     pub fn needs_eviction(&self, log_bytes: u64) -> bool {
         log_bytes > self.state.lock().wake_threshold
     }

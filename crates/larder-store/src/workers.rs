@@ -153,7 +153,7 @@ pub fn spawn(
 }
 
 /// Counts this thread's worker as idle during `wait`, which waits for a timer or for the network.
-/// The caller must not hold a lock, because the worker may be held afterward.
+/// The caller must not own a lock, because [`hold`] may block the worker when the wait ends.
 pub fn idle<T>(wait: impl FnOnce() -> T) -> T {
     let activity = CURRENT.with_borrow(Arc::clone);
     activity.set_phase(Phase::Waiting);
@@ -165,6 +165,7 @@ pub fn idle<T>(wait: impl FnOnce() -> T) -> T {
 /// Counts this thread's worker as busy during `wait`, even if it waits on a [`WaitQueue`]. This is
 /// for waits in the middle of an operation, where a worker may own locks and must not be held.
 pub(crate) fn busy<T>(wait: impl FnOnce() -> T) -> T {
+    // The wait marks this unregistered placeholder as idle, instead of the real worker.
     let placeholder = Arc::<Activity>::default();
     placeholder.run(wait)
 }

@@ -54,7 +54,8 @@ pub fn entries_to_ops(entries: &[OutboxEntry]) -> Vec<Op> {
         }
         ops.extend(changes);
 
-        // An unlink or move may have removed a folder from the tree.
+        // An unlink or move may have removed a folder from the tree, so later entries must check
+        // their nodes again.
         let is_move = |step: &OutboxStep| step.touched().names.len() > 1;
         let removes_name = entry
             .steps

@@ -50,7 +50,8 @@ pub(super) fn record_author(txn: &mut Txn<'_>, mut times: Vec<Timestamp>) -> Res
     };
     let author = txn.author.take();
     if last.is_none() && author.is_none() {
-        // This is a mirror. Its server tracks the authors.
+        // No commit has ever named an author. That is the case on a mirror, whose server tracks
+        // the authors.
         return Ok(());
     }
     let author = author.unwrap_or_default();

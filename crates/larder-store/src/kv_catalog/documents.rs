@@ -46,7 +46,8 @@ struct VacatedName {
     changed_at: Timestamp,
     /// Unused, but part of the layout that 0.1.0 stores.
     reserved: (Timestamp, bool),
-    /// The file that took the name in time, while the node still had a regular name elsewhere.
+    /// The file that took the name within the save window, after the node had moved to a name that
+    /// does not look like a backup. That file gets the document if the node is then deleted.
     successor: Option<NodeId>,
 }
 
@@ -162,7 +163,7 @@ fn name_lost(
     if let Some(own) = &document.location
         && *own != location
     {
-        // This was another hard link.
+        // The node lost one of its other hard links, not the document's name.
         return Ok(());
     }
 
@@ -244,7 +245,7 @@ fn name_taken(
         return Ok(());
     };
     let previous = keys::decode_id(&previous)?;
-    // A draft is reported again when it is published.
+    // Skip a draft for now, because publishing it reports another `Linked` change.
     let file = match txn.find_node(id)? {
         Some(node) if node.is_file() && !node.draft => node,
         _ => return Ok(()),
@@ -302,8 +303,8 @@ fn hand_over(
     )
 }
 
-/// Deletes the records of a node. Its document keeps pointing at it, because a link would otherwise
-/// fall back to the document's first node, which may still exist as a backup.
+/// Stops tracking a node. The `d` record that points at the node stays, because a share link would
+/// otherwise fall back to the document's first node, which may still exist as a backup.
 pub(super) fn untrack(txn: &mut Txn<'_>, node: NodeId) -> Result<()> {
     let Some(document) = load(txn, node)? else {
         return Ok(());

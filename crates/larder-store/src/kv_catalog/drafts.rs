@@ -130,7 +130,8 @@ impl Txn<'_> {
             // This runs at startup, possibly before the clock is set. A time in the past would make
             // the purge delete the folder too early.
             let at = self.at.max(node.ctime);
-            // The folder has been hidden, so it must not appear to have had its name until now.
+            // The folder lost its name when it was concealed. Without a new arrival, the deletion
+            // would imply that the folder had the name while it was hidden.
             self.record_arrival(node.parent, &name, &node)?;
             return self.mark_deleted(node.parent, name, node, at);
         }
@@ -166,7 +167,8 @@ impl Txn<'_> {
         self.undelete(id, to)
     }
 
-    /// Returns true if a folder or one of its ancestors was permanently deleted.
+    /// Returns true if a folder or one of its ancestors was permanently deleted, which sets the
+    /// parent to `NOWHERE`.
     fn is_expired(&self, folder: NodeId) -> Result<bool> {
         let mut current = folder;
         for _ in 0..name::MAX_PATH_DEPTH {
@@ -279,8 +281,8 @@ impl Txn<'_> {
     /// Returns true if all names of a file that is or was hard-linked are in deleted folders. If
     /// some of its names are unknown, the file counts as reachable.
     fn all_links_unreachable(&self, file: &Node) -> Result<bool> {
-        // There may be thousands of names in deep folders. A folder seen before is already known to
-        // be outside the tree.
+        // There may be thousands of names in deep folders, so read each folder only once. A folder
+        // seen before is outside the tree, or we would have returned, so treat it as missing.
         let seen = RefCell::new(HashSet::new());
         let find_unseen_node = |id: NodeId| {
             let is_new = seen.borrow_mut().insert(id);
@@ -327,7 +329,8 @@ impl Txn<'_> {
             )),
             found => Ok(found),
         })?;
-        // Depth 0 means either the root or a file that is or was hard-linked.
+        // For a file that is or was hard-linked, `depth_in_tree` returns 0 without looking at any
+        // folder, so check the file's folders here.
         if depth == Some(0) && id != NodeId::ROOT {
             return Ok(!self.all_links_unreachable(&self.node(id)?)?);
         }

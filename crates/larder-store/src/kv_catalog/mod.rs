@@ -242,6 +242,7 @@ impl KvCatalog {
         }
         apply(&mut txn, commit.ops)?;
         let Some(deletions) = deleted_files.check(&txn, &totals, quota)? else {
+            // The quota cannot be checked until the caller has counted the deleted files.
             return Ok(None);
         };
 

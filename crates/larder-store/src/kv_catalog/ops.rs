@@ -110,7 +110,8 @@ impl Txn<'_> {
             self.check_depth(parent, &name, new_node.id)?;
         }
 
-        // This catalog assigns the ids of range 0 itself, so ids at or above `next_id` are unused.
+        // Node ids are divided into ranges, most of which belong to devices. This catalog assigns
+        // range 0 itself, so an id in that range needs no lookup if it is at or above `next_id`.
         let is_local_range = new_node.id.0 >> RANGE_BITS == 0;
         let may_exist = !is_local_range || new_node.id.0 < self.totals.next_id;
         if may_exist && self.exists(new_node.id)? {
@@ -211,7 +212,8 @@ impl Txn<'_> {
             self.record_removed_link(parent, &name, &node, self.at);
             node.nlink -= 1;
             if node.parent == parent && node.name.as_ref() == Some(&name) {
-                // The node has another name, but only a walk of the tree would find it.
+                // The name stored in the node was just removed. Leave it unset, because finding
+                // one of the other names would take a walk of the tree.
                 node.name = None;
             }
             return self.save_changed(node);
@@ -403,8 +405,8 @@ impl Txn<'_> {
             } else {
                 keys::version(id, node.version)
             };
-            // A device's version numbers can repeat, and empty content must not displace content
-            // that exists nowhere else.
+            // On a device, version numbers can repeat, so `key` may already hold a version. Never
+            // overwrite that version with an empty one, because it may exist nowhere else.
             if old.size_bytes > 0 || self.read(&key)?.is_none() {
                 let version = OldVersion {
                     node: node.clone(),

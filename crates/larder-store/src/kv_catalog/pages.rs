@@ -69,8 +69,8 @@ impl<'a> PageMarker<'a> {
             match self.chunks.get(&page) {
                 Ok(bytes) => manifest::decode(&bytes, &mut children)?,
                 Err(error) if self.is_partial && error.kind() == ErrorKind::NotFound => {}
-                // Scrub set the page aside. It may become readable again, so the chunks that it
-                // lists must be kept.
+                // A page that a scrub has set aside counts as missing, but may become readable
+                // again. Count it, so that the caller knows that some live chunks are unmarked.
                 Err(error) if !self.chunks.missing(&[page])?.is_empty() => {
                     tracing::warn!(%page, %error, "manifest page unreadable");
                     self.unreadable_pages += 1;

@@ -80,6 +80,7 @@ impl PurgeBacklog {
     /// versions. If nothing was deleted, the next commit scans again.
     pub(super) fn put_back(&self, mut expired: PurgeList, purged: usize) {
         if purged > 0 {
+            // The commit has deleted the first `limit` versions. `take` trims the other list.
             expired
                 .versions
                 .drain(..expired.limit.min(expired.versions.len()));
@@ -179,6 +180,6 @@ fn expired_authors(kv: &dyn Kv, before: Timestamp, now: Timestamp) -> Result<Vec
         Some(&keys::before_author(before)),
         MAX_EXPIRED_KEYS,
     )?;
-    // Keep the first record, which names the author in effect at the cutoff.
+    // Author keys sort newest first. Keep the first, which names the author at the cutoff.
     Ok(older.into_iter().skip(1).collect())
 }

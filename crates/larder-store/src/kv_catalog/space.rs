@@ -245,7 +245,8 @@ impl SpaceScan<'_> {
 
     fn file_status(&mut self, project: ProjectNumber, file: &Node) -> Result<Status> {
         let names = self.names(project, file)?;
-        // The name that is closest to the tree decides. An unknown hard link may be in the tree.
+        // A hard-linked file gets the lowest status among its folders. If one of its names is
+        // unknown, assume that this name is in the tree.
         let has_unknown_name = names.len() < file.nlink as usize;
         let mut status = if has_unknown_name {
             Status::Current
@@ -273,7 +274,8 @@ impl SpaceScan<'_> {
             if let Some(status) = self.folders.get(&(project, current)) {
                 break *status;
             }
-            // A permanently deleted node has a parent that does not exist.
+            // If the walk reaches a node that does not exist, the previous node was permanently
+            // deleted, because that sets its parent to `NOWHERE`.
             match self.node(project, current)? {
                 Some(node) if walked.len() <= MAX_PATH_DEPTH => {
                     walked.push((current, node.nlink == 0));

@@ -21,7 +21,8 @@ pub(super) fn accept(txn: &mut Txn<'_>, device_times: Vec<NodeTimes>) -> Result<
     let max_ctime = txn.at.0.saturating_add(MAX_CLOCK_SKEW_NS);
     let mut seen = HashSet::new();
     for times in device_times {
-        // A second element for a node says when it lost a name, which is not its current ctime.
+        // If a node is listed twice, only the first element has its current ctime. The second
+        // says when the node lost a name.
         let is_first = seen.insert(times.node);
         if !is_first || times.ctime.0 > max_ctime {
             continue;

@@ -265,7 +265,8 @@ impl<'a> Txn<'a> {
             return Ok(true);
         }
 
-        // The name is free. Remember how far the gap in the index extends.
+        // The name is free. If the previous free name was in the same folder, more are likely to
+        // follow, so remember that all names up to the next stored entry are free too.
         let folder_prefix = keys::entries(parent);
         let is_same_folder_again = self.free_names.start.starts_with(&folder_prefix);
         let end = if is_same_folder_again {
@@ -294,6 +295,7 @@ impl<'a> Txn<'a> {
             return Ok(exists);
         }
         if !self.free_ids.contains(&id.0) {
+            // Find the first used id from `id` onward. If that is `id` itself, the range is empty.
             let before = id.0.checked_sub(1).map(|id| keys::node(NodeId(id)));
             let next = self.kv.scan(keys::NODES, before.as_deref(), 1)?;
             let next_used_id = match next.first() {

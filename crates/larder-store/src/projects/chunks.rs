@@ -28,6 +28,7 @@ impl<C: ChunkStore> ProjectChunks<C> {
         let record_possession = || self.possession.add(self.project, std::slice::from_ref(id));
         match record_possession() {
             Err(error) if error.kind().is_full() && lease.waits_for_space() => {
+                // `check_space` waits for garbage collection if that may help.
                 self.shared().check_space(len as u64)?;
                 record_possession()
             }
@@ -83,6 +84,8 @@ impl<C: ChunkStore> ChunkStore for ProjectChunks<C> {
     }
 
     fn put(&self, lease: &Lease, id: &ChunkId, body: &[u8]) -> Result<PutOutcome> {
+        // A stored chunk without possession records belongs to `home`, so any other project must
+        // add its record before it stores the chunk.
         if self.project != ProjectNumber::HOME {
             lease.protect(id);
             self.record_possession(lease, id, body.len())?;

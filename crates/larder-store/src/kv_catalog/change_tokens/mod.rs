@@ -84,20 +84,22 @@ impl KvCatalog {
             tokens.state = Some(keys::decode(&bytes)?);
         }
         let Some(state) = &tokens.state else {
+            // No state was ever persisted, so there is no feed position to continue from.
             self.invalidate_all_tokens(tokens, at)?;
             return Ok(true);
         };
-        let found = self.kv.changes(&state.cursor, CHANGES_PER_STEP);
-        match found
-            .and_then(|(changes, cursor)| self.apply_feed_changes(tokens, changes, cursor, at))
-        {
+        let applied = self
+            .kv
+            .changes(&state.cursor, CHANGES_PER_STEP)
+            .and_then(|(changes, cursor)| self.apply_feed_changes(tokens, changes, cursor, at));
+        match applied {
             // The feed no longer reaches back that far, is damaged, or contains entries from a
             // newer release.
             Err(error) if matches!(error.kind(), ErrorKind::Conflict | ErrorKind::Corrupt) => {
                 self.invalidate_all_tokens(tokens, at)?;
                 Ok(true)
             }
-            is_end => is_end,
+            result => result,
         }
     }
 
@@ -124,7 +126,8 @@ impl KvCatalog {
         let mut commit_guard = None;
         let mut is_end = false;
         if changes.len() < CHANGES_PER_STEP {
-            // This is the final step. Holding `totals` blocks commits.
+            // The end of the feed is near. Block commits by holding `totals`, and then read the
+            // changes that were committed in the meantime.
             commit_guard = Some(self.totals.lock());
             let (more, end) = self.kv.changes(&cursor, CHANGES_PER_STEP)?;
             is_end = more.len() < CHANGES_PER_STEP;

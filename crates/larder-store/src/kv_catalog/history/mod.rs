@@ -46,7 +46,7 @@ impl Txn<'_> {
 
         let mut node = self.node(id)?;
         if newest_name.is_none() {
-            // The file keeps the other names that it has in deleted folders.
+            // No old name was removed above, so the new name is an additional hard link.
             node.nlink += 1;
         }
         node.parent = parent;
@@ -73,7 +73,8 @@ impl Txn<'_> {
         let was_deleted_here = self.retire_deletions(parent, &name, &node, RetireAs::FormerName)?;
         let was_linked_here = self.retire_removed_links(parent, &name, &node)?;
         if (node.parent, &old_name) != (parent, &name) {
-            // If the node returns under another of its hard links, its last name stays restorable.
+            // The node returns under a different name than its last one. If both were hard links
+            // to the node, the last name stays restorable. Otherwise, this counts as a move.
             let retire_as = if was_deleted_here || was_linked_here {
                 RetireAs::RemovedLink
             } else {
@@ -110,6 +111,8 @@ impl Txn<'_> {
         Ok(count)
     }
 
+    /// Permanently deletes up to `limit` of the versions and deleted nodes in `self.purge_list`.
+    /// On a device, the mirror's hooks exempt the nodes that it still needs.
     pub(super) fn purge(&mut self, before: Timestamp, limit: usize) -> Result<()> {
         let expired = self.purge_list;
         let hooks = self.hooks;
@@ -173,8 +176,9 @@ impl Txn<'_> {
     /// false if `limit` was reached, in which case another commit continues. A file below `top`
     /// stays in the history if one of its other hard links was removed at or after `before`.
     fn purge_tree(&mut self, top: Node, before: Timestamp, limit: usize) -> Result<bool> {
-        // On a device, a node may have been deleted twice, and a folder may contain itself.
-        let mut deleted = HashSet::from([top.id]);
+        // Visit each deleted node only once. On a device, a node may have two deletion records,
+        // and a folder may contain itself.
+        let mut visited = HashSet::from([top.id]);
         // Each node is paired with the key that points to it. The key is deleted together with the
         // node, never earlier.
         let mut stack: Vec<(Node, Option<Vec<u8>>)> = vec![(top, None)];
@@ -202,11 +206,11 @@ impl Txn<'_> {
                 let is_live_entry = key.starts_with(keys::ENTRIES);
                 match self.child_node(parent, &key)? {
                     Some(child) if is_live_entry => stack.push((child, Some(key))),
-                    Some(child) if !deleted.contains(&child.id) => {
-                        deleted.insert(child.id);
+                    Some(child) if !visited.contains(&child.id) => {
+                        visited.insert(child.id);
                         stack.push((child, Some(key)));
                     }
-                    // The node was restored, and only its deletion record is left.
+                    // The node was restored or already visited, so only drop its deletion record.
                     _ => {
                         self.write(key, None);
                         self.committed.purged += 1;
@@ -217,6 +221,8 @@ impl Txn<'_> {
         Ok(true)
     }
 
+    /// Deletes `key`, the folder entry or deletion record that points to `node`. Also deletes the
+    /// node, unless it is a file that has another hard link or lost one at or after `before`.
     fn purge_node(&mut self, node: Node, key: Option<Vec<u8>>, before: Timestamp) -> Result<()> {
         if let Some(key) = &key {
             self.write(key.clone(), None);
@@ -240,7 +246,8 @@ impl Txn<'_> {
             if let Some(name) = &node.name
                 && entry_key == Some(keys::entry(node.parent, name))
             {
-                // It has another name, but only a walk of the tree would find it.
+                // The name stored in the node was just purged. Leave it unset, because finding
+                // one of the other names would take a walk of the tree.
                 node.name = None;
             }
             self.save(&node);

@@ -119,6 +119,8 @@ impl Txn<'_> {
         if self.is_mirror()? {
             return Ok(());
         }
+        // The purge has entered the parent of each remaining node, and was working on the last
+        // node. Each key starts with the parent's id.
         let parents = remaining
             .iter()
             .filter_map(|(_, key)| key.as_deref())
@@ -143,6 +145,7 @@ impl Txn<'_> {
         time: Timestamp,
     ) -> Result<Option<Deleted>> {
         let mut last: Option<Deleted> = None;
+        // Each removed link has a second record, whose key has the file in place of the folder.
         for key in self.keys_with_prefix(&keys::unlinked_in_folder(id), usize::MAX)? {
             let Some(bytes) = self.read(&key)? else {
                 continue;

@@ -48,9 +48,9 @@ pub(in crate::kv_catalog) fn visit_past_changes(
         Ok(())
     };
 
-    // The real creation times of the nodes whose `btime` differs. If a client has set `btime`
-    // several times, all records but the first hold a client's value. The earliest is the safe
-    // choice.
+    // A node's `btime` is not always its creation time, because clients can overwrite it. Each
+    // overwrite saves the previous value as a `CREATED` arrival. If a node has several such
+    // records, use the earliest time.
     let mut created_at: HashMap<NodeId, Timestamp> = HashMap::new();
     for_each_pair(kv, keys::ARRIVALS, |key, value| {
         let Arrival { node, at, version } = keys::decode(value)?;
@@ -86,7 +86,8 @@ pub(in crate::kv_catalog) fn visit_past_changes(
                 at,
                 ..
             } = keys::decode(value)?;
-            // Skip the duplicate record that is keyed by the file itself.
+            // A removed hard link is recorded under both its folder and its file. Report only the
+            // folder's record.
             let (keyed_by, _) = keys::parse_history_key(key)?;
             if keyed_by != parent {
                 return Ok(());
@@ -170,8 +171,8 @@ pub(in crate::kv_catalog) fn deletions(
     let mut deletions = Vec::new();
     for (key, value) in found {
         let mut deletion: Deleted = keys::decode(&value)?;
-        // Skip the duplicate records keyed by the file itself. They describe names in other
-        // folders.
+        // A removed hard link is also recorded under the file's own id. If `parent` is a file,
+        // the scan finds those records, which must be skipped.
         if deletion.parent == parent {
             deletion.had_other_links = key.starts_with(keys::UNLINKED);
             deletions.push(deletion);

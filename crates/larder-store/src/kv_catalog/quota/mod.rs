@@ -189,6 +189,8 @@ impl KvCatalog {
         mut run: impl FnMut(Commit, Option<Quota>) -> Result<Option<(Committed, u64)>>,
     ) -> Result<(Committed, u64)> {
         let mut quota = self.expected_quota(&commit)?;
+        // Run all attempts but the last on a clone. `run` returns `None` to ask for a recount,
+        // which `expected_quota` performs.
         for _ in 1..MAX_CHECK_ATTEMPTS {
             if quota.is_none() {
                 break;
@@ -264,7 +266,8 @@ impl KvCatalog {
     fn count_deleted(&self) -> Result<()> {
         let _counting = self.counting_deleted.lock();
         let totals = self.totals.lock();
-        // From now on, each commit adds the files that it deletes to the tally.
+        // Start tracking between two commits, which holding `totals` ensures. From now on, each
+        // commit adds the files that it deletes to the tally.
         self.deleted_files.lock().is_tracking = true;
         drop(totals);
         for _ in 0..MAX_COUNT_ATTEMPTS {

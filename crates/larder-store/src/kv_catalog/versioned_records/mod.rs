@@ -83,6 +83,7 @@ fn decode_with_root(
                 return Ok(Some((record, indexes)));
             }
         }
+        // The content is gone or belongs to another version, so the record has just changed.
         stored = kv.get(&keys::versioned_record(table, key))?;
     }
 
@@ -115,8 +116,8 @@ pub(super) fn scan_records(
             };
             match resolve_entry(kv, scan, &cursor, value)? {
                 Some(record) => found.push((cursor, record)),
-                // The record has left this index entry. Another record may have replaced it in the
-                // index at an earlier position, so read the page again.
+                // A commit has removed this index entry since the page was read. It may also have
+                // added a replacement that sorts earlier, so scan again from `after`.
                 None if scan.index.is_some() && retries < MAX_READ_ATTEMPTS => {
                     retries += 1;
                     continue 'pages;
