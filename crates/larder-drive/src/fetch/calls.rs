@@ -1,5 +1,8 @@
 //! Executes the planner's fetch calls: verifies each chunk, completes the reads waiting for it, and
 //! stores it. Chunks that arrive in quick succession are stored in batches, which is faster.
+//!
+//! An ordinary call asks for chunks of one file. A *shared* call covers several small files, and a
+//! *focused* call asks peers instead of the server (see `focused_sync`).
 
 use super::scheduler::Call;
 use super::{FetchReason, FetchState};
@@ -70,8 +73,8 @@ impl FetchState {
             unstored.requests.push(request);
             unstored.chunks.push((id, body));
 
-            // A batch of small files can take seconds to fill, although they arrive in quick
-            // succession.
+            // Shared calls and prefetches are never batched. Their chunks can be so small that a
+            // batch would take seconds to fill, even if they arrive in quick succession.
             let is_quick = if call.is_shared || call.is_prefetch {
                 false
             } else {
@@ -259,8 +262,9 @@ impl FetchState {
         self.run_callbacks(&mut scheduler);
     }
 
-    /// Handles a chunk that a shared call has left out. Another device may have the chunk, which a
-    /// call for its file alone will find. A prefetch is not worth such a call.
+    /// Requeues a chunk that the server left out of a shared call. The chunk may be on another
+    /// device, where only a call for its file alone will find it. Prefetches of the file are
+    /// canceled, because they are not worth such a call.
     fn requeue_absent(&self, request: RequestId, file: NodeId) {
         let mut scheduler = self.scheduler.lock();
         let mut events = scheduler.prefetches.cancel(|reader| reader.file == file);

@@ -73,6 +73,7 @@ impl Fetcher {
             _ if command != FetchCommand::Cancel => {
                 return self.set_paused(command == FetchCommand::Pause, scope);
             }
+            // Only `Cancel` gets this far, and it applies only to fetches.
             TransferScope::Up => return Ok(0),
             TransferScope::All | TransferScope::Down => self.unfinished(),
         };
@@ -163,7 +164,8 @@ impl Scheduler {
         };
 
         if let Phase::Transferring { job, are_pages, .. } = file.phase {
-            // Save the progress before the job is canceled.
+            // Save the progress before the job is canceled. A job that fetches manifest pages does
+            // not count toward the file's progress.
             if !are_pages
                 && let Some(progress) = self.planner.progress(job, now)
                 && let Some((_, local)) = &mut file.total_and_local
@@ -278,7 +280,7 @@ impl Fetcher {
         Ok((incomplete.files_to_request, incomplete.summary))
     }
 
-    /// Makes the same `request` for each of the `files_to_request` files.
+    /// Stores and queues a copy of `request` for each file, replacing any earlier request.
     fn add_requests(&self, files_to_request: FileAmounts, request: FetchRecord) -> Result<()> {
         let shared = &*self.shared;
         let urgency = Urgency::Requested(Priority::new(request.priority)?);

@@ -1,5 +1,5 @@
 //! Both sides of focused sync: fetching a requested file's missing chunks from peers, and finding
-//! the chunks that a peer is missing.
+//! the chunks that a peer is missing. The peer protocol calls these chunks *slices*.
 //!
 //! A focused sync is an ordinary planner call, so priorities, deadlines, pauses and progress work
 //! as for any other fetch. It is best effort. Chunks that it does not deliver are then requested by

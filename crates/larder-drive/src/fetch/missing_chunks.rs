@@ -168,6 +168,7 @@ impl Fetcher {
 impl FetchState {
     fn take_fetched(&self, id: &ChunkId, bytes: usize) -> Option<Bytes> {
         if self.fetch_buffer.use_prefetched(id) {
+            // Now that the chunk is needed, the prefetch thread has to store it.
             self.prefetch_queue.wake();
         }
         self.fetch_buffer.take(id, bytes)
@@ -257,7 +258,8 @@ impl FetchState {
         } = read;
         let now = self.now();
 
-        // Some chunks may have arrived since the caller checked. None of their bytes is read yet.
+        // Some chunks may have arrived since the caller checked. Taking zero bytes of a chunk
+        // leaves it in the fetch buffer.
         let mut bodies = ChunkBodies::new();
         for (id, _) in &chunks {
             if let Some(body) = self.take_fetched(id, 0) {
@@ -270,11 +272,11 @@ impl FetchState {
         }
 
         let missing_ids: Vec<ChunkId> = chunks.iter().map(|(id, _)| *id).collect();
-        let mut latest = self.read_deadline();
+        let mut max_deadline = self.read_deadline();
         if scheduler.readers.is_retry(&missing_ids, now) {
-            latest = latest.min(now.after(RETRIED_READ_TIMEOUT));
+            max_deadline = max_deadline.min(now.after(RETRIED_READ_TIMEOUT));
         }
-        let deadline = deadline.min(latest);
+        let deadline = deadline.min(max_deadline);
 
         let transfer = TransferRequest {
             job: scheduler.new_job(),
@@ -292,7 +294,7 @@ impl FetchState {
             Ok(job) => {
                 let waiting = WaitingRead {
                     deadline,
-                    max_deadline: latest,
+                    max_deadline,
                     bodies,
                     callback,
                 };

@@ -100,9 +100,9 @@ pub struct Fetcher {
 
 struct FetchState {
     source: Arc<dyn ChunkSource>,
-    /// The server behind `source`, on a device. It also offers calls that span several files, which
-    /// prefetching depends on, and access to peers. Only a server can have an outage: if one host
-    /// device fails, the others may still work.
+    /// On a device, the server behind `source`. Unlike `source`, it offers access to peers, and
+    /// calls that span several files, which prefetching depends on. `None` on a server, which
+    /// fetches from host devices.
     server: Option<Arc<dyn Origin>>,
     chunks: Arc<dyn ChunkStore>,
     fetch_buffer: FetchBuffer,

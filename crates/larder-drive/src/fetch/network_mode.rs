@@ -20,6 +20,7 @@ impl Fetcher {
         scheduler.network_mode = mode;
         let now = shared.now();
 
+        // Reads are rejected only if the new mode is offline.
         match scheduler.read_rejection() {
             Some(rejection) if !was_offline => {
                 scheduler.dispatch(now, PlannerEvent::Offline);

@@ -80,6 +80,7 @@ impl FetchState {
         let now = self.now();
         let file = match scheduler.requested.files.get_mut(&id) {
             Some(file) if file.phase == Phase::Scanning => file,
+            // The fetch was paused or canceled during the scan.
             _ => return,
         };
 
@@ -137,6 +138,7 @@ impl FetchState {
         };
 
         if is_focused {
+            // A focused sync asks peers for all of the job's chunks in a single call.
             scheduler.dispatch(now, PlannerEvent::Group(job));
         }
         scheduler.requested.set_phase(id, phase, now);

@@ -115,6 +115,7 @@ impl FetchState {
 
             match reads {
                 Some(reads) if self.may_prefetch() => self.prefetch_neighbors(&mut policy, reads),
+                // Prefetching is currently not allowed.
                 Some(_) => {}
                 // Nothing was read for `MAX_IDLE`.
                 None => self.fetch_buffer.drop_prefetches(),
@@ -145,7 +146,8 @@ impl FetchState {
     }
 
     fn prefetch_neighbors(&self, policy: &mut TreePrefetch, reads: Vec<(Tick, Reader)>) {
-        // After a pause, an outage or on a very slow connection, start over with a small window.
+        // Prefetches fail to arrive during a pause or an outage, or on a very slow connection. The
+        // policy then starts over, with only a few files at a time.
         let has_lost_prefetches = std::mem::take(&mut self.scheduler.lock().has_lost_prefetches);
         if has_lost_prefetches {
             *policy = TreePrefetch::default();
@@ -237,13 +239,15 @@ impl FetchState {
             offset = extent.len_bytes.saturating_add(offset);
         }
 
-        // A chunk moves from the planner to memory to the store, so checking in that order cannot
-        // miss it.
         let scheduler = self.scheduler.lock();
-        // A requested file has its own priority, pause and rate limit.
+        // Skip a requested file, because prefetching would bypass its priority, pause and rate
+        // limit.
         if scheduler.requested.get(file.id).is_some() {
             return Chunks::new();
         }
+
+        // A chunk moves from the planner to the fetch buffer to the store, so checking in that
+        // order cannot miss it.
         chunks.retain(|(id, _)| !scheduler.planner.is_needed(id));
         drop(scheduler);
 

@@ -234,9 +234,9 @@ impl Readers {
         overdue
     }
 
-    /// Fails the reads selected by `is_selected`, and returns the events that demote their jobs to
-    /// read-ahead. Their chunks are still fetched for a later read, even if the reading process
-    /// exits.
+    /// Fails the selected reads with `error`, or with a timeout if `error` is `None`. Returns the
+    /// events that demote their jobs to read-ahead, so that the chunks still arrive for a later
+    /// read.
     pub(super) fn fail_reads(
         &mut self,
         error: Option<&Error>,
@@ -245,6 +245,7 @@ impl Readers {
         let mut events = Vec::new();
         for (id, job) in self.jobs.iter_mut().filter(|(id, _)| is_selected(**id)) {
             if let Some(waiting) = job.waiting.take() {
+                // Forget the process, so that its exit does not cancel the job.
                 job.reader.process = None;
                 let is_timeout = error.is_none();
                 job.gave_up_at = is_timeout.then_some(waiting.deadline);

@@ -70,6 +70,7 @@ pub(super) struct RequestedFile {
     /// changed.
     is_requested_again: bool,
     rescans: u32,
+    /// When the backoff ends or, for a waiting or paused file, when its TTL expires.
     timer: Option<Tick>,
 }
 
@@ -193,7 +194,8 @@ impl RequestedFiles {
             file.phase.clone()
         };
 
-        // Dequeue under the old priority, then requeue under the new priority.
+        // The queues and counters are keyed by priority. Pass through `Scanning`, which is in none
+        // of them, so that the file leaves under its old priority and returns under the new one.
         self.set_phase(id, Phase::Scanning, now);
         let file = self.files.get_mut(&id)?;
         file.request = request;
@@ -247,7 +249,7 @@ impl RequestedFiles {
                 self.finished.push_back(id);
                 self.stale_records.push(id);
             }
-            _ => {}
+            Phase::Scanning => {}
         }
         file.phase = phase;
 

@@ -127,8 +127,8 @@ pub(super) fn scan(
     let missing = scanner.missing;
     let total = scanned_prefix.map_or(result.total, |prefix| prefix.total);
     let local = match scanned_prefix {
-        // Nothing is missing, so the whole file is local, although the last scan may have expected
-        // less. Readers may have fetched other parts in the meantime.
+        // Nothing is missing, so the whole file is local. `prefix.local` could be too low, because
+        // it does not count the chunks that readers have fetched in the meantime.
         _ if missing.is_empty() => total,
         Some(prefix) => prefix.local,
         None => result.local,
@@ -140,7 +140,7 @@ pub(super) fn scan(
     });
     let scanned_prefix = ScannedPrefix {
         content_digest,
-        bytes: scanner.end.unwrap_or(root.size_bytes),
+        bytes: scanner.overflow_offset.unwrap_or(root.size_bytes),
         total,
         local: requested.fold(local, Amount::plus),
     };
@@ -282,7 +282,7 @@ struct Scanner<'a> {
     /// The missing chunks with their lengths, up to [`MAX_CHUNKS_PER_SCAN`] of them.
     missing: Vec<(ChunkId, u32)>,
     /// The position of the first missing chunk that did not fit into `missing`.
-    end: Option<u64>,
+    overflow_offset: Option<u64>,
 }
 
 impl<'a> Scanner<'a> {
@@ -294,7 +294,7 @@ impl<'a> Scanner<'a> {
             pages: HashMap::new(),
             missing_pages: Vec::new(),
             missing: Vec::new(),
-            end: None,
+            overflow_offset: None,
         }
     }
 
@@ -323,7 +323,7 @@ impl<'a> Scanner<'a> {
             let start = end;
             end += extent.len_bytes;
             // Only a resumed scan may skip extents, because the first scan computes the totals.
-            let is_full = self.end.is_some();
+            let is_full = self.overflow_offset.is_some();
             if let Some(from) = self.resume_from
                 && (end <= from || is_full)
             {
@@ -355,8 +355,8 @@ impl<'a> Scanner<'a> {
                 extent.id,
                 u32::try_from(extent.len_bytes).unwrap_or(u32::MAX),
             ));
-        } else if self.end.is_none() {
-            self.end = Some(start);
+        } else if self.overflow_offset.is_none() {
+            self.overflow_offset = Some(start);
         }
     }
 

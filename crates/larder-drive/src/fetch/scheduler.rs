@@ -35,7 +35,8 @@ pub(super) struct Scheduler {
     ready_calls: VecDeque<Call>,
     /// Maps requests in flight (neither completed nor abandoned) to the call that each is part of.
     in_flight: HashMap<RequestId, RequestId>,
-    /// The cancel handle of each call, and its number of requests in flight.
+    /// The cancel handle of each call, and its number of requests in flight. A call is identified
+    /// by the id of its first request. The handle also serves to mark the call as urgent.
     calls: HashMap<RequestId, (Cancel, usize)>,
     /// When the timer thread wakes next.
     next_timer: Option<Tick>,
@@ -364,6 +365,8 @@ impl FetchState {
                 .progress(*job, now)
                 .is_some_and(|progress| progress.state != TransferState::Paused)
         };
+        // A paused read says nothing about the server. Host devices have no common outage, because
+        // if one fails, the others may still work.
         if self.is_device() && overdue.iter().any(is_active) {
             scheduler.outage.record_timeout(now, self.deadline / 2);
         }

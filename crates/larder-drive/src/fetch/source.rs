@@ -82,9 +82,10 @@ impl ChunkSource for ServerChunks {
             return outcome;
         }
 
-        // The file may be a copy that has not been pushed yet. Its chunks are still available
-        // through the project's root. The root serves only writers, who could already read any
-        // chunk of the project by committing a file that refers to it.
+        // The file may be a local copy that has not been pushed yet, so the server has its chunks
+        // but does not know the file. Ask again with `NodeId::ROOT`, which stands for any file of
+        // the project. The server allows this only for writers, who could already read any chunk
+        // of the project by committing a file that refers to it.
         let absent_ids: Vec<ChunkId> = absent.iter().map(|index| ids[*index]).collect();
         let retried = self
             .0
