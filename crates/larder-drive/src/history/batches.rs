@@ -47,7 +47,7 @@ struct RestoredFolder<'a> {
     since: Timestamp,
 }
 
-/// Returns the cutoff time of an interrupted restore of `folder`, if there is one.
+/// If a restore of `folder` was interrupted, returns its [`RestoredFolder::since`] time.
 pub(super) fn unfinished_restore(
     catalog: &dyn Catalog,
     folder: NodeId,
@@ -83,7 +83,8 @@ impl RestoredFolder<'_> {
     /// Commits the pending operations while keeping the folder hidden. The first commit also
     /// records the restore as unfinished, so that a later restore can complete it after a failure.
     fn commit_pending(&mut self) -> Result<()> {
-        if !self.draft.is_hidden() {
+        let is_first_commit = !self.draft.is_hidden();
+        if is_first_commit {
             self.draft.push(self.unfinished_op());
         }
         self.draft.commit_batch()
@@ -161,6 +162,7 @@ impl<'a> RestoreBatches<'a> {
 
         let mut leading_ops = Vec::new();
         if folder.draft.is_hidden() {
+            // An earlier commit has recorded the restore as unfinished.
             leading_ops.push(folder.finished_op());
         }
         leading_ops.extend(mark_applied);

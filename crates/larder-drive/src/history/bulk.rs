@@ -29,6 +29,7 @@ impl History<'_> {
         let mut by_path = BTreeMap::new();
         let mut trashed = Vec::new();
         for deletion in deletions {
+            // An entry of a desktop's trash is still in the tree, and is moved back separately.
             if self.is_trashed(&deletion)? {
                 trashed.push((self.original_path(&deletion)?, deletion));
                 continue;
@@ -72,7 +73,8 @@ impl History<'_> {
                     let rest = batch.split_off(batch.len() / 2);
                     batches.extend([rest, batch]);
                 }
-                // `Problems::add` returns any error that affects more than one path.
+                // Either a single path has failed, which `add` records, or the error affects all
+                // paths, in which case `add` returns it.
                 Err(error) => match batch.pop() {
                     Some((path, _)) => result.problems.add(path, error)?,
                     None => return Err(error),

@@ -110,7 +110,7 @@ impl History<'_> {
             .retained_node(id)?
             .filter(|node| node.nlink == 0)
             .ok_or_else(not_found)?;
-        // A permanently deleted node no longer has a parent.
+        // The node cannot be restored if its folder is no longer in the history.
         self.retained_node(node.parent)?.ok_or_else(not_found)?;
         self.last_deletion(&node)?.ok_or_else(not_found)
     }
@@ -145,6 +145,7 @@ impl History<'_> {
             return Ok(Some(deletion_of_node));
         }
 
+        // The node has changed since its deletion, so read all deletions of the name.
         let location = (parent, name.clone());
         let deletions = paginate(|last| self.catalog().deletions_at(&location, last, PAGE_SIZE));
         let mut newest = None;
@@ -167,6 +168,7 @@ impl History<'_> {
     /// another name; `Locked` while a reader that started before the deletion may still be using
     /// it.
     pub fn purge_deleted(&self, actor: &Actor, deletion: &Deleted) -> Result<()> {
+        // An entry of a desktop's trash is still in the tree, so it has to be deleted first.
         if self.is_trashed(deletion)? {
             return match self.delete_trashed(actor, deletion)? {
                 Some(deleted) => self.purge_deleted(actor, &deleted),

@@ -1,6 +1,7 @@
 //! Browses and restores earlier versions and deleted nodes.
 //!
 //! A *state* is one version of a node, together with the period during which a path referred to it.
+//! A *tombstone* is a state whose content was permanently deleted. Its node has the draft flag.
 //!
 //! - `path_nodes` finds the nodes that have or had a path, and `states` bounds how many of their
 //!   states are held in memory.
@@ -326,8 +327,8 @@ impl<'a> History<'a> {
     ) -> Result<Option<VersionEntry>> {
         let mut periods = self.nodes_named(folder, name, time)?;
         periods.retain(|period| period.end() > time);
-        // If two periods seem to overlap, the one that ended first is right, because the other
-        // replaced it.
+        // If two nodes seem to have had the name at `time`, choose the node that lost it first,
+        // because the other node replaced it.
         periods.sort_by_key(|period| period.end());
 
         for period in periods {
@@ -381,6 +382,7 @@ impl<'a> History<'a> {
             return Ok(());
         };
 
+        // Skip the versions that were replaced before the node got the path.
         let predates = |old: &OldVersion| at_path.since.is_some_and(|since| since.is_after(old));
         let contents = versions(self.catalog(), node.id);
         let mut contents = contents
@@ -396,6 +398,7 @@ impl<'a> History<'a> {
             None => self.earliest_known_time(first),
         };
 
+        // The last state is the current version, unless the node changed after losing the path.
         let mut last = node;
         for old in contents {
             let old = old?;
@@ -426,8 +429,8 @@ impl<'a> History<'a> {
         })
     }
 
-    /// Returns the earliest time at which the node is known to have had its oldest recorded state.
-    /// A file may have had other content before the retained history begins.
+    /// Returns the time since which a node is known to have had `first`, its oldest recorded state.
+    /// For a file, this can be later than its creation, because older versions may have expired.
     fn earliest_known_time(&self, first: &Node) -> Timestamp {
         if first.is_file() {
             let unchanged_since = first.ctime.min(self.start());

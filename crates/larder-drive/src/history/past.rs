@@ -103,8 +103,8 @@ impl History<'_> {
             .map(|entry| entry.map(|entry| entry.name))
             .peekable();
 
-        // Read the present names first. A name that is removed meanwhile is then in both lists, not
-        // in none.
+        // `peek` loads the present names before the former names are read. A name that is removed
+        // in between then appears in both lists instead of being missed.
         present.peek();
         let mut former = self.catalog().next_removed_name(folder, after)?;
 

@@ -43,7 +43,7 @@ impl PathStart {
 }
 
 impl NodeAtPath {
-    /// Creates the entry of a node that always had its path.
+    /// Creates an interval without a start or an end.
     pub(super) fn unbounded(node: NodeId) -> NodeAtPath {
         NodeAtPath {
             node,
@@ -180,13 +180,14 @@ impl History<'_> {
     /// Sets each node's `since` to the last time it got the name before losing it.
     fn fill_start_times(&self, location: &Location, found: &mut [NodeAtPath]) -> Result<()> {
         found.sort_unstable_by_key(|at_path| (at_path.node, at_path.end()));
-        // Arrivals are in chronological order.
+        // An arrival records that a node got the name. Arrivals are in chronological order.
         for arrival in paginate(|last| self.catalog().arrivals(location, last, PAGE_SIZE)) {
             stop::check()?;
             let Arrival { node, at, version } = arrival?;
+            // The arrival belongs to the node's first interval that ends at or after it.
             let next = found.partition_point(|at_path| (at_path.node, at_path.end()) < (node, at));
-            // A later creation record holds a time that a client chose, and must not hide earlier
-            // versions.
+            // A creation never overrides a start that is already known. A client chose its time,
+            // and a start that is too late would hide earlier versions.
             let is_creation = version == 0;
             if let Some(at_path) = found.get_mut(next).filter(|at_path| at_path.node == node)
                 && (!is_creation || at_path.since.is_none())

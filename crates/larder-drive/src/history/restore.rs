@@ -107,8 +107,8 @@ impl History<'_> {
         }
 
         let state = self.state_to_restore(path, point)?;
-        // A copy of a folder is as expensive as any other, so it counts as the user's one large
-        // copy.
+        // Restoring a folder to another path may copy it, and each user may run only one large copy
+        // at a time.
         let is_folder_copy = to.is_some() && state.node.is_folder();
         let _copy_lock = if is_folder_copy {
             Some(self.commits.lock_copies(actor)?)
@@ -181,7 +181,7 @@ impl History<'_> {
                 .into_versions()
                 .into_iter()
                 .find(|entry| entry.number == number),
-            // `resolve_at` found nothing above.
+            // `resolve_at` found nothing above, so the path did not exist at that time.
             RestorePoint::At(_) => None,
         };
         state.ok_or_else(|| self.no_such_version(path, point))
@@ -208,7 +208,8 @@ impl History<'_> {
                 .map(|folder| folder.join(deletion.name.clone())),
         };
         if self.is_already_done(actor)? {
-            // For an entry of a desktop's trash, `path` is in the trash, so look up the node.
+            // An entry of a desktop's trash was moved away from `path`, which is in the trash, so
+            // look up where its node is now.
             let restored_path = match path {
                 Ok(path) if self.tree.resolve(&path).is_ok() => path,
                 _ => self.tree.path_of(deletion.node)?,
@@ -426,7 +427,8 @@ impl History<'_> {
             return Ok(current.id);
         }
 
-        // The file lives elsewhere, or inside a deleted folder. Leave it there.
+        // Either a copy was requested, or the file is now at another path or inside a deleted
+        // folder, where it has to stay.
         let id = self.catalog().new_id()?;
         tree.copy(&state.node, id, target)?;
         Ok(id)
@@ -447,31 +449,32 @@ impl History<'_> {
             to,
         } = *request;
 
+        // Unless a time is given, a deleted folder comes back with whatever was deleted with it.
         let is_deleted = folder.nlink == 0;
+        if is_deleted && !matches!(point, RestorePoint::At(_)) {
+            // A device can remember a folder that its server has purged, or has lost when it was
+            // restored from a backup. Listing the folder reveals this.
+            if existing(self.catalog().list(folder.id, None, 1))?.is_none() {
+                let error = Error::not_found(format!("the server no longer has the folder {path}"));
+                return Err(error.with_hint(
+                    "create the folder again; `larder conflicts` lists any recovered files",
+                ));
+            }
+            tree.restore_folder(folder.id, target, self.deletion_run(folder)?)?;
+            return Ok(folder.id);
+        }
+
         let (time, origin) = match point {
             RestorePoint::At(time) if to.is_some() => (time, Origin::Copy),
             RestorePoint::At(time) if is_deleted => (time, Origin::Undeleted),
             RestorePoint::At(time) => (time, Origin::Recreated),
-            _ if is_deleted => {
-                // A device can remember a folder that its server has purged, or has lost in a
-                // restore.
-                if existing(self.catalog().list(folder.id, None, 1))?.is_none() {
-                    let error =
-                        Error::not_found(format!("the server no longer has the folder {path}"));
-                    return Err(error.with_hint(
-                        "create the folder again; `larder conflicts` lists any recovered files",
-                    ));
-                }
-                tree.restore_folder(folder.id, target, self.deletion_run(folder)?)?;
-                return Ok(folder.id);
-            }
             _ => match self.moved_to(state, path) {
                 Some(new_path) => {
                     let message =
                         format!("{path} was moved to {new_path}: move it back from there");
                     return Err(Error::exists(message));
                 }
-                // The folder is inside a deleted folder. Leave it there.
+                // The folder is inside a deleted folder. Leave it there, and copy its newest state.
                 None => (END_OF_HISTORY, Origin::Copy),
             },
         };

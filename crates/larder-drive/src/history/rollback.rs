@@ -88,7 +88,8 @@ impl Rollback<'_, '_> {
             return self.restore.outcome.problems.add(path, error);
         }
 
-        // An undeleted folder comes back with its last entries, some of which may be too new.
+        // An undeleted folder comes back with the entries that it had when it was deleted. Remove
+        // those that did not exist at `self.time`.
         if folder.origin == Origin::Undeleted {
             for entry in history.tree.entries(folder.target) {
                 let name = entry?.name;
@@ -173,11 +174,12 @@ impl Rollback<'_, '_> {
         present: &Node,
         state: Node,
     ) -> Result<()> {
-        let is_visible = folder.origin == Origin::Existing;
+        // In an undeleted folder, every entry counts as recreated, even if it needs no change.
+        let is_in_existing_folder = folder.origin == Origin::Existing;
         let is_same = present.kind == state.kind && present.content == state.content;
         let path = folder.path.join(at.1.clone());
         if is_same {
-            if !is_visible {
+            if !is_in_existing_folder {
                 self.restore.outcome.recreated += 1;
             }
             if present.is_folder() {
@@ -206,7 +208,9 @@ impl Rollback<'_, '_> {
                 mode,
             },
         };
-        if is_visible && let Err(error) = self.check_replaceable(present, &state, &change) {
+        if is_in_existing_folder
+            && let Err(error) = self.check_replaceable(present, &state, &change)
+        {
             return self.restore.outcome.problems.add(path, error);
         }
 
@@ -215,7 +219,7 @@ impl Rollback<'_, '_> {
             return self.recreate(folder, at, state);
         }
         self.restore.batches.push(change)?;
-        if is_visible {
+        if is_in_existing_folder {
             self.restore.outcome.reverted += 1;
         } else {
             self.restore.outcome.recreated += 1;
@@ -242,7 +246,7 @@ impl Rollback<'_, '_> {
     }
 
     /// Gives the unused name `at` its earlier `state`. A deleted node is undeleted, which keeps its
-    /// share links and stars. A node that still exists stays where it is, and is copied.
+    /// share links and favorites. A node that still exists stays where it is, and is copied.
     fn recreate(&mut self, folder: &FolderPair, at: Location, state: Node) -> Result<()> {
         let catalog = self.restore.history.catalog();
         let is_copy = folder.origin == Origin::Copy;

@@ -180,6 +180,8 @@ impl<'a> TreeRestore<'a> {
                     self.restore_deleted_between(folder, time_range, &mut folders)?;
                 }
                 RestoreScope::Resume(start) => {
+                    // The interrupted restore may have brought back subfolders without all their
+                    // contents, so visit the present entries too.
                     for entry in self.history.tree.entries(folder) {
                         let node = entry?.node;
                         self.outcome.recreated += 1;

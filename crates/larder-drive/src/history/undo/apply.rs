@@ -78,7 +78,8 @@ pub(super) fn apply(plan: &Plan<'_>, batches: &mut RestoreBatches<'_>) -> Result
     for (_, reversal) in order {
         applier.reverse(reversal)?;
         applier.displaced.remove(&reversal.node.id);
-        // Each reversal is one step of the progress. `push_together` counts its own.
+        // While a node is displaced, hold the operations back, so that they share a commit with
+        // those that give it a name again. Both branches report one step of progress.
         if applier.displaced.is_empty() {
             batches.push_together(std::mem::take(&mut applier.ops))?;
         } else {
@@ -101,10 +102,11 @@ impl Applier<'_> {
         }
         for name in &reversal.remove {
             match self.plan.position(name.0)? {
-                // The contents of a removed folder stay in it, so that it is one entry of the
-                // deleted files.
+                // The undo removes a folder above the node. Leave the node inside, so that the list
+                // of deleted files shows only that folder.
                 Position::Removed if reversal.ends_deleted() => {}
                 Position::Removed | Position::InTree { .. } => self.remove(name),
+                // The name is already outside the tree.
                 Position::Unreachable => {}
             }
         }
@@ -146,8 +148,8 @@ impl Applier<'_> {
             .iter()
             .find(|name| self.to_remove.contains_key(name));
         if let Some(from) = from {
-            // Nothing can be moved out of a deleted folder, but it can be deleted there and then
-            // restored.
+            // A node cannot be moved out of a deleted folder. In that case, remove its name there,
+            // and add the new name separately below.
             let is_folder_deleted = match self.name_counts.get(&from.0) {
                 Some(count) => *count == 0,
                 None => self.plan.is_deleted_now(from.0)?,

@@ -101,6 +101,7 @@ impl History<'_> {
     /// `Unsupported` on a device; `Invalid` if the period contains millions of changes; catalog
     /// errors.
     pub fn preview_undo(&self, actor: &Actor, filter: &ChangeFilter) -> Result<UndoReport> {
+        // Allow one plan per user at a time, as `take_back` does.
         let _lock = self.commits.lock_copies(actor)?;
         Plan::new(*self, actor, filter)?.report()
     }
@@ -160,7 +161,8 @@ impl History<'_> {
         filter: &ChangeFilter,
         revertible: Revertible,
     ) -> Result<UndoReport> {
-        // The plan needs memory for every change, so a user gets one at a time.
+        // A plan holds every change in memory, so each user may run only one undo at a time. The
+        // lock for large copies enforces that.
         let _lock = self.commits.lock_copies(actor)?;
         self.commits.retry_rollbacks();
         let _pin = self.commits.pin_snapshot();
@@ -178,7 +180,7 @@ impl History<'_> {
         let started_at = self.commits.now();
         let mut batches = RestoreBatches::new(self.commits, actor);
         let applied = apply::apply(&plan, &mut batches);
-        // Earlier batches stay if a later one fails.
+        // Record the undo even if it has failed, because its earlier batches stay committed.
         if revertible == Revertible::Yes && batches.has_committed {
             self.save_last_undo(actor, started_at)?;
         }

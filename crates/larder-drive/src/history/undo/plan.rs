@@ -1,5 +1,8 @@
 //! Decides which reversals can be applied without touching anyone else's work.
 //!
+//! A [`Reversal`] takes back the *selected* changes of one node, which are the changes that match
+//! the undo's filter. All remaining changes count as made by *others*.
+//!
 //! The plan starts with all reversals, and drops each one that conflicts with the tree that the
 //! rest would produce. A dropped node stays where it is, which can cause further conflicts, so the
 //! checks repeat until they find none.
@@ -17,7 +20,7 @@ use larder_store::catalog::Unlink;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-/// The protection time of a node that keeps every folder above it, whenever the folder appeared.
+/// As a time in [`Plan::protected`], keeps all folders above the node, however new they are.
 const ALWAYS_PROTECTED: Timestamp = Timestamp(i64::MAX);
 
 /// Where a folder is after the undo.
@@ -46,8 +49,9 @@ pub(super) struct Plan<'a> {
     pub(super) reversals: BTreeMap<NodeId, Reversal>,
     /// The node that gets each name back.
     claims: HashMap<Location, NodeId>,
-    /// Nodes with work that must survive the undo, each with the time of that work. A folder that
-    /// appeared before that time is not removed if it contains the node.
+    /// Nodes that must survive the undo, each with the time at which others last changed it. A
+    /// folder that appeared before that time is not removed if it contains the node. For example,
+    /// if Anna creates a folder and Ben then adds a file, undoing Anna's changes keeps the folder.
     protected: HashMap<NodeId, Timestamp>,
     problems: Problems,
     /// A cache of the folders that have been read. `None` for a folder that has left the history.
@@ -79,7 +83,7 @@ impl<'a> Plan<'a> {
         };
 
         plan.report_overtaken(&overtaken, filter)?;
-        plan.drop_hidden_names()?;
+        plan.drop_names_in_deleted_folders()?;
         plan.restrict_to_path(filter)?;
 
         stop::start_phase("checking", plan.reversals.len());
@@ -89,7 +93,7 @@ impl<'a> Plan<'a> {
                 continue;
             };
             if let Err(error) = check_operations(history, actor, reversal) {
-                // Otherwise `give_up` would keep the change of content.
+                // Drop the change of content too, because `give_up` drops only changes of names.
                 reversal.content = None;
                 plan.give_up(id, error)?;
             } else if let Err(error) = plan.check_names(&plan.reversals[&id], &removed_by_others) {
@@ -117,7 +121,8 @@ impl<'a> Plan<'a> {
         self.reversals.keys().copied().collect()
     }
 
-    /// Reports the nodes that others have changed last, unless they have deleted them.
+    /// Reports the nodes that have selected changes, but that others have changed since. Nodes that
+    /// are deleted now are not reported.
     fn report_overtaken(&mut self, overtaken: &[NodeId], filter: &ChangeFilter) -> Result<()> {
         for id in overtaken {
             if let Some(path) = existing(self.history.tree.path_of(*id))?
@@ -131,25 +136,27 @@ impl<'a> Plan<'a> {
 
     /// Does not give back names whose folder was already deleted when the node left it. Such a node
     /// was restored from that folder, so the way back is to delete the node.
-    fn drop_hidden_names(&mut self) -> Result<()> {
+    fn drop_names_in_deleted_folders(&mut self) -> Result<()> {
         for id in self.ids() {
             stop::check()?;
-            let mut visible = Vec::new();
+            let mut kept = Vec::new();
             for (location, lost_at) in &self.reversals[&id].add {
-                let was_hidden = match self.ancestor_deleted_by_others(location.0)? {
+                // The folder's time in `protected` is its last change, which is its deletion. If it
+                // has no such time, it was deleted before the period of the undo.
+                let was_already_deleted = match self.ancestor_deleted_by_others(location.0)? {
                     Some(folder) => self
                         .protected
                         .get(&folder)
                         .is_none_or(|deleted_at| deleted_at < lost_at),
                     None => false,
                 };
-                if !was_hidden {
-                    visible.push((location.clone(), *lost_at));
+                if !was_already_deleted {
+                    kept.push((location.clone(), *lost_at));
                 }
             }
             self.reversals
                 .entry(id)
-                .and_modify(|reversal| reversal.add = visible);
+                .and_modify(|reversal| reversal.add = kept);
         }
         Ok(())
     }
@@ -280,8 +287,8 @@ impl<'a> Plan<'a> {
         Ok(has_changed)
     }
 
-    /// Keeps the new folders that contain protected nodes, and restores them if they have been
-    /// deleted again. Returns true if there were any.
+    /// Keeps the folders whose creation the undo would take back, if they contain protected nodes.
+    /// Returns true if there were any.
     fn keep_needed_folders(&mut self) -> Result<bool> {
         let removes_folders = self
             .reversals
@@ -313,6 +320,7 @@ impl<'a> Plan<'a> {
                 let error = Error::conflict("the folder contains changes that are not undone");
                 self.give_up(*id, error)?;
             } else {
+                // The selected changes both created and deleted the folder, so restore it.
                 reversal.add.push((location.clone(), reversal.since));
                 self.protected.insert(*id, ALWAYS_PROTECTED);
                 self.claim(*id, location.clone())?;
@@ -365,8 +373,8 @@ impl<'a> Plan<'a> {
                 is_unreachable |= self.position(*folder)? == Position::Unreachable;
             }
             if reversal.content.is_some() && self.best_position(id)? == Position::Unreachable {
-                // This is no conflict for a file that is in the tree now: the undo removes that
-                // file, which merely keeps a hard link in a deleted folder.
+                // After the undo, the file has names only in deleted folders. If it is in the tree
+                // now, the undo itself removes its last reachable name, which is not a conflict.
                 is_unreachable |= !is_in_tree(self.history.catalog(), id)?;
             }
             if is_unreachable {
@@ -386,6 +394,7 @@ impl<'a> Plan<'a> {
                 continue;
             };
 
+            // Report a deleted node under the name that it should have gotten back.
             let node = &reversal.node;
             let name = match reversal.add.first() {
                 Some((name, _)) if node.nlink == 0 => Some(name.clone()),

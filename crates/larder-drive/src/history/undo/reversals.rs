@@ -44,17 +44,18 @@ pub(super) fn name_count(node: &Node) -> usize {
     }
 }
 
-/// The changes since the start of the period, divided into the selected ones and the *other* ones.
-/// A change after the end of the period is another change, whoever made it.
+/// The changes since the start of the undo's period. A change is *selected* if its author and time
+/// match the filter. All remaining changes count as made by *others*, including the same author's
+/// changes after the end of the period.
 #[derive(Default)]
 pub(super) struct Changes {
     /// The nodes whose last change is selected.
     pub(super) reversals: BTreeMap<NodeId, Reversal>,
-    /// The nodes that have selected changes, but whose last change is another one.
+    /// The nodes that have selected changes, but that others have changed since.
     pub(super) overtaken: Vec<NodeId>,
-    /// The time of each node's last other change.
+    /// The last time at which others changed each node.
     pub(super) changed_by_others: HashMap<NodeId, Timestamp>,
-    /// The last time at which another change removed each name.
+    /// The last time at which others removed each name.
     pub(super) removed_by_others: HashMap<Location, Timestamp>,
 }
 
@@ -129,7 +130,7 @@ impl History<'_> {
     }
 
     /// Returns the reversal of `run`, which are the last changes of one node, oldest first. Returns
-    /// `None` if the node was deleted permanently, or is still hidden.
+    /// `None` if the node was deleted permanently, or is still a draft.
     fn reversal(&self, run: &[PastChange]) -> Result<Option<Reversal>> {
         let Some(node) = self.retained_node(run[0].node)?.filter(|node| !node.draft) else {
             return Ok(None);
